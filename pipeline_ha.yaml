@@ -21,7 +21,7 @@ sources:
       sinks:
           - ha_sink
     # The node's BMC, and pollsters of your own: see [ipmi] and [plugins] in ceilometer_ha.conf.
-    # - name: ha_slow
+    # - name: ha_bmc
     #   interval: 60
     #   meters:
     #       - "hardware.ipmi.*"

@@ -230,7 +230,7 @@ fn serves_another_cloud(host: &Host) {
          compute-ha send-sample --config-file {config} --publisher udp://127.0.0.1:4954"
     ));
     let is_heard = |options: &str| {
-        let line = format!("compute-ha status --format json {options} | grep --quiet send-sample");
+        let line = format!("compute-ha forget --dry-run --force {options} send-sample@$(hostname)");
         host.succeeds(&line)
     };
     wait_until("the other cloud's collector to store", || {
@@ -397,6 +397,8 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
     let first = deployment.wait_for_life_after(0);
     let recap = ansible.play(&older, &json!({})).unwrap();
     assert_eq!(recap.matches("changed=0 ").count(), 2, "{recap}");
+    let pipeline = fs::read_to_string(deployment.node.file("/etc/ceilometer/pipeline_ha.yaml"));
+    assert!(pipeline.unwrap().ends_with(OF_THIS_FLEET));
     assert_eq!(deployment.epoch(), Some(first));
 
     // A collector that doesn't receive isn't ready, and the node stays as it is.
@@ -429,6 +431,9 @@ struct Ansible<'a> {
     deployment: &'a Deployment,
 }
 
+/// Stands in the pipeline that the playbook brings.
+const OF_THIS_FLEET: &str = "# Of this fleet.\n";
+
 /// What the example says of other networks than these.
 fn options() -> Value {
     json!({
@@ -449,6 +454,8 @@ impl<'a> Ansible<'a> {
             .arg("-r")
             .arg(shipped)
             .arg(lab.path("ansible")));
+        let pipeline = include_str!("../../pipeline_ha.yaml").to_owned() + OF_THIS_FLEET;
+        fs::write(lab.path("ansible/pipeline_ha.yaml"), pipeline).unwrap();
         let key = lab.path("key");
         run(Command::new("ssh-keygen")
             .args(["-q", "-t", "ed25519", "-N", "", "-f"])
@@ -479,9 +486,12 @@ impl<'a> Ansible<'a> {
     /// Installs these packages with these variables; what Ansible said, in both cases.
     fn play(&self, packages: &Path, variables: &Value) -> Result<String, String> {
         let lab = &self.deployment.lab;
-        let common =
-            json!({"ceilometer_ha_packages": packages, "ceilometer_ha_options": options()});
         let folder = lab.path("ansible");
+        let common = json!({
+            "ceilometer_ha_packages": packages,
+            "ceilometer_ha_options": options(),
+            "ceilometer_ha_pipeline": folder.join("pipeline_ha.yaml"),
+        });
         let mut command = lab.command("ctl", Path::new("ansible-playbook"));
         command
             .current_dir(&folder)

@@ -8,6 +8,9 @@ ceilometer_ha_programs: [ceilometer-polling-ha]
 # What stands in ceilometer_ha.conf, by section.
 ceilometer_ha_options: {}
 
+# What agents poll and how often: a pipeline_ha.yaml of your own, instead of the package's.
+# ceilometer_ha_pipeline: "{{ inventory_dir }}/pipeline_ha.yaml"
+
 # Signs every reading. Made once for all hosts, into a file beside the inventory; a vault may have it instead.
 ceilometer_ha_secret: "{{ lookup('ansible.builtin.password', inventory_dir ~ '/telemetry_secret', length=48, chars=['hexdigits']) }}"
 

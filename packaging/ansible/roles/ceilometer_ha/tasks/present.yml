@@ -42,6 +42,14 @@
   diff: false
   register: ceilometer_ha_configured
 
+- name: Write what is polled
+  ansible.builtin.copy:
+    src: "{{ ceilometer_ha_pipeline }}"
+    dest: /etc/ceilometer/pipeline_ha.yaml
+    mode: "0644"
+  register: ceilometer_ha_piped
+  when: ceilometer_ha_pipeline is defined and 'ceilometer-polling-ha' in ceilometer_ha_programs
+
 - name: Make the tables
   ansible.builtin.command: runuser --user=ceilometer-ha -- ceilometer-collector-ha dbsync
   register: ceilometer_ha_tables
@@ -52,7 +60,7 @@
   ansible.builtin.systemd:
     name: "{{ item }}"
     enabled: true
-    state: "{{ ceilometer_ha_configured.changed | ternary('restarted', 'started') }}"
+    state: "{{ (ceilometer_ha_configured.changed or ceilometer_ha_piped.changed) | ternary('restarted', 'started') }}"
   loop: "{{ ceilometer_ha_programs }}"
 
 - name: Ask the collector whether it stores
