@@ -22,6 +22,11 @@ pub fn is_host_name(name: &str) -> bool {
     is_whole && name.bytes().all(is_fit) && !is_nameless(name)
 }
 
+/// Whether an observer may be a host. `compute-ha send-sample` says what it says under a name with an `@`, which no host has.
+pub fn may_be_host(observer: &str) -> bool {
+    !observer.contains('@')
+}
+
 fn is_nameless(name: &str) -> bool {
     let first = name.split('.').next().unwrap_or_default();
     let is_loopback = |address: std::net::IpAddr| address.is_loopback();

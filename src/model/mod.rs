@@ -18,7 +18,7 @@ mod uuid;
 mod value;
 
 pub(crate) use closed_list::closed_list;
-pub use host::is_host_name;
+pub use host::{is_host_name, may_be_host};
 pub use instance::{INSTANCE_STATES, instance_state_name};
 pub use interval::{INTERVAL, INTERVAL_SECONDS_MAX, believed_for, declared_interval};
 pub use nova::{NovaEvent, NovaNotification};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::text::printable;
 use super::view::CollectorView;
 use crate::model::{
-    Fleet, INTERVAL, StateRow, UnknownReason, believed_for, declared_interval, meters,
+    Fleet, INTERVAL, StateRow, UnknownReason, believed_for, declared_interval, may_be_host, meters,
 };
 
 /// For how long a host may be overdue before its collector is said to be deaf, in seconds. Signs of life come each
@@ -27,7 +27,9 @@ pub(super) fn collector_views(fleet: &Fleet) -> Vec<CollectorView> {
     }
     let views = fleet.collectors.iter().map(|row| {
         let its = fleet.observers.iter();
-        let its = its.filter(|observer| observer.collector == row.collector);
+        let its = its.filter(|observer| {
+            observer.collector == row.collector && may_be_host(&observer.observer)
+        });
         let heard_last = its.clone().map(|observer| observer.age_seconds);
         let beats = its.filter_map(|observer| beats.get(observer.observer.as_str()));
         let reasons: Vec<Option<UnknownReason>> = beats.map(|row| unheard(row)).collect();
@@ -66,9 +68,12 @@ impl CollectorView {
 fn unheard(beat: &StateRow) -> Option<UnknownReason> {
     let declared = beat.metadata.get(INTERVAL).and_then(declared_interval);
     let overdue = beat.age_seconds - believed_for(declared).as_secs_f64();
-    match beat.verdict.reason()? {
-        UnknownReason::CollectorDeaf if overdue < IN_DOUBT_SECONDS => None,
-        reason => (reason == UnknownReason::Silent || reason.is_of_collector()).then_some(reason),
+    let reason = beat.verdict.reason()?;
+    match reason {
+        UnknownReason::Silent | UnknownReason::CollectorSilent => Some(reason),
+        // It lives, and is heard.
+        UnknownReason::ClockOff => None,
+        _ => (overdue >= IN_DOUBT_SECONDS).then_some(reason),
     }
 }
 
@@ -177,6 +182,27 @@ mod tests {
                     },
                 ],
                 deaf,
+            ),
+            (
+                "all, and two agents had the name of one",
+                vec![
+                    said("a", 60.0, deaf),
+                    said("b", 61.0, Some(UnknownReason::IdentityConflict)),
+                ],
+                deaf,
+            ),
+            (
+                "all, and somebody had tried the way to it",
+                vec![said("a", 60.0, deaf), said("send-sample@b", 61.0, None)],
+                deaf,
+            ),
+            (
+                "one that is heard, and whose clock is off",
+                vec![
+                    said("a", 60.0, deaf),
+                    said("b", 61.0, Some(UnknownReason::ClockOff)),
+                ],
+                None,
             ),
             (
                 "one that is dead",

@@ -1,6 +1,7 @@
 //! Pure. What happened: changes of states become events in words. What happened to several hosts together is one event, and so is
 //! the loss of a storage and its return.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
@@ -17,6 +18,10 @@ use crate::model::{
 
 /// How many hosts at least must be unheard together for that to be their collector's fault.
 const HOSTS_MIN: usize = 3;
+
+/// How long before and after nobody was heard some hosts may have been unheard for the same reason, at most, in seconds: what
+/// waits in a socket's buffer has gaps.
+const EDGE_SECONDS: f64 = 30.0;
 
 /// One thing that happened to one host.
 #[derive(Debug, Clone)]
@@ -44,15 +49,28 @@ pub fn events(
     let problems = problems.filter(is_about);
     let known = view.hosts.iter().map(|host| {
         let gateways = host.gateways.iter().map(|gateway| &*gateway.address);
-        (&*host.host, gateways.collect())
+        let beat = host.heartbeat.as_ref();
+        let known = KnownHost {
+            gateways: gateways.collect(),
+            heard_at: beat.map(|beat| view.now.before(beat.age_seconds)),
+        };
+        (&*host.host, known)
     });
     let mut events = happened(stretch, changes, problems, &known.collect());
     events.extend(nova::events(notifications, host));
     newest_first(events)
 }
 
-/// The hosts that there are, and the gateways that each asks.
-type Known<'v> = BTreeMap<&'v str, BTreeSet<&'v str>>;
+/// The hosts that there are.
+type Known<'v> = BTreeMap<&'v str, KnownHost<'v>>;
+
+#[derive(Debug, Clone)]
+struct KnownHost<'v> {
+    /// The gateways that it asks.
+    gateways: BTreeSet<&'v str>,
+    /// When its newest heartbeat was seen; None if it never sent one.
+    heard_at: Option<UtcTime>,
+}
 
 fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
     events.sort_by(|a, b| b.at.cmp(&a.at).then(a.kind.cmp(&b.kind)));
@@ -67,11 +85,11 @@ fn happened<'v>(
 ) -> Vec<Event> {
     let mut singles = singles(from, changes);
     for single in singles.iter_mut().filter(|single| single.until.is_none()) {
-        let gateways = known.get(single.host);
-        let is_asked = |gateways: &BTreeSet<&str>| {
-            single.kind != EventKind::GatewayLost || gateways.contains(&*single.subject)
+        let host = known.get(single.host);
+        let is_asked = |host: &KnownHost<'_>| {
+            single.kind != EventKind::GatewayLost || host.gateways.contains(&*single.subject)
         };
-        if single.kind != EventKind::InstanceChanged && !gateways.is_some_and(is_asked) {
+        if single.kind != EventKind::InstanceChanged && !host.is_some_and(is_asked) {
             // Its host was forgotten, or asks that gateway no more: nobody will say when it was over.
             single.until = Some(single.at);
         }
@@ -102,6 +120,8 @@ fn happened<'v>(
         }
     }
     end_where_unheard(&mut singles);
+    let pauses = take_pauses(&mut singles, changes, known).into_iter();
+    events.extend(pauses.filter(|pause| pause.at < to && pause.until >= Some(from)));
     singles.retain(|single| {
         let is_over = match single.until {
             Some(until) => until < from,
@@ -117,35 +137,99 @@ fn happened<'v>(
         single.kind != EventKind::GatewayLost || near.next().is_none()
     });
     singles.sort_by(|a, b| (a.kind, &a.subject, a.at).cmp(&(b.kind, &b.subject, b.at)));
-    let unheard = times_of(EventKind::HostUnheard, &singles);
     for begun_together in singles.chunk_by_mut(Single::began_with) {
         begun_together.sort_by_key(|single| single.until);
     }
     let together = singles.chunk_by(|a, b| a.began_with(b) && a.ended_with(b));
-    events.extend(together.filter_map(|alike| {
-        let at = alike.iter().map(|single| single.at).min()?;
-        let others = match alike.first()?.kind {
-            EventKind::HostUnheard => unheard_beside(alike, at, &unheard),
-            _ => 0,
-        };
-        event(alike, at, known.len().saturating_sub(others))
-    }));
+    events.extend(together.filter_map(event));
     newest_first(events)
 }
 
 /// When something began and ended, by host.
 type Times<'a> = BTreeMap<&'a str, Vec<(UtcTime, Option<UtcTime>)>>;
 
-/// How many other hosts were silent already, or died then: these say nothing of the collector.
-fn unheard_beside(alike: &[Single<'_>], at: UtcTime, unheard: &Times<'_>) -> usize {
-    let names: BTreeSet<&str> = alike.iter().map(|single| single.host).collect();
-    let is_then = |(from, until): &(UtcTime, Option<UtcTime>)| {
-        at.seconds_since(*from) > -TOGETHER_SECONDS && until.is_none_or(|until| until > at)
-    };
-    let others = unheard.iter().filter(|(host, _)| !names.contains(*host));
-    others
-        .filter(|(_, times)| times.iter().any(is_then))
-        .count()
+/// From when to when none of the hosts was heard.
+fn pauses(
+    singles: &[Single<'_>],
+    changes: &[ChangeRow],
+    known: &Known<'_>,
+) -> Vec<(UtcTime, UtcTime)> {
+    let is_first = |row: &&ChangeRow| row.meter == meters::HEARTBEAT.name && row.before.is_none();
+    let first = changes.iter().filter(is_first);
+    let first: BTreeMap<&str, UtcTime> = first.map(|row| (&*row.observer, row.since)).collect();
+    // When each host was heard first and last. In between it was, but for its silences.
+    let heard = known.iter().filter_map(|(host, known)| {
+        let first = first.get(host).copied();
+        let first = first.unwrap_or(UtcTime::from_unix_micros(0));
+        Some((*host, (first, known.heard_at?)))
+    });
+    let heard: BTreeMap<&str, (UtcTime, UtcTime)> = heard.collect();
+    if heard.len() < HOSTS_MIN {
+        return Vec::new();
+    }
+    let unheard = singles.iter().filter_map(|single| {
+        let (first, last) = heard.get(single.host)?;
+        let is_within = single.kind == EventKind::HostUnheard && single.at >= *first;
+        let until = single.until.filter(|until| is_within && until <= last)?;
+        Some([(until, 1), (single.at, -1)])
+    });
+    let ends = heard.values();
+    let ends = ends.map(|(first, last)| [(*first, 1), (*last, -1)]);
+    let mut steps: Vec<(UtcTime, i32)> = ends.chain(unheard).flatten().collect();
+    steps.sort_unstable_by_key(|(at, step)| (*at, Reverse(*step)));
+    let (mut hosts, mut since) = (0, None);
+    let mut pauses = Vec::new();
+    for (at, step) in steps {
+        hosts += step;
+        if hosts == 0 {
+            since = Some(at);
+        } else if let Some(from) = since.take() {
+            pauses.push((from, at));
+        }
+    }
+    pauses
+}
+
+/// Makes events of the times in which none of the hosts was heard, and takes out what happened to each host because of that.
+fn take_pauses(
+    singles: &mut Vec<Single<'_>>,
+    changes: &[ChangeRow],
+    known: &Known<'_>,
+) -> Vec<Event> {
+    let mut pauses = pauses(singles, changes, known);
+    // What lies at the edge of a longer one is part of that.
+    pauses.sort_by_key(|(from, until)| Reverse(until.unix_micros() - from.unix_micros()));
+    let mut events = Vec::new();
+    for (from, until) in pauses {
+        let length = until.seconds_since(from);
+        let edge = length.min(EDGE_SECONDS);
+        let is_of_it = |single: &Single<'_>| {
+            single.kind == EventKind::HostUnheard
+                && from.seconds_since(single.at) <= edge
+                && single
+                    .until
+                    .is_some_and(|end| end.seconds_since(until) <= edge)
+        };
+        let hosts = singles.iter().filter(|single| is_of_it(single));
+        let hosts: BTreeSet<String> = hosts.map(|single| printable(single.host)).collect();
+        if hosts.len() < HOSTS_MIN {
+            continue;
+        }
+        singles.retain(|single| !is_of_it(single));
+        events.push(Event {
+            at: from,
+            until: Some(until),
+            kind: EventKind::CollectorAway,
+            words: format!(
+                "none of {} was heard for {}: the collector or its network was away",
+                counted(hosts.len(), "host"),
+                age(length)
+            ),
+            hosts: hosts.into_iter().collect(),
+            subject: None,
+        });
+    }
+    events
 }
 
 /// All that is of one kind.
@@ -318,14 +402,10 @@ impl Single<'_> {
     }
 }
 
-fn event(alike: &[Single<'_>], at: UtcTime, hosts: usize) -> Option<Event> {
+fn event(alike: &[Single<'_>]) -> Option<Event> {
     let first = alike.first()?;
+    let at = alike.iter().map(|single| single.at).min()?;
     let names = tally(alike.iter().map(|single| printable(single.host)));
-    let is_all = names.len() >= HOSTS_MIN && names.len() >= hosts;
-    let kind = match first.kind {
-        EventKind::HostUnheard if is_all => EventKind::CollectorAway,
-        kind => kind,
-    };
     let until = alike.iter().filter_map(|single| single.until).max();
     let who = some_of(names.keys().map(|name| (name.clone(), 1)), NAMED_MAX);
     let (was, has, its) = match names.len() {
@@ -340,17 +420,13 @@ fn event(alike: &[Single<'_>], at: UtcTime, hosts: usize) -> Option<Event> {
     };
     let been = format!("{has} been");
     let subject = &first.subject;
-    let words = match kind {
-        EventKind::CollectorAway => format!(
-            "none of {} {}: the collector or its network was away",
-            counted(names.len(), "host"),
-            lasted("was", "has been", "heard")
-        ),
+    let words = match first.kind {
         EventKind::StorageLost => {
             let what = format!("without {its} storage");
             format!("{who} {}", lasted(was, &been, &what))
         }
-        EventKind::HostUnheard => format!(
+        // That a collector was away is said in words of its own.
+        EventKind::HostUnheard | EventKind::CollectorAway => format!(
             "{who} {}",
             lasted(&format!("{was} not"), &format!("{has} not been"), "heard")
         ),
@@ -370,7 +446,7 @@ fn event(alike: &[Single<'_>], at: UtcTime, hosts: usize) -> Option<Event> {
     Some(Event {
         at,
         until,
-        kind,
+        kind: first.kind,
         hosts: names.into_keys().collect(),
         subject: Some(subject.clone()).filter(|subject| !subject.is_empty()),
         words,
@@ -406,8 +482,12 @@ mod tests {
     /// So many hosts, a and so on, with one gateway.
     fn known(hosts: usize) -> Known<'static> {
         let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
+        let host = KnownHost {
+            gateways: ["10.0.0.1"].into(),
+            heard_at: Some(at(1000.0)),
+        };
         let hosts = names.into_iter().take(hosts);
-        hosts.map(|host| (host, ["10.0.0.1"].into())).collect()
+        hosts.map(|name| (name, host.clone())).collect()
     }
 
     fn told(changes: &[ChangeRow], hosts: usize) -> Vec<String> {
@@ -501,14 +581,11 @@ mod tests {
             words: String::new(),
             evidence: None,
         };
-        let events = happened(
-            (at(100.0), at(1000.0)),
-            &all,
-            [&dead].into_iter(),
-            &known(4),
-        );
+        let mut four = known(4);
+        four.get_mut("d").unwrap().heard_at = dead.since;
+        let events = happened((at(100.0), at(1000.0)), &all, [&dead].into_iter(), &four);
         let kinds: Vec<EventKind> = events.iter().map(|event| event.kind).collect();
-        assert_eq!(kinds, [EventKind::HostUnheard, EventKind::CollectorAway]);
+        assert_eq!(kinds, [EventKind::CollectorAway, EventKind::HostUnheard]);
         let first = change(230.0, "new", ("compute.heartbeat", "new"), 9.0, None);
         assert_eq!(told(&[first], 1), [""; 0]);
     }
@@ -568,19 +645,53 @@ mod tests {
         );
     }
 
-    /// What waited in the collector's buffer while it was stopped makes some hosts be heard again earlier than others.
+    fn unheard(host: &str, from: f64, until: f64) -> ChangeRow {
+        let beat = ("compute.heartbeat", host);
+        change(until, host, beat, 9.0, Some((8.0, from)))
+    }
+
+    /// What waited in the collector's buffer while it was stopped has gaps, and hosts are heard again one after the other.
     #[test]
     fn a_pause_of_the_collector_is_one_event_whenever_each_host_was_heard_again() {
         let hosts = (0_u8..9).zip(["a", "b", "c", "d", "e", "f", "g", "h", "i"]);
-        let changes = hosts.map(|(n, host)| {
-            let (from, until) = (200.0 + f64::from(n % 3), 230.0 + 5.0 * f64::from(n % 4));
-            let beat = ("compute.heartbeat", host);
-            change(until, host, beat, 9.0, Some((8.0, from)))
-        });
-        let mut changes: Vec<ChangeRow> = changes.collect();
+        let mut changes: Vec<ChangeRow> = hosts
+            .flat_map(|(n, host)| {
+                let from = 210.0 + f64::from(n % 3);
+                let until = 260.0 + 5.0 * f64::from(n % 4);
+                [
+                    unheard(host, 190.0 + f64::from(n), 205.0),
+                    unheard(host, from, until),
+                ]
+            })
+            .collect();
+        // What befell one alone, before that and at the same time.
+        changes.extend([unheard("a", 120.0, 140.0), unheard("j", 150.0, 270.0)]);
         changes.sort_by_key(|change| change.since);
-        let away = "none of 9 hosts was heard for 45 s: the collector or its network was away";
-        assert_eq!(told(&changes, 9), [format!("200 {away}")]);
+        // One that is only seen from outside, and one that is new, were not heard either.
+        changes.push(change(
+            900.0,
+            "new",
+            ("compute.heartbeat", "new"),
+            9.0,
+            None,
+        ));
+        let mut known = known(9);
+        let host = known["a"].clone();
+        let outside = KnownHost {
+            heard_at: None,
+            ..host.clone()
+        };
+        known.extend([("j", host.clone()), ("new", host), ("router", outside)]);
+        let events = happened((at(100.0), at(1000.0)), &changes, [].iter(), &known);
+        let words: Vec<&str> = events.iter().map(|event| &*event.words).collect();
+        assert_eq!(
+            words,
+            [
+                "none of 9 hosts was heard for 48 s: the collector or its network was away",
+                "j was not heard for 2 min",
+                "a was not heard for 20 s",
+            ]
+        );
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::problems::problems;
 use super::rows::HostRows;
 use super::text::printable;
 use super::view::{FleetView, HostView, OutsideView, PlacedInstanceView};
-use crate::model::{Fleet, Place, meters};
+use crate::model::{Fleet, Place, may_be_host, meters};
 
 /// What the rows say at their `now`, which is the database's clock as their times of receipt are.
 pub fn view(fleet: &Fleet) -> FleetView {
@@ -137,15 +137,15 @@ fn by_urgency(fleet: &mut FleetView) {
     observers.sort_by_cached_key(|view| (rank(&view.observer), view.observer.clone()));
 }
 
-/// What is known beside states and paths belongs to those that have any.
+/// What hosts say. What is known beside states and paths belongs to those that have any.
 fn by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
     let new = |host| HostRows::new(fleet.now, host);
-    for row in &fleet.states {
+    for row in fleet.states.iter().filter(|row| may_be_host(&row.observer)) {
         let host = row.observer.as_str();
         hosts.entry(host).or_insert_with(|| new(host)).add(row);
     }
-    for row in &fleet.paths {
+    for row in fleet.paths.iter().filter(|row| may_be_host(&row.observer)) {
         let host = row.observer.as_str();
         let rows = hosts.entry(host).or_insert_with(|| new(host));
         rows.paths.push(row);

@@ -11,7 +11,8 @@ pub const CHANGES_MAX: i64 = 50_000;
 /// How much earlier a loss may have begun that is told with its beginning, in seconds: history is kept for so long by default.
 const LOSSES_SECONDS: f64 = 604_800.0;
 
-/// Reads the changes from one moment to another, the oldest first; of one observer if one is named. Before and after them come those by
+/// Reads what came to be known from one moment to another and how instances changed, the oldest first; of one observer if one is named.
+/// What each host said again after a pause would be most of it, and is left out. Before, after and among them come those by
 /// which something was lost or came back, so that what lasted then has its beginning and its end.
 pub(crate) async fn read(
     session: &mut DbSession,
@@ -32,7 +33,9 @@ pub(crate) async fn read(
     ]);
     let text = format!(
         "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
-         WHERE {whose}since >= ? AND (since >= ? AND since < ? OR meter = 'compute.heartbeat' \
+         WHERE {whose}since >= ? AND (since >= ? AND since < ? \
+         AND (before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume) \
+         OR meter = 'compute.heartbeat' \
          OR meter IN ('storage_connectivity', 'hypervisor.connectivity') AND (volume = 0 OR before_volume = 0) \
          OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
          ORDER BY since DESC, id DESC LIMIT ?"

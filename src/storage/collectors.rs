@@ -125,9 +125,11 @@ pub(crate) async fn look(
     let text = "SELECT sent_at, listened_since, listened_until, hosts FROM ha_collector \
          WHERE collector = ?";
     let found: Vec<Signed> = session.ask(operation, text, values![collector]).await?;
+    // What can't be a host, as `may_be_host` has it, may be a test on this machine, and proves nothing of the network.
     let text = "SELECT count(*), max(received_at), min(believed_for) FROM ha_observer \
-         WHERE collector = ? AND observer <> ? AND received_at > \
-         (SELECT max(received_at) FROM ha_observer WHERE collector = ? AND observer <> ?) - ?";
+         WHERE collector = ? AND observer <> ? AND observer NOT LIKE '%@%' AND received_at > \
+         (SELECT max(received_at) FROM ha_observer \
+         WHERE collector = ? AND observer <> ? AND observer NOT LIKE '%@%') - ?";
     let values = values![collector, host, collector, host, HEARD_TOGETHER_MICROS];
     let (hosts, last, patience) = session.ask_one(operation, text, values).await?;
     let patience: Option<i64> = patience;
@@ -263,7 +265,8 @@ async fn orphans(
          JOIN ha_path AS path ON path.observer = who.observer \
          JOIN (SELECT open.path AS path, max(open.received_at) AS heard_at \
          FROM ha_path AS open JOIN ha_observer AS heard ON heard.observer = open.observer \
-         WHERE heard.collector = ? AND heard.observer <> ? GROUP BY open.path) AS mine \
+         WHERE heard.collector = ? AND heard.observer <> ? AND heard.observer NOT LIKE '%@%' \
+         GROUP BY open.path) AS mine \
          ON mine.path = path.path \
          WHERE silent.collector <> ? AND silent.sent_at < ? AND mine.heard_at > silent.sent_at + ? \
          AND path.received_at >= who.received_at - who.believed_for";

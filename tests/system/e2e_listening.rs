@@ -134,8 +134,21 @@ fn a_fleet_that_falls_silent_at_one_moment_is_a_collector_that_hears_nobody() {
     fleet.to[0].wait_for_unready(Daemon::Collector, "none of 3 hosts is heard any more");
     let status = fleet.to[0].host("a").unwrap();
     assert_eq!(status["storage"]["reason"], "collector_deaf");
+    // Somebody on the collector's machine tries whether it gets anything, which says nothing of its network.
+    let test = "send-sample@controller";
+    let mut expected = unheard.to_vec();
+    expected.push((test, "up"));
+    // A gap ends with the first one, and after it everybody has some seconds to speak.
+    for _ in 0..2 {
+        fleet.wait((&[test], 0), &expected, &[]);
+    }
     // Where two speak again, the third one is silent.
-    fleet.wait((&["a", "b"], 0), &[UP[0], UP[1], ("c", "silent")], &["c"]);
+    wait_until("the third one alone to be silent", || {
+        let mut seen = fleet.beat(&["a", "b"], 0);
+        seen.remove(test);
+        let is_so = seen.values().eq(["up", "up", "silent"]);
+        is_so.then_some(()).ok_or(format!("{seen:?}"))
+    });
 }
 
 /// Two collectors on one database, of which the second has this name.
