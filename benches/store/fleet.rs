@@ -28,51 +28,75 @@ fn is_slow(host: usize, round: u64) -> bool {
     round < FULL || (round + host as u64).is_multiple_of(SLOW)
 }
 
+/// What one pollster of a host sees in one look.
+struct Look {
+    /// Seconds until the next one.
+    interval: f64,
+    seen: Vec<(Meter, String, f64)>,
+}
+
 /// What a host says in one round; the heartbeat comes last.
-fn samples(host: usize, round: u64) -> Vec<(Meter, String, f64)> {
+fn looks(host: usize, round: u64) -> Vec<Look> {
     let name = host_name(host);
-    let mut samples = vec![(meters::STORAGE_CONNECTIVITY, name.clone(), 1.0)];
+    let own = |meter: Meter, volume| vec![(meter, name.clone(), volume)];
+    let mut storage = own(meters::STORAGE_CONNECTIVITY, 1.0);
     for gateway in ["192.0.2.1", "192.0.2.2"] {
         let resource = format!("{name}/{gateway}");
-        samples.push((meters::GATEWAY_LOSS_RATIO, resource.clone(), 0.0));
-        samples.push((meters::GATEWAY_RTT, resource.clone(), 0.25));
-        samples.push((meters::GATEWAY_STATUS, resource, 0.0));
+        storage.push((meters::GATEWAY_LOSS_RATIO, resource.clone(), 0.0));
+        storage.push((meters::GATEWAY_RTT, resource.clone(), 0.25));
+        storage.push((meters::GATEWAY_STATUS, resource, 0.0));
     }
-    samples.push((meters::HYPERVISOR_CONNECTIVITY, name.clone(), 1.0));
+    let fast = |seen| Look {
+        interval: 1.0,
+        seen,
+    };
+    let mut looks = vec![
+        fast(storage),
+        fast(own(meters::HYPERVISOR_CONNECTIVITY, 1.0)),
+    ];
     if is_slow(host, round) {
         let instance = |number: usize| format!("{host:08x}-0000-4000-8000-{number:012x}");
         let all = |meter: Meter| (0..INSTANCES).map(move |n| (meter.clone(), instance(n), 1.0));
-        samples.extend(all(meters::INSTANCE_STATE));
-        samples.push((meters::INSTANCE_ROUND, name.clone(), INSTANCES as f64));
-        samples.extend(all(meters::INSTANCE));
-        samples.extend(all(meters::POWER_STATE));
+        let mut seen: Vec<_> = all(meters::INSTANCE_STATE).collect();
+        seen.extend(own(meters::INSTANCE_ROUND, INSTANCES as f64));
+        seen.extend(all(meters::INSTANCE));
+        seen.extend(all(meters::POWER_STATE));
+        looks.push(Look {
+            interval: SLOW as f64,
+            seen,
+        });
     }
-    samples.push((meters::HEARTBEAT, name, 1.0));
-    samples
+    looks.push(fast(own(meters::HEARTBEAT, 1.0)));
+    looks
 }
 
 fn of_host(host: usize, round: u64) -> Vec<Reading> {
     let before: usize = (0..round).map(|round| samples_in(host, round)).sum();
-    let numbered = (before as u64 + 1..).zip(samples(host, round));
+    let began = 1_790_000_000_000_000 + i64::try_from(round).unwrap() * 1_000_000;
+    // Each look takes a millisecond.
+    let looks = (began..).step_by(1000).zip(looks(host, round));
+    let samples = looks.flat_map(|(at, Look { interval, seen })| {
+        let seen = seen.into_iter();
+        seen.map(move |(meter, resource_id, volume)| Sample {
+            meter,
+            volume: Volume::ratio(volume),
+            resource_id,
+            user_id: None,
+            project_id: None,
+            timestamp: UtcTime::from_unix_micros(at),
+            metadata: metadata(host, interval),
+        })
+    });
+    let numbered = (before as u64 + 1..).zip(samples);
     numbered
-        .map(|(seq, (meter, resource_id, volume))| Reading {
+        .map(|(seq, sample)| Reading {
             identity: Identity {
                 observer: host_name(host),
                 epoch: EPOCH,
                 seq,
             },
             message_id: format!("{host:08x}-11a5-11e6-8a5e-{seq:012x}"),
-            sample: Sample {
-                meter,
-                volume: Volume::ratio(volume),
-                resource_id,
-                user_id: None,
-                project_id: None,
-                timestamp: UtcTime::from_unix_micros(
-                    1_790_000_000_000_000 + i64::try_from(round).unwrap() * 1_000_000,
-                ),
-                metadata: metadata(host),
-            },
+            sample,
         })
         .collect()
 }
@@ -85,13 +109,13 @@ fn samples_in(host: usize, round: u64) -> usize {
     }
 }
 
-fn metadata(host: usize) -> Metadata {
+fn metadata(host: usize, interval: f64) -> Metadata {
     let cluster = vec![("cluster".to_owned(), Value::from("rack-7"))];
     Metadata::from([
         ("node".to_owned(), Value::from(host_name(host))),
         ("cluster".to_owned(), Value::from("rack-7")),
         ("user_metadata".to_owned(), Value::Map(cluster)),
-        ("interval".to_owned(), Value::from(1.0)),
+        ("interval".to_owned(), Value::from(interval)),
     ])
 }
 

@@ -46,9 +46,12 @@ const BATCH: usize = 5000;
 /// A small one.
 const BATCH_SMALL: usize = 1000;
 /// Rounds of all hosts in one run.
-const ROUNDS: u64 = 20;
+const ROUNDS: u64 = 40;
+/// What comes before the first of them: all that a host says, and once more what it says each second. Its runs of values
+/// may begin anew with the first, where the one before was too long ago.
+const BEFORE: std::ops::Range<u64> = FULL - 1..FULL + 1;
 /// Runs in turns, of which the median counts.
-const RUNS: usize = 7;
+const RUNS: usize = 5;
 /// One commit a sample is so slow that fewer have to do.
 const SINGLY: usize = 500;
 const BULK_SHARE: f64 = 0.5;
@@ -156,14 +159,14 @@ async fn measure<E: Engine>(mut engine: E, mut wire: Wire) {
     database.close().await;
     engine.keep().await;
     let load = Load {
-        before: received(&rounds(FULL - 1..FULL)),
-        batches: received(&rounds(FULL..FULL + ROUNDS)),
+        before: received(&rounds(BEFORE)),
+        batches: received(&rounds(BEFORE.end..BEFORE.end + ROUNDS)),
     };
     println!(
         "{}: {} samples of {HOSTS} hosts, {} states, medians of {RUNS} runs in turns",
         E::NAME,
         load.batches.len(),
-        load.before.len()
+        received(&rounds(0..1)).len()
     );
     let rate = in_turns(&mut engine, &load, BATCH, Some(&mut wire)).await;
     in_turns(&mut engine, &load, BATCH_SMALL, None).await;

@@ -35,7 +35,8 @@ impl Sqlite {
             .synchronous(SqliteSynchronous::Full)
             .foreign_keys(true)
             .pragma("wal_autocheckpoint", "8192")
-            .pragma("cache_size", "-32768")
+            .pragma("cache_size", "-16384")
+            .pragma("temp_store", "MEMORY")
             .connect()
             .await
             .unwrap()

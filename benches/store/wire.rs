@@ -21,13 +21,13 @@ use super::support::site::{Daemon, Site};
 use super::support::wait_for;
 
 /// Messages that may be on their way to the database: enough to keep it busy, and fewer than one sender may have waiting.
-const IN_FLIGHT: u64 = 12_000;
+const IN_FLIGHT: u64 = 15_000;
 /// How long each load is kept up.
 const LAG_RUN: Duration = Duration::from_secs(15);
 /// The series that counts what is in history.
 const STORED: &str = "ceilometer_ha_readings_total{result=\"stored\"} ";
 /// How often it is looked at what is stored.
-const STORED_EVERY: Duration = Duration::from_millis(20);
+const STORED_EVERY: Duration = Duration::from_millis(50);
 /// How often the state is looked at, to be added to what is measured.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -82,7 +82,7 @@ impl Wire {
         let kept = self.kept;
         self.ask(&format!("DELETE FROM sample WHERE id > {kept}"));
         // Somebody else wrote, so the collector reads anew what it knew.
-        let datagrams = datagrams(&self.next_rounds(1));
+        let datagrams = datagrams(&self.next_rounds(2));
         self.send_all(&datagrams);
         self.wait();
     }

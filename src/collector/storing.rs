@@ -115,14 +115,11 @@ impl BatchWriter {
             sign,
         } = batch;
         let only_here = messages.len() - receipts.len();
-        // It takes a while, in which this thread's other tasks go to another one.
-        let rows = tokio::task::block_in_place(|| self.database.prepare(messages));
-        let messages = rows.messages();
         let mut pause = RETRY_FIRST;
         loop {
             let started = clock::now();
             self.health.readiness().asked(started);
-            let result = self.database.store_prepared(&rows).await;
+            let result = self.database.store(&messages).await;
             self.health.readiness().answered();
             let at = clock::now();
             DURATION.observe(&[], at.saturating_duration_since(started));
@@ -131,7 +128,7 @@ impl BatchWriter {
                     receipts.into_iter().for_each(Receipt::settle);
                     self.signs.are_through(sign);
                     let lag = at.saturating_duration_since(since);
-                    tell(messages, &report, lag, &self.health, at);
+                    tell(&messages, &report, lag, &self.health, at);
                     return Some(report);
                 }
                 Err(error) => self.failed(messages.len(), &error, at),

@@ -1,5 +1,7 @@
 //! Pure. A sample that has an observer and a place in that observer's order.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Sample, Value};
@@ -60,8 +62,8 @@ pub struct Received {
     /// When, by the sender's clock; None when it sent null.
     pub timestamp: Option<super::UtcTime>,
     /// The resource's metadata: a map, order as sent, from every real sender. The original stored
-    /// null, text and lists as well.
-    pub metadata: Value,
+    /// null, text and lists as well. What comes together mostly has the same, and shares it.
+    pub metadata: Arc<Value>,
 }
 
 /// What a message is worth as evidence: only what is proven well enough and live moves state.

@@ -183,7 +183,7 @@ mod tests {
             user_id: None,
             project_id: None,
             timestamp: Some(UtcTime::from_unix_micros(observed * SECOND)),
-            metadata: Value::Null,
+            metadata: Value::Null.into(),
         }
     }
 

@@ -221,7 +221,7 @@ mod tests {
             user_id: None,
             project_id: None,
             timestamp: None,
-            metadata: Value::Null,
+            metadata: Value::Null.into(),
         })
     }
 

@@ -179,7 +179,14 @@ impl UdpReceiver {
                 reader.verify_some();
             }
         }
-        DROPPED.add(&[TRANSPORT], reader.unread.load().count);
+        let datagrams = reader.unread.load().count;
+        if datagrams > 0 {
+            DROPPED.add(&[TRANSPORT], datagrams);
+            tracing::error!(
+                datagrams,
+                "datagrams not read before the time to stop was up"
+            );
+        }
     }
 
     /// The next datagram; None if there is none now.

@@ -464,7 +464,7 @@ mod tests {
             user_id: None,
             project_id: None,
             timestamp: None,
-            metadata: Value::List(vec![Value::Text("x".repeat(padding))]),
+            metadata: Value::List(vec![Value::Text("x".repeat(padding))]).into(),
         }
     }
 

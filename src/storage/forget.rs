@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::about;
 use super::error::StoreError;
+use super::rounds;
 use super::seen::SeqSet;
-use super::session::{Existing, SqlTable, intact, table, values};
-use super::transaction::{RETIRED, Transaction};
+use super::session::{Existing, SqlTable, table, values};
+use super::transaction::{RETIRED, Transaction, seen_of};
 use crate::config::nearest::all_nearest;
 use crate::model::UtcTime;
 
@@ -163,6 +164,16 @@ impl Transaction {
                 age_seconds,
             });
         }
+        // Who looks at a timeline later sees that it had been silent.
+        let text = "INSERT INTO ha_change \
+             (since, observer, meter, resource_id, epoch, seq, volume, before_volume, before_until) \
+             SELECT ?, state.observer, meter, resource_id, beat.epoch, first_seq + round_place, volume, volume, \
+             beat.received_at FROM ha_state AS state JOIN ha_round AS beat \
+             ON beat.observer = state.observer AND beat.round = state.round \
+             WHERE state.observer = ? AND meter = 'compute.heartbeat' AND beat.round = ? \
+             AND beat.received_at < ? - beat.believed_for";
+        let values = values![self.now, host, rounds::BEAT, self.now];
+        self.session.run("forgetting a host", text, values).await?;
         // No copy of what is known now brings it back, by whichever door it comes.
         self.retire(host, |_, last| last).await?;
         self.drop_from("ha_host_key", host).await?;
@@ -264,8 +275,7 @@ impl Transaction {
         let seen: Vec<(i64, Vec<u8>, i64, i64)> = ask.await?;
         let mut lives = BTreeMap::new();
         for (epoch, runs, seen_at, retired_seq) in seen {
-            let subject = format!("{observer} {epoch}");
-            let runs = intact("ha_seen", &subject, SeqSet::decode(&runs))?;
+            let runs = seen_of(observer, epoch, &runs);
             let life = KnownLife {
                 last: i64::try_from(runs.last()).unwrap_or(i64::MAX),
                 seen_at,

@@ -1,14 +1,15 @@
 //! Storing new rows as history: Ceilometer's `sample`, and the `meter`, `resource` and `metadata_*`
 //! rows that it needs and that aren't there yet.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::error::StoreError;
-use super::rows::{self, HistoryRow, ResourceKey, Row};
+use super::memory::ResourceMark;
+use super::rows::{self, ResourceKey, Row};
 use super::session::{Engine, Existing, SqlTable, SqlValue, intact, table, values};
 use super::transaction::Transaction;
-use crate::model::{ReceivedMeter, UtcTime};
+use crate::model::{Received, ReceivedMeter, UtcTime};
 
 /// History itself.
 const SAMPLES: SqlTable = table("sample", "storing samples", Existing::Never);
@@ -21,36 +22,36 @@ pub(crate) const METADATA: [SqlTable; 4] = [
     table("metadata_bool", "storing metadata", Existing::Stays),
 ];
 
-/// A row, and what its history needs.
-type New<'r, 'a> = (&'r Row<'a>, &'r HistoryRow);
+/// A resource that isn't remembered: by what it will be, a message that needs it, its key and its metadata.
+type Unknown<'a> = (ResourceMark, &'a Received, (ResourceKey, Option<Arc<str>>));
 
 impl Transaction {
     /// Stores rows in Ceilometer's tables.
     pub(crate) async fn put_history(&mut self, new: &[&Row<'_>]) -> Result<(), StoreError> {
-        let made = new.iter().map(|row| match row.history {
-            Some(_) => None,
-            None => Some(rows::history_of(row.received)),
-        });
-        let made: Vec<Option<HistoryRow>> = made.collect();
-        let new = new.iter().zip(&made);
-        let new = new.filter_map(|(row, made)| Some((*row, row.history.or(made.as_ref())?)));
-        let new: Vec<New<'_, '_>> = new.collect();
-        for (row, _) in &new {
+        for row in new {
             self.learn_meter(&row.received.meter).await?;
         }
-        self.learn_resources(&new).await?;
+        let marks: Vec<ResourceMark> = new
+            .iter()
+            .map(|row| self.memory.mark(row.received))
+            .collect();
+        self.learn_resources(new, &marks).await?;
         let engine = self.engine;
         let recorded_at: Arc<str> = engine.moment(UtcTime::from_unix_micros(self.now)).into();
-        let mut samples = Vec::with_capacity(new.len());
-        for (row, history) in new {
-            let received = row.received;
-            let (meter, resource) = (&received.meter, &history.resource);
+        let ids = new.iter().zip(&marks).map(|(row, mark)| {
+            let Received {
+                meter, resource_id, ..
+            } = row.received;
             let meter_id = self.memory.meters.get(meter).ok_or(());
-            let resource_id = self.memory.resources.get(&history.digest).ok_or(());
+            let found = self.memory.resources.get(mark).ok_or(());
             let meter_id = *intact("meter", &meter.name, meter_id)?;
-            let resource_id = *intact("resource", &resource.resource_id, resource_id)?;
+            Ok((meter_id, *intact("resource", resource_id, found)?))
+        });
+        let ids: Vec<(i64, i64)> = ids.collect::<Result<_, StoreError>>()?;
+        let samples = new.iter().zip(ids).map(|(row, (meter_id, resource_id))| {
+            let received = row.received;
             let timestamp = received.timestamp.map(|at| engine.moment(at));
-            samples.push(vec![
+            vec![
                 ("meter_id", meter_id.into()),
                 ("resource_id", resource_id.into()),
                 ("volume", received.volume.into()),
@@ -58,8 +59,8 @@ impl Transaction {
                 ("recorded_at", (&recorded_at).into()),
                 ("message_signature", engine.text(&received.signature).into()),
                 ("message_id", engine.text(&received.message_id).into()),
-            ]);
-        }
+            ]
+        });
         self.session.put(&SAMPLES, samples).await
     }
 
@@ -89,13 +90,16 @@ impl Transaction {
         Ok(())
     }
 
-    async fn learn_resources(&mut self, new: &[New<'_, '_>]) -> Result<(), StoreError> {
+    async fn learn_resources(
+        &mut self,
+        new: &[&Row<'_>],
+        marks: &[ResourceMark],
+    ) -> Result<(), StoreError> {
         let engine = self.engine;
-        let (mut unknown, mut keys) = (Vec::new(), HashSet::new());
-        for (row, history) in new {
-            let is_known = self.memory.resources.contains_key(&history.digest);
-            if !is_known && keys.insert(history.digest) {
-                unknown.push((*row, *history));
+        let (mut unknown, mut seen) = (Vec::new(), HashSet::new());
+        for (row, mark) in new.iter().zip(marks) {
+            if !self.memory.resources.contains_key(mark) && seen.insert(*mark) {
+                unknown.push((*mark, row.received, rows::resource_of(row.received)));
             }
         }
         // The index finds the resource. With a unary plus SQLite chooses no other one, and MySQL's collation is
@@ -108,44 +112,51 @@ impl Transaction {
         let same: Vec<String> = columns.split(' ').map(same).collect();
         let same = same.join(" AND ");
         let question = format!("min(internal_id) FROM resource WHERE resource_id = ? AND {same}");
-        let key = |(_, history): &New<'_, '_>| {
-            let mut values = key_values(&history.resource, engine);
+        let key = |(_, _, (key, _)): &Unknown<'_>| {
+            let mut values = key_values(key, engine);
             values.extend(values.first().cloned());
             values
         };
         let operation = "looking for resources";
         let ask = self.session.ask_each(operation, &question, &unknown, key);
-        let found: Vec<(&New<'_, '_>, Option<i64>)> = ask.await?;
+        let found: Vec<(&Unknown<'_>, Option<i64>)> = ask.await?;
         let found = found.into_iter();
-        let found = found.filter_map(|((_, history), id)| Some((history.digest, id?)));
+        let found = found.filter_map(|((mark, ..), id)| Some((*mark, id?)));
         self.memory.resources.extend(found);
         self.put_resources(&unknown).await
     }
 
     /// Makes the resources that aren't there.
-    async fn put_resources(&mut self, unknown: &[New<'_, '_>]) -> Result<(), StoreError> {
+    async fn put_resources(&mut self, unknown: &[Unknown<'_>]) -> Result<(), StoreError> {
         let engine = self.engine;
-        let mut metadata = Vec::new();
-        for (row, history) in unknown {
-            if self.memory.resources.contains_key(&history.digest) {
+        let (mut made, mut metadata) = (HashMap::new(), Vec::new());
+        for (mark, received, (key, text)) in unknown {
+            if self.memory.resources.contains_key(mark) {
                 continue;
             }
-            let mut values = key_values(&history.resource, engine);
-            values.push(history.metadata_json.as_ref().into());
-            let text = "INSERT INTO resource \
-                 (resource_id, user_id, project_id, source_id, metadata_hash, resource_metadata) \
-                 VALUES (?,?,?,?,?,?)";
-            let put = self.session.run("storing a resource", text, values);
-            let id = put.await?.last_id;
-            self.memory.resources.insert(history.digest, id);
-            for (table, key, value) in rows::flatten(&row.received.metadata, engine) {
-                let (id, key) = (("id", id.into()), ("meta_key", key.into()));
-                metadata.push((table, vec![id, key, ("value", value)]));
-            }
+            let id = match made.get(key) {
+                Some(id) => *id,
+                None => {
+                    let mut values = key_values(key, engine);
+                    values.push(text.as_ref().into());
+                    let text = "INSERT INTO resource \
+                         (resource_id, user_id, project_id, source_id, metadata_hash, resource_metadata) \
+                         VALUES (?,?,?,?,?,?)";
+                    let put = self.session.run("storing a resource", text, values);
+                    let id = put.await?.last_id;
+                    for (table, key, value) in rows::flatten(&received.metadata, engine) {
+                        let (id, key) = (("id", id.into()), ("meta_key", key.into()));
+                        metadata.push((table, vec![id, key, ("value", value)]));
+                    }
+                    made.insert(key, id);
+                    id
+                }
+            };
+            self.memory.resources.insert(*mark, id);
         }
         for table in &METADATA {
             let of_it = metadata.extract_if(.., |(name, _)| *name == table.name);
-            let rows = of_it.map(|(_, row)| row).collect();
+            let rows = of_it.map(|(_, row)| row);
             self.session.put(table, rows).await?;
         }
         Ok(())

@@ -1,14 +1,14 @@
 //! Pure. What the writer remembers from batch to batch, so that it needn't ask the database again.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::hash::Hash;
+use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::Arc;
 
 use super::identity::ObserverLife;
 use super::plan::{EpochWindow, HeardPaths, KnownState, StateKey};
 use super::rounds::{BEAT, SharedRound};
-use super::rows::ResourceDigest;
-use crate::model::ReceivedMeter;
+use super::rows::ResourceOf;
+use crate::model::{Received, ReceivedMeter};
 
 /// How many bytes may be remembered, roughly: the states and ids of ten thousand hosts with two gateways and twenty
 /// instances each, and what was seen of them. When it is full it is emptied, which costs a query for each thing that comes
@@ -29,7 +29,9 @@ pub(crate) struct Memory {
     /// Ids of meters.
     pub(crate) meters: HashMap<ReceivedMeter, i64>,
     /// Ids of resources.
-    pub(crate) resources: HashMap<ResourceDigest, i64>,
+    pub(crate) resources: HashMap<ResourceMark, i64>,
+    /// What these are marked with.
+    marking: RandomState,
     /// How many messages are in quarantine has been counted.
     pub(crate) knows_quarantine: bool,
     /// When it was last written that a host proved itself by a key: host, number.
@@ -43,6 +45,10 @@ pub(crate) struct Memory {
     bytes: usize,
 }
 
+/// A hash of what a row of `resource` is made of. Nobody can make two alike who doesn't know its key; by chance that happens
+/// to one in ten million collectors that remember a million.
+pub(crate) type ResourceMark = u64;
+
 /// What is known of one observer.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
@@ -52,7 +58,7 @@ pub(crate) struct Observer {
     pub(crate) paths: HashSet<String>,
     /// Its epochs.
     pub(crate) windows: HashMap<i64, EpochWindow>,
-    /// What its states show, in the order of their names.
+    /// What its states show, in the order of their names: those of one resource stand together.
     states: Vec<(StateName, KnownState)>,
     /// The rounds that some of them share.
     pub(crate) rounds: HashMap<i64, SharedRound>,
@@ -63,8 +69,8 @@ pub(crate) struct Observer {
 /// What a state of an observer is about.
 #[derive(Debug)]
 struct StateName {
+    resource: Arc<str>,
     meter: Arc<str>,
-    resource: Box<str>,
 }
 
 impl Observer {
@@ -98,8 +104,8 @@ impl Observer {
     /// Where a state is, or would be.
     fn find(&self, key: StateKey<'_>) -> Result<usize, usize> {
         self.states.binary_search_by(|(name, _)| {
-            let about = (&*name.meter, &*name.resource);
-            about.cmp(&(key.meter, key.resource_id))
+            let about = (&*name.resource, &*name.meter);
+            about.cmp(&(key.resource_id, key.meter))
         })
     }
 }
@@ -124,6 +130,11 @@ impl Memory {
         }
     }
 
+    /// By what the resource of a message is remembered.
+    pub(crate) fn mark(&self, received: &Received) -> ResourceMark {
+        self.marking.hash_one(ResourceOf(received))
+    }
+
     /// What is known of an observer.
     pub(crate) fn observer(&self, observer: &str) -> Option<&Observer> {
         self.observers.get(observer)
@@ -141,6 +152,7 @@ impl Memory {
 
     /// Remembers what a state shows.
     pub(crate) fn set_state(&mut self, key: StateKey<'_>, mut state: KnownState) {
+        state.paths = once(&mut self.paths, &*state.paths);
         if let Some(known) = self.observers.get_mut(key.observer)
             && let Ok(at) = known.find(key)
             && let Some((_, known)) = known.states.get_mut(at)
@@ -148,13 +160,14 @@ impl Memory {
             *known = state;
             return;
         }
-        state.paths = once(&mut self.paths, &*state.paths);
-        let name = StateName {
-            meter: once(&mut self.meter_names, key.meter),
-            resource: key.resource_id.into(),
-        };
+        let meter = once(&mut self.meter_names, key.meter);
         let known = self.observer_mut(key.observer);
         let at = known.find(key).unwrap_or_else(|at| at);
+        let beside = known.states.get(at.saturating_sub(1)..).unwrap_or_default();
+        let mut beside = beside.iter().take(2).map(|(name, _)| &name.resource);
+        let resource = beside.find(|it| ***it == *key.resource_id).cloned();
+        let resource = resource.unwrap_or_else(|| key.resource_id.into());
+        let name = StateName { resource, meter };
         if known.states.len() == known.states.capacity() {
             // Most hosts have a dozen: doubling would leave half of the room empty.
             known.states.reserve_exact(known.states.len() / 4 + 2);

@@ -3,9 +3,9 @@
 //! [`Database`] is the door. What becomes of a batch reads from top to bottom:
 //!
 //! ```text
-//! rows ─► writer ─► transaction ─► plan ─► history, present, quarantine ─► session
-//! checks  a batch,   its steps     what is   the rows of each table          statements of
-//!         or parts                 new, and                                  either engine
+//! writer ─► transaction ─► rows ─► plan ─► history, present, quarantine ─► session
+//! a batch,   its steps     checks  what is   the rows of each table          statements of
+//! or parts                         new, and                                  either engine
 //!                                  what moves
 //! ```
 //!
@@ -49,6 +49,7 @@ mod transaction;
 mod view;
 mod writer;
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -72,7 +73,7 @@ pub use gnocchi::StoredSample;
 pub use host_keys::{HostKeyUse, users as key_users};
 pub use report::StoreReport;
 pub use retention::{Expired, Reach, Sweep};
-pub use rows::{HeldBack, Prepared, RowRefusal};
+pub use rows::{HeldBack, RowRefusal};
 pub use schema::DatabaseInfo;
 pub use search::{Resources, Samples};
 
@@ -227,20 +228,9 @@ impl Database {
     ///
     /// Storing a batch again, after an error or because it came twice, changes nothing. What it
     /// stored is visible to every other connection when it returns.
-    pub async fn store(&self, batch: &[Received]) -> Result<StoreReport, StoreError> {
-        let messages = batch.iter().cloned().map(Arc::new).collect();
-        self.store_prepared(&self.prepare(messages)).await
-    }
-
-    /// Works out what storing a batch needs. It may take a while, on a thread that has the time.
-    pub fn prepare(&self, messages: Vec<Arc<Received>>) -> Prepared {
-        let is_thinned = self.history().interval != Some(Duration::ZERO);
-        Prepared::new(messages, is_thinned)
-    }
-
-    /// The same for a batch whose rows were worked out while something else was being stored.
-    pub async fn store_prepared(&self, batch: &Prepared) -> Result<StoreReport, StoreError> {
-        self.writer()?.await.store(batch).await
+    pub async fn store<M: Borrow<Received>>(&self, batch: &[M]) -> Result<StoreReport, StoreError> {
+        let messages: Vec<&Received> = batch.iter().map(M::borrow).collect();
+        self.writer()?.await.store(&messages).await
     }
 
     /// Moves the states of these readings as far as they are new and newer, ahead of their history:
@@ -325,8 +315,8 @@ impl Database {
         by_reader!(self, |session| fleet::states_of(session, observer))
     }
 
-    /// What changed from one moment to another, the oldest first; of one observer if one is named. Of more than
-    /// [`CHANGES_MAX`] the newest.
+    /// What changed from one moment to another, as far as a timeline tells it, the oldest first; of one observer if one is
+    /// named. Of more than [`CHANGES_MAX`] the newest.
     pub async fn changes(
         &self,
         stretch: (UtcTime, UtcTime),

@@ -31,7 +31,7 @@ impl Transaction {
                 ("reason", one.reason.as_deref().into()),
             ]
         };
-        let rows = notifications.iter().map(row).collect();
+        let rows = notifications.iter().map(row);
         self.session.put(&NOTIFICATIONS, rows).await
     }
 }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use super::rows::{self, HeldBack, Ours, ReadingOrder, Row, RowRefusal};
 use super::run::ValueRun;
 use super::seen::{MAX_GAPS, SeqSet};
-use super::thinning::Thinning;
+use super::thinning::{NewestSample, Thinning};
 use crate::model::meters;
 
 /// How many paths one reading, and one observer, are remembered by. A deployment has two or three
@@ -75,7 +75,7 @@ pub(crate) fn sort_out<'a>(
                     continue;
                 };
                 if ours.order.seq <= window.retired_seq {
-                    row.held_back = row.held_back.or(Some(HeldBack::Retired));
+                    row.held_back = Some(HeldBack::Retired);
                 }
                 window.seen.insert(ours.order.seq.unsigned_abs())
             }
@@ -119,8 +119,8 @@ pub(crate) struct KnownState {
     pub(crate) run: ValueRun,
     /// The paths by which that reading was heard.
     pub(crate) paths: HeardPaths,
-    /// When the newest of its readings that history has was taken, by the observer's clock.
-    pub(crate) history_at: Option<i64>,
+    /// The newest of its readings that history has.
+    pub(crate) in_history: Option<NewestSample>,
     /// Where it stands in a round whose row does for it.
     pub(crate) place: Option<RoundPlace>,
     /// A hash of what else its own row holds; 0 if that isn't known.
@@ -147,8 +147,8 @@ impl KnownState {
             Some(before) => before.run.after(ours),
             None => ValueRun::of(ours),
         };
-        let (history_at, place) = match &before {
-            Some(before) => (before.history_at, before.place),
+        let (in_history, place) = match &before {
+            Some(before) => (before.in_history, before.place),
             None => (None, None),
         };
         // Mostly the paths are the same as before, and are kept.
@@ -158,7 +158,7 @@ impl KnownState {
         KnownState {
             run,
             paths: paths.unwrap_or_else(|| path.into_iter().cloned().collect()),
-            history_at,
+            in_history,
             place,
             tags: rows::tags(row.received),
         }
@@ -167,22 +167,37 @@ impl KnownState {
 
 /// The readings of a batch about one state, in the batch's order; those that are new before the duplicates.
 #[derive(Debug, Default)]
-pub(crate) struct Readings<'r, 'a>(Vec<(&'r Row<'a>, Ours<'a>, bool)>);
+pub(crate) struct Readings<'r, 'a>(Vec<(&'r Row<'a>, Ours<'a>, Role)>);
 
-/// The readings that may move states, by what they are about.
+/// What a reading may do to its state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// Move it.
+    New,
+    /// Tell of a further path.
+    Duplicate,
+    /// Be its history: it waited somewhere, and the state came before, by a way of its own.
+    Backlog,
+}
+
+/// The readings that have to do with states, by what they are about.
 pub(crate) fn by_state<'r, 'a>(sorted: &'r Sorted<'a>) -> BTreeMap<StateKey<'a>, Readings<'r, 'a>> {
-    let new = sorted.new.iter().map(|row| (row, true));
-    let all = new.chain(sorted.duplicates.iter().map(|row| (row, false)));
+    let new = sorted.new.iter().map(|row| match row.held_back {
+        Some(HeldBack::Backlog) => (row, row.ours, Role::Backlog),
+        _ => (row, row.live(), Role::New),
+    });
+    let duplicates = sorted.duplicates.iter();
+    let all = new.chain(duplicates.map(|row| (row, row.live(), Role::Duplicate)));
     let mut by_state: BTreeMap<StateKey<'a>, Readings<'r, 'a>> = BTreeMap::new();
-    for (row, is_new) in all {
-        if let Some(ours) = row.live() {
+    for (row, ours, role) in all {
+        if let Some(ours) = ours {
             let key = StateKey {
                 observer: ours.observer,
                 meter: &row.received.meter.name,
                 resource_id: &row.received.resource_id,
             };
             let readings = by_state.entry(key).or_default();
-            readings.0.push((row, ours, is_new));
+            readings.0.push((row, ours, role));
         }
     }
     by_state
@@ -190,7 +205,8 @@ pub(crate) fn by_state<'r, 'a>(sorted: &'r Sorted<'a>) -> BTreeMap<StateKey<'a>,
 
 /// How many readings of a transaction go into history of which the next one would do as well, and fewer if it has more
 /// readings than this: then others wait. A fleet that is new has a hundred thousand states, whose first samples would keep
-/// the present waiting for seconds.
+/// the present waiting for seconds. But there is always room for twice what such readings need in the long run, so that
+/// those who wait get their turn.
 const HISTORY_ROOM: usize = 1000;
 
 /// What history gets of a batch.
@@ -203,11 +219,17 @@ pub(crate) struct HistoryPart {
 }
 
 impl HistoryPart {
-    /// Of a transaction with so many readings.
-    pub(crate) fn of(readings: usize) -> Self {
+    /// Of a transaction with these readings.
+    pub(crate) fn of(readings: &[Row<'_>], thinning: Thinning) -> Self {
+        let share = |row: &Row<'_>| {
+            let ours = row.ours.as_ref()?;
+            Some(thinning.of_a_thousand(&row.received.meter.name, ours))
+        };
+        let needed = readings.iter().filter_map(share).sum::<usize>() / 1000;
+        let room = HISTORY_ROOM * HISTORY_ROOM / readings.len().max(HISTORY_ROOM);
         HistoryPart {
             rows: BTreeSet::new(),
-            room: HISTORY_ROOM * HISTORY_ROOM / readings.max(HISTORY_ROOM),
+            room: room.max(2 * needed),
         }
     }
 }
@@ -218,7 +240,7 @@ pub(crate) struct StateChange<'r, 'a> {
     /// What it holds then.
     pub(crate) state: KnownState,
     /// The message by which its row is written anew; None if the row stays, and its value has just held for a shorter
-    /// time than was thought.
+    /// time than was thought, or history got a reading of it.
     pub(crate) shown: Option<(&'r Row<'a>, Ours<'a>)>,
     /// Whether it shows a newer reading.
     pub(crate) is_moved: bool,
@@ -231,7 +253,7 @@ impl<'r, 'a> Readings<'r, 'a> {
     pub(crate) fn late(&self, held: Option<&KnownState>) -> usize {
         let mut newest = held.map(|held| held.run.order);
         let mut late = 0;
-        for (_, ours, _) in self.0.iter().filter(|(.., is_new)| *is_new) {
+        for (_, ours, _) in self.0.iter().filter(|(.., it)| *it == Role::New) {
             late += usize::from(newest > Some(ours.order));
             newest = newest.max(Some(ours.order));
         }
@@ -249,7 +271,7 @@ impl<'r, 'a> Readings<'r, 'a> {
         self.0.sort_by_key(|(_, ours, _)| ours.order);
         let mut state = held.cloned();
         let (mut shown, mut is_moved, mut changes) = (None, false, Vec::new());
-        for (row, ours, is_new) in self.0 {
+        for (row, ours, role) in self.0 {
             let meter = row.received.meter.name.as_str();
             let path = row.received.path.as_ref();
             let order = match &state {
@@ -257,10 +279,18 @@ impl<'r, 'a> Readings<'r, 'a> {
                 None => Ordering::Greater,
             };
             match (order, &mut state) {
-                (Ordering::Greater, before) if is_new => {
+                _ if role == Role::Backlog => {}
+                (Ordering::Greater, before) if role == Role::New => {
                     let was = before.as_ref().map(|before| before.run);
-                    let moved = KnownState::moved(before.take(), row, &ours);
+                    let mut moved = KnownState::moved(before.take(), row, &ours);
                     let is_unseen = was.is_none_or(|was| was.is_overdue(&ours));
+                    let is_before = |it: NewestSample| it.at > ours.observed_at.unix_micros();
+                    if meter == meters::INSTANCE_STATE.name
+                        && (is_unseen || moved.in_history.is_some_and(is_before))
+                    {
+                        // It came back, or its host's clock was set back: history begins anew.
+                        moved.in_history = None;
+                    }
                     if moved.run.began == ours.order && (is_unseen || meters::is_state(meter)) {
                         changes.push((ours, was));
                     }
@@ -278,12 +308,19 @@ impl<'r, 'a> Readings<'r, 'a> {
                 (Ordering::Less, Some(state)) => state.run = state.run.despite(&ours),
                 _ => {}
             }
-            if let Some(state) = state.as_mut().filter(|_| is_new) {
-                let is_change = state.run.began == ours.order;
-                let (newest, room) = (&mut state.history_at, &mut history.room);
-                if thinning.takes(meter, &ours, newest, is_change, room) {
-                    history.rows.insert(row.index);
-                }
+            let mut unlimited = usize::MAX;
+            let room = match role {
+                Role::Duplicate => continue,
+                Role::New => &mut history.room,
+                // The next one may be of another time.
+                Role::Backlog => &mut unlimited,
+            };
+            let is_taken = match &mut state {
+                Some(state) => thinning.takes(meter, &ours, &mut state.in_history, room),
+                None => thinning.takes_by_time(meter, &ours),
+            };
+            if is_taken {
+                history.rows.insert(row.index);
             }
         }
         let state = state.filter(|state| shown.is_some() || held != Some(state))?;

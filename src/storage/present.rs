@@ -12,11 +12,10 @@ use super::plan::{
 };
 use super::report::StoreReport;
 use super::rounds::{self, InRound, Moved, SharedRound};
-use super::rows::{self, Ours, ReadingOrder, Row};
+use super::rows::{Ours, ReadingOrder, Row};
 use super::run::ValueRun;
-use super::session::{
-    Existing, FromRow, SqlColumn, SqlRow, SqlTable, SqlValue, intact, table, values,
-};
+use super::session::{Existing, FromRow, SqlColumn, SqlRow, SqlTable, table, values};
+use super::thinning::NewestSample;
 use super::transaction::Transaction;
 use crate::model::{Proof, UtcTime, meters};
 
@@ -36,6 +35,16 @@ pub(super) const CONFIRM: (&str, &str) = (
     "confirmed_at = wanted.at",
     "ha_state.observer = wanted.who AND +ha_state.meter = 'instance.state' \
      AND ha_state.epoch = wanted.life AND ha_state.seq BETWEEN wanted.first AND wanted.last",
+);
+
+/// States of which history got a reading that changes nothing else: they had been stored ahead of it.
+const SAMPLED: SqlTable = table("ha_state", "noting what history has", Existing::Never);
+
+/// What becomes of their rows, and which these are.
+pub(super) const SAMPLE: (&str, &str) = (
+    "history_at = wanted.at, history_volume = wanted.said",
+    "ha_state.observer = wanted.who AND ha_state.meter = wanted.what \
+     AND ha_state.resource_id = wanted.about",
 );
 
 /// When states that come together were last seen.
@@ -119,8 +128,12 @@ impl Transaction {
             .await?;
         let mut changes = StateChanges {
             by_state: Vec::new(),
-            history: HistoryPart::of(sorted.new.len()),
+            history: HistoryPart::of(&sorted.new, self.thinning),
         };
+        let mut by_state: Vec<_> = by_state.into_iter().collect();
+        // Where history has no room for all, each time others come first.
+        let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
+        by_state.rotate_left(first);
         for (key, readings) in by_state {
             let held = self.memory.state(key);
             report.late += readings.late(held);
@@ -130,6 +143,7 @@ impl Transaction {
                 changes.by_state.push((key, change));
             }
         }
+        changes.by_state.sort_by_key(|(key, _)| *key);
         Ok(changes)
     }
 
@@ -154,7 +168,8 @@ impl Transaction {
             known.rounds.insert(number, round);
         }
         let columns = "meter, resource_id, epoch, seq, volume, since, since_epoch, since_seq, rounds, \
-             received_at, paths, history_at, round, round_place, round_before, tags";
+             received_at, paths, history_at, history_volume, round, \
+             round_place, round_before, tags";
         let find = self.session.find(&STATES, columns, &unread, of_observer);
         let found: Vec<(&&str, OwnRow)> = find.await?;
         for (observer, own) in found {
@@ -178,7 +193,7 @@ impl Transaction {
     /// Moves states to their newest readings, and notes what changed.
     async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
         let mut in_rounds = self.put_shared_rounds(&changes.by_state).await?;
-        let (mut states, mut changed) = (Vec::new(), Vec::new());
+        let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
         for (index, (key, change)) in changes.by_state.into_iter().enumerate() {
             changed.extend(change.changes.iter().map(|change| change_row(key, change)));
             let mut state = change.state;
@@ -199,6 +214,15 @@ impl Transaction {
                             .await?;
                     }
                 }
+                None if self.memory.state(key).is_some_and(|it| it.run == state.run) => {
+                    sampled.push(vec![
+                        ("who", key.observer.into()),
+                        ("what", key.meter.into()),
+                        ("about", key.resource_id.into()),
+                        ("at", state.in_history.map(|it| it.at).into()),
+                        ("said", state.in_history.map(|it| it.volume).into()),
+                    ]);
+                }
                 // Its value has held for a shorter time than was thought.
                 None => {
                     self.settle(key, &state).await?;
@@ -208,6 +232,7 @@ impl Transaction {
             self.memory.set_state(key, state);
         }
         self.session.put(&CHANGES, changed).await?;
+        self.session.change(&SAMPLED, SAMPLE, sampled).await?;
         self.session.put(&STATES, states).await
     }
 
@@ -270,7 +295,7 @@ impl Transaction {
         let KnownState {
             run,
             paths,
-            history_at,
+            in_history,
             place,
             tags: _,
         } = state;
@@ -281,7 +306,7 @@ impl Transaction {
             (round.order(at.place) == run.order).then_some(round)
         });
         let text = "UPDATE ha_state SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
-             rounds = ?, received_at = ?, paths = ?, history_at = ?, round = NULL, \
+             rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
              observed_at = coalesce(?, observed_at), believed_for = coalesce(?, believed_for) \
              WHERE observer = ? AND meter = ? AND resource_id = ?";
         let values = values![
@@ -294,7 +319,8 @@ impl Transaction {
             run.rounds,
             run.received_at,
             json::write_texts(&**paths),
-            *history_at,
+            in_history.map(|it| it.at),
+            in_history.map(|it| it.volume),
             round.map(|round| round.observed_at),
             round.map(|round| round.believed_for),
             observer,
@@ -383,7 +409,6 @@ impl Transaction {
                 ("received_at", ours.received_at.into()),
             ]
         });
-        let rows = rows.collect();
         self.session.put(&PATHS, rows).await?;
         let mut new = Vec::new();
         for (observer, path) in newest.into_keys() {
@@ -504,7 +529,7 @@ fn state_row(
     KnownState {
         run,
         paths,
-        history_at,
+        in_history,
         place,
         tags,
     }: &KnownState,
@@ -513,6 +538,7 @@ fn state_row(
         Proof::SharedSecret => "shared_secret",
         Proof::HostKey(_) => "host_key",
     };
+    let metadata = row.received.metadata.as_map().unwrap_or_default();
     vec![
         ("observer", ours.observer.into()),
         ("meter", (&row.received.meter.name).into()),
@@ -527,14 +553,18 @@ fn state_row(
         ("observed_at", ours.observed_at.unix_micros().into()),
         ("received_at", run.received_at.into()),
         ("believed_for", ours.believed_for.into()),
-        ("history_at", (*history_at).into()),
+        ("history_at", in_history.map(|it| it.at).into()),
+        ("history_volume", in_history.map(|it| it.volume).into()),
         ("round", place.map(|at| at.round).into()),
         ("round_place", place.map(|at| at.place).into()),
         ("round_before", place.map(|at| at.before).into()),
         ("tags", tags.cast_signed().into()),
         ("quality", quality.into()),
         ("cluster", row.cluster().into()),
-        ("metadata", state_metadata(row)),
+        (
+            "metadata",
+            json::write_map(metadata, NonFinite::AsNull).into(),
+        ),
         ("paths", json::write_texts(&**paths).into()),
     ]
 }
@@ -553,19 +583,6 @@ fn change_row(key: StateKey<'_>, (ours, before): &(Ours<'_>, Option<ValueRun>)) 
     ]
 }
 
-/// A state's metadata: the text that `resource` has, unless that isn't what every reader of JSON
-/// understands, or no map.
-fn state_metadata(row: &Row<'_>) -> SqlValue {
-    let metadata = &row.received.metadata;
-    let text = row
-        .history
-        .and_then(|history| history.metadata_json.as_ref());
-    match text.filter(|_| metadata.as_map().is_some() && rows::is_finite(metadata)) {
-        Some(text) => text.into(),
-        None => json::write_map(metadata.as_map().unwrap_or_default(), NonFinite::AsNull).into(),
-    }
-}
-
 /// A state's meter, resource and what its own row says.
 struct OwnRow(String, String, KnownState);
 
@@ -581,8 +598,11 @@ impl FromRow for OwnRow {
             received_at: row.read()?,
         };
         let paths: String = row.read()?;
-        let paths = intact("ha_state", &resource_id, json::read_texts(&paths))?;
-        let history_at = row.read()?;
+        let paths = json::read_texts(&paths);
+        let in_history = match (row.read()?, row.read()?) {
+            (Some(at), Some(volume)) => Some(NewestSample { at, volume }),
+            _ => None,
+        };
         let place: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
         let place = match place {
             [Some(round), Some(place), Some(before)] => Some(RoundPlace {
@@ -593,12 +613,15 @@ impl FromRow for OwnRow {
             }),
             _ => None,
         };
+        let tags: Option<i64> = row.read()?;
+        // A damaged row is written anew, as one is of which the tags aren't known.
+        let tags = tags.filter(|_| paths.is_ok());
         let state = KnownState {
             run,
-            paths: paths.into_iter().collect(),
-            history_at,
+            paths: paths.unwrap_or_default().into_iter().collect(),
+            in_history,
             place,
-            tags: row.read::<Option<i64>>()?.unwrap_or(0).cast_unsigned(),
+            tags: tags.unwrap_or(0).cast_unsigned(),
         };
         Ok(OwnRow(meter, resource_id, state))
     }
@@ -609,23 +632,19 @@ struct NumberedRound(i64, SharedRound);
 
 impl FromRow for NumberedRound {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        const TABLE: &str = SHARED_ROUNDS.name;
         let number: i64 = row.read()?;
-        let subject = number.to_string();
         let round = SharedRound {
             first: ReadingOrder::from_row(row)?,
             observed_at: row.read()?,
             received_at: row.read()?,
             believed_for: row.read()?,
             count: row.read()?,
-            paths: intact(TABLE, &subject, json::read_texts(&row.read::<String>()?))?
+            // What is damaged is written anew with the next round.
+            paths: json::read_texts(&row.read::<String>()?)
+                .unwrap_or_default()
                 .into_iter()
                 .collect(),
-            volumes: intact(
-                TABLE,
-                &subject,
-                serde_json::from_str(&row.read::<String>()?),
-            )?,
+            volumes: serde_json::from_str(&row.read::<String>()?).unwrap_or_default(),
         };
         Ok(NumberedRound(number, round))
     }

@@ -4,10 +4,10 @@ use super::error::StoreError;
 use super::parts::BatchPart;
 use super::refused::quarantine_row;
 use super::report::StoreReport;
-use super::rows::{Prepared, RowRefusal};
+use super::rows::RowRefusal;
 use super::session::{DbSession, Existing, FromRow, SqlRow, SqlTable, table, values};
 use super::transaction::Transaction;
-use crate::model::{Quarantined, QuarantinedMessage, UtcTime};
+use crate::model::{Quarantined, QuarantinedMessage, Received, UtcTime};
 
 /// How many messages are kept aside. Someone is to look at them, and a sender gone wrong repeats
 /// itself; when there are more the oldest go, and are counted.
@@ -24,14 +24,14 @@ impl Transaction {
     /// Puts aside what was refused of a part of a batch, by index within that.
     pub(crate) async fn put_aside(
         &mut self,
-        batch: &Prepared,
+        batch: &[&Received],
         part: &BatchPart,
         refused: &[(usize, RowRefusal)],
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
         let mut rows = Vec::new();
         for (index, reason) in refused {
-            if let Some(received) = batch.messages().get(part.range.start + index)
+            if let Some(received) = batch.get(part.range.start + index)
                 && *reason != RowRefusal::AboutProvenHost
             {
                 let detail = part.condemned.as_deref().unwrap_or(reason.words());

@@ -92,7 +92,7 @@ fn json_of(received: &Received) -> String {
         ("user_id", optional(user_id)),
         ("project_id", optional(project_id)),
         ("timestamp", optional(&timestamp.map(|at| at.to_string()))),
-        ("resource_metadata", metadata.clone()),
+        ("resource_metadata", Value::clone(metadata)),
         ("ha_path", optional(path)),
     ];
     if let Some(Identity {
@@ -164,7 +164,7 @@ mod tests {
             user_id: None,
             project_id: None,
             timestamp: Some(UtcTime::from_unix_micros(0)),
-            metadata,
+            metadata: metadata.into(),
         }
     }
 

@@ -74,7 +74,7 @@ impl SharedRound {
             && state.ours.believed_for == self.believed_for
             && state.after.paths == self.paths
             && state.after.tags == before.tags
-            && state.after.history_at == before.history_at;
+            && state.after.in_history == before.in_history;
         if does && !goes_on {
             self.volumes.insert(at.place, run.volume);
         }

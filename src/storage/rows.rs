@@ -2,12 +2,10 @@
 //! `sample` and `metadata_*` as its own collector would fill them, and what our tables need beside.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use md5::{Digest, Md5};
-use sha2::Sha256;
 
 use super::json::{self, NonFinite};
 use super::session::{Engine, SqlValue};
@@ -86,8 +84,6 @@ pub(crate) struct Row<'a> {
     pub(crate) ours: Option<Ours<'a>>,
     /// Why it moves no state, if it is one of ours and mayn't.
     pub(crate) held_back: Option<HeldBack>,
-    /// What its history needs beside, if that was worked out already.
-    pub(crate) history: Option<&'a HistoryRow>,
 }
 
 impl<'a> Row<'a> {
@@ -128,64 +124,23 @@ impl HeldBack {
     }
 }
 
-/// A batch with what its rows need that costs time to work out, made before the database is asked.
-#[derive(Debug)]
-pub struct Prepared {
-    messages: Vec<Arc<Received>>,
-    history: Vec<Result<Option<HistoryRow>, RowRefusal>>,
-}
-
-/// What history needs of a message.
-#[derive(Debug)]
-pub(crate) struct HistoryRow {
-    /// Its row in `resource`.
-    pub(crate) resource: ResourceKey,
-    /// By what that is remembered.
-    pub(crate) digest: ResourceDigest,
-    /// `resource.resource_metadata`; None where the sender's was Python's None.
-    pub(crate) metadata_json: Option<Arc<str>>,
-}
-
-impl Prepared {
-    /// Checks messages and works their rows out. Takes some microseconds for each. Where history gets few of them, it is left
-    /// for later what it needs of those that come often.
-    pub fn new(messages: Vec<Arc<Received>>, is_thinned: bool) -> Self {
-        let prepare = |message: &Arc<Received>| {
-            check(message)?;
-            let is_left = is_thinned && message.identity.is_some();
-            Ok((!is_left).then(|| history_of(message)))
-        };
-        let history = messages.iter().map(prepare).collect();
-        Prepared { messages, history }
-    }
-
-    /// The messages.
-    pub fn messages(&self) -> &[Arc<Received>] {
-        &self.messages
-    }
-
-    /// The rows of some of the messages; by index among these, it is told what can't be one.
-    pub(crate) fn rows(
-        &self,
-        range: Range<usize>,
-        refused: &mut Vec<(usize, RowRefusal)>,
-    ) -> Vec<Row<'_>> {
-        let all = self.messages.iter().zip(&self.history);
-        let some = all.take(range.end).skip(range.start).enumerate();
-        let rows = some.filter_map(|(index, (received, history))| {
-            let history = history.as_ref().map_err(|refusal| *refusal);
-            let row = history.and_then(|history| row_of(index, received, history.as_ref()));
-            row.map_err(|refusal| refused.push((index, refusal))).ok()
-        });
-        rows.collect()
-    }
+/// The rows of messages; by index among these, it is told what can't be one.
+pub(crate) fn rows_of<'a>(
+    messages: &[&'a Received],
+    refused: &mut Vec<(usize, RowRefusal)>,
+) -> Vec<Row<'a>> {
+    let rows = messages.iter().enumerate().filter_map(|(index, received)| {
+        let row = check(received).and_then(|()| row_of(index, received));
+        row.map_err(|refusal| refused.push((index, refusal))).ok()
+    });
+    rows.collect()
 }
 
 /// The rows of readings of which only states are stored. What moves none has no row.
 pub(crate) fn states_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
     let rows = readings.iter().enumerate().filter_map(|(index, received)| {
         check(received).ok()?;
-        let row = row_of(index, received, None).ok()?;
+        let row = row_of(index, received).ok()?;
         row.live().map(|_| row)
     });
     rows.collect()
@@ -220,11 +175,8 @@ pub(crate) struct ReadingOrder {
     pub(crate) seq: i64,
 }
 
-/// The first half of the SHA-256 of what makes a row of `resource` distinct.
-pub(crate) type ResourceDigest = [u8; 16];
-
 /// What makes a row of `resource` distinct.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ResourceKey {
     /// `resource_id`, the sender's.
     pub(crate) resource_id: String,
@@ -239,32 +191,28 @@ pub(crate) struct ResourceKey {
 }
 
 impl ResourceKey {
-    fn digest(&self) -> ResourceDigest {
-        let ResourceKey {
-            resource_id,
-            user_id,
-            project_id,
-            source,
-            metadata_md5,
-        } = self;
-        let mut sum = Sha256::new_with_prefix(metadata_md5);
-        for text in [
-            Some(resource_id),
-            user_id.as_ref(),
-            project_id.as_ref(),
-            Some(source),
-        ] {
-            // No text is so long that its length looks like none.
-            let length = text.map_or(usize::MAX, String::len);
-            sum.update(length.to_le_bytes());
-            sum.update(text.map_or("", String::as_str));
-        }
-        sum.finalize().first_chunk().copied().unwrap_or_default()
-    }
-
     /// `resource.metadata_hash`.
     pub(crate) fn metadata_hash(&self) -> String {
         format!("{:032x}", u128::from_be_bytes(self.metadata_md5))
+    }
+}
+
+/// The message that a row of `resource` is made of, to be hashed. Two whose metadata come in another order differ here,
+/// and have the same row.
+pub(crate) struct ResourceOf<'a>(pub(crate) &'a Received);
+
+impl Hash for ResourceOf<'_> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Received {
+            source,
+            resource_id,
+            user_id,
+            project_id,
+            metadata,
+            ..
+        } = self.0;
+        (source, resource_id, user_id, project_id).hash(hasher);
+        hash(metadata, hasher);
     }
 }
 
@@ -295,35 +243,29 @@ pub(crate) fn flatten(metadata: &Value, engine: Engine) -> Vec<(&'static str, St
     rows
 }
 
-fn row_of<'a>(
-    index: usize,
-    received: &'a Received,
-    history: Option<&'a HistoryRow>,
-) -> Result<Row<'a>, RowRefusal> {
+fn row_of(index: usize, received: &Received) -> Result<Row<'_>, RowRefusal> {
     Ok(Row {
         index,
         received,
         ours: ours_of(received)?,
         held_back: HeldBack::of(received.evidence.standing),
-        history,
     })
 }
 
-/// What history needs of a message that was checked.
-pub(crate) fn history_of(received: &Received) -> HistoryRow {
-    let metadata_json = json::write(&received.metadata, NonFinite::AsPython);
-    let resource = ResourceKey {
+/// The row of `resource` that a message needs, and its `resource_metadata`; None where the sender's was Python's None.
+pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>) {
+    let metadata = json::write(&received.metadata, NonFinite::AsPython);
+    let key = ResourceKey {
         resource_id: received.resource_id.clone(),
         user_id: received.user_id.clone(),
         project_id: received.project_id.clone(),
         source: received.source.clone(),
-        metadata_md5: Md5::digest(&metadata_json).into(),
+        metadata_md5: Md5::digest(&metadata).into(),
     };
-    HistoryRow {
-        digest: resource.digest(),
-        resource,
-        metadata_json: (received.metadata != Value::Null).then(|| metadata_json.into()),
-    }
+    (
+        key,
+        (*received.metadata != Value::Null).then(|| metadata.into()),
+    )
 }
 
 fn ours_of(received: &Received) -> Result<Option<Ours<'_>>, RowRefusal> {
@@ -458,7 +400,7 @@ pub(crate) fn tags(received: &Received) -> u64 {
     hasher.finish()
 }
 
-fn hash(value: &Value, hasher: &mut DefaultHasher) {
+fn hash(value: &Value, hasher: &mut impl Hasher) {
     std::mem::discriminant(value).hash(hasher);
     match value {
         Value::Null => {}
@@ -466,11 +408,17 @@ fn hash(value: &Value, hasher: &mut DefaultHasher) {
         Value::Int(number) => number.hash(hasher),
         Value::Float(number) => number.to_bits().hash(hasher),
         Value::Text(text) => text.hash(hasher),
-        Value::List(items) => items.iter().for_each(|item| hash(item, hasher)),
-        Value::Map(entries) => entries.iter().for_each(|(key, value)| {
-            key.hash(hasher);
-            hash(value, hasher);
-        }),
+        Value::List(items) => {
+            items.len().hash(hasher);
+            items.iter().for_each(|item| hash(item, hasher));
+        }
+        Value::Map(entries) => {
+            entries.len().hash(hasher);
+            entries.iter().for_each(|(key, value)| {
+                key.hash(hasher);
+                hash(value, hasher);
+            });
+        }
     }
 }
 
@@ -542,13 +490,13 @@ mod tests {
             user_id: None,
             project_id: None,
             timestamp: Some(UtcTime::from_unix_micros(1_462_330_921_123_456)),
-            metadata: Value::Map(vec![]),
+            metadata: Value::Map(vec![]).into(),
         }
     }
 
     fn taken(received: &Received) -> Result<(), RowRefusal> {
         check(received)?;
-        row_of(0, received, None).map(|_| ())
+        row_of(0, received).map(|_| ())
     }
 
     fn nested(levels: usize) -> Value {
@@ -583,28 +531,30 @@ mod tests {
             (RowRefusal::TextTooLong, |r| r.resource_id = "ż".repeat(256)),
             (RowRefusal::TextTooLong, |r| r.signature.push('0')),
             (RowRefusal::MetadataOutOfRange, |r| {
-                r.metadata = Value::Map(vec![("k".into(), Value::List(vec![Value::Int(1 << 63)]))]);
+                r.metadata =
+                    Value::Map(vec![("k".into(), Value::List(vec![Value::Int(1 << 63)]))]).into();
             }),
             (RowRefusal::MetadataKeyTooLong, |r| {
-                r.metadata = Value::Map(vec![("k".repeat(256), Value::Null)]);
+                r.metadata = Value::Map(vec![("k".repeat(256), Value::Null)]).into();
             }),
             (RowRefusal::MetadataKeyTooLong, |r| {
                 let list = Value::List(vec![Value::Null; 11]);
                 let map = Value::Map(vec![("ż".repeat(126), list)]);
-                r.metadata = Value::Map(vec![("k".repeat(125), map)]);
+                r.metadata = Value::Map(vec![("k".repeat(125), map)]).into();
             }),
             (RowRefusal::MetadataTooLarge, |r| {
                 let text = "x".repeat(MAX_METADATA_BYTES);
-                r.metadata = Value::Map(vec![("k".into(), Value::Text(text))]);
+                r.metadata = Value::Map(vec![("k".into(), Value::Text(text))]).into();
             }),
             (RowRefusal::MetadataTooDeep, |r| {
-                r.metadata = Value::Map(vec![("k".into(), nested(MAX_METADATA_DEPTH))]);
+                r.metadata = Value::Map(vec![("k".into(), nested(MAX_METADATA_DEPTH))]).into();
             }),
             (RowRefusal::MetadataTooLarge, |r| {
                 r.metadata = Value::Map(vec![(
                     "k".into(),
                     Value::List(vec![Value::Null; MAX_METADATA_VALUES]),
-                )]);
+                )])
+                .into();
             }),
         ];
         assert!(taken(&reading()).is_ok());
@@ -621,7 +571,7 @@ mod tests {
         widest.resource_id = "ż".repeat(255);
         widest.timestamp = Some(UtcTime::from_unix_micros(LAST_MICROS));
         widest.identity.as_mut().unwrap().seq = i64::MAX.unsigned_abs();
-        widest.metadata = Value::Map(vec![("k".into(), nested(MAX_METADATA_DEPTH - 1))]);
+        widest.metadata = Value::Map(vec![("k".into(), nested(MAX_METADATA_DEPTH - 1))]).into();
         assert!(taken(&widest).is_ok());
     }
 

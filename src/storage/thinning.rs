@@ -26,42 +26,62 @@ impl From<Duration> for Thinning {
     }
 }
 
+/// The newest reading of a state that history has.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct NewestSample {
+    /// When it was taken, by the observer's clock.
+    pub(crate) at: i64,
+    /// What it says.
+    pub(crate) volume: f64,
+}
+
 impl Thinning {
-    /// Whether a new reading goes into history. `newest` says when the newest one was taken that is there, and is moved
-    /// on; of a meter that loses none nobody has to know. `is_change` says that it is the first one with its value. Where the
-    /// next one does as well, it goes only if there is `room`, which it takes.
+    /// Whether a new reading goes into history. `newest` is the newest one of its state there, and is moved on; of a meter
+    /// that loses none nobody has to know. An instance's state always goes if it differs from that, or is older: nobody
+    /// knows what was there then. Where the next reading does as well, it goes only if there is `room`, which it takes.
     pub(crate) fn takes(
         self,
         meter: &str,
         ours: &Ours<'_>,
-        newest: &mut Option<i64>,
-        is_change: bool,
+        newest: &mut Option<NewestSample>,
         room: &mut usize,
     ) -> bool {
         let Some(stretch) = self.stretch(meter, ours) else {
             return true;
         };
         let at = ours.observed_at.unix_micros();
-        // The same moment: its state was stored ahead of it.
-        let must_go = (is_change && meter == meters::INSTANCE_STATE.name) || *newest == Some(at);
+        let is_same =
+            |newest: NewestSample| newest.at <= at && newest.volume.total_cmp(&ours.volume).is_eq();
+        let must_go = meter == meters::INSTANCE_STATE.name && !newest.is_some_and(is_same);
         let is_due = newest.is_none_or(|newest| {
             let begin = begin(ours.observer);
             let number = |at: i64| (at - begin).div_euclid(stretch);
-            let stretches = number(at) - number(newest);
+            let stretches = number(at) - number(newest.at);
             stretches > 0 || (stretches < 0 && is_first(stretch, ours))
         });
         let is_taken = must_go || (is_due && *room > 0);
         if is_taken {
-            *newest = (*newest).max(Some(at));
+            let volume = ours.volume;
+            *newest = (*newest).filter(|newest| newest.at > at);
+            newest.get_or_insert(NewestSample { at, volume });
             *room = room.saturating_sub(usize::from(!must_go));
         }
         is_taken
     }
 
-    /// The same for a reading that moves no state, as those of which nobody knows what history has of their time.
-    pub(crate) fn takes_late(self, meter: &str, ours: &Ours<'_>) -> bool {
+    /// The same for a reading of which nobody knows what history has of its state.
+    pub(crate) fn takes_by_time(self, meter: &str, ours: &Ours<'_>) -> bool {
+        let is_instance = meter == meters::INSTANCE_STATE.name;
         let stretch = self.stretch(meter, ours);
-        stretch.is_none_or(|stretch| is_first(stretch, ours))
+        stretch.is_none_or(|stretch| is_instance || is_first(stretch, ours))
+    }
+
+    /// How many of a thousand readings like this one have to be the first of their stretch.
+    pub(crate) fn of_a_thousand(self, meter: &str, ours: &Ours<'_>) -> usize {
+        let Some((stretch, interval)) = self.stretch(meter, ours).zip(ours.interval) else {
+            return 0;
+        };
+        usize::try_from(interval.saturating_mul(1000) / stretch).unwrap_or_default()
     }
 
     /// The length of the stretches that have one reading each; None if there is one for every reading.
@@ -100,14 +120,14 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    fn taken_at(at: f64, interval: Option<i64>) -> Ours<'static> {
+    fn taken_at(at: f64, volume: f64, interval: Option<i64>) -> Ours<'static> {
         let order = ReadingOrder { epoch: 1, seq: 1 };
         #[allow(clippy::cast_possible_truncation)] // some seconds
         let observed_at = UtcTime::from_unix_micros(begin("n") + (at * 1e6) as i64);
         Ours {
             observer: "n",
             order,
-            volume: 1.0,
+            volume,
             observed_at,
             received_at: 0,
             interval: interval.map(|seconds| seconds * SECOND),
@@ -115,85 +135,95 @@ mod tests {
         }
     }
 
-    /// Goes through readings as the writer does, and tells when those were taken that history gets.
-    fn history(every: u64, meter: &str, readings: &[(f64, bool)], interval: i64) -> Vec<f64> {
+    /// Goes through readings, each with its time and value, as the writer does; tells when those were taken that history gets.
+    fn history(every: u64, meter: &str, readings: &[(f64, f64)], interval: i64) -> Vec<f64> {
         let thinning = Thinning::from(Duration::from_secs(every));
         let mut newest = None;
         let mut taken = readings.to_vec();
-        taken.retain(|(at, is_change)| {
-            let ours = taken_at(*at, Some(interval));
-            thinning.takes(meter, &ours, &mut newest, *is_change, &mut 1000)
+        taken.retain(|(at, volume)| {
+            let ours = taken_at(*at, *volume, Some(interval));
+            thinning.takes(meter, &ours, &mut newest, &mut 1000)
         });
         taken.into_iter().map(|(at, _)| at).collect()
     }
 
     #[test]
     fn a_fast_meter_has_one_reading_in_each_stretch_whatever_it_says() {
-        let rounds: Vec<(f64, bool)> = (0..95)
-            .map(|n| (f64::from(n) + 0.4, (40..50).contains(&n)))
+        let rounds: Vec<(f64, f64)> = (0..95)
+            .map(|n| (f64::from(n) + 0.4, f64::from(n / 10 % 2)))
             .collect();
         let meter = "storage_connectivity";
         assert_eq!(history(30, meter, &rounds, 1), [0.4, 30.4, 60.4, 90.4]);
         assert_eq!(history(0, meter, &rounds, 1).len(), 95);
         assert_eq!(history(10, meter, &rounds, 1).len(), 10);
         // The first ones of a stretch were lost, and rounds that jitter around its border.
-        let odd = [29.999, 30.0, 31.0, 64.0, 65.0, 89.9999, 91.0].map(|at| (at, false));
+        let odd = [29.999, 30.0, 31.0, 64.0, 65.0, 89.9999, 91.0].map(|at| (at, 1.0));
         assert_eq!(history(30, meter, &odd, 1), [29.999, 30.0, 64.0, 91.0]);
     }
 
     #[test]
     fn a_slow_meter_loses_nothing() {
-        let rounds = [0.001, 29.999, 60.001, 89.999].map(|at| (at, false));
+        let rounds = [0.001, 29.999, 60.001, 89.999].map(|at| (at, 1.0));
         assert_eq!(history(30, "power.state", &rounds, 30).len(), 4);
         let thinning = Thinning::from(Duration::from_secs(30));
         let mut newest = None;
         for _ in 0..2 {
-            assert!(thinning.takes(
-                "strange",
-                &taken_at(1.5, None),
-                &mut newest,
-                false,
-                &mut 1000
-            ));
+            let ours = taken_at(1.5, 1.0, None);
+            assert!(thinning.takes("strange", &ours, &mut newest, &mut 1000));
         }
         assert_eq!(newest, None, "there is nothing to count");
     }
 
     #[test]
     fn an_instance_is_in_history_when_it_changes_and_every_ten_minutes() {
-        let rounds: Vec<(f64, bool)> = (0..60).map(|n| (f64::from(n) * 30.0, n == 7)).collect();
+        let value = |n| f64::from(u8::from((7..30).contains(&n)));
+        let rounds: Vec<(f64, f64)> = (0..60).map(|n| (f64::from(n) * 30.0, value(n))).collect();
         let taken = history(30, "instance.state", &rounds, 30);
-        assert_eq!(taken, [0.0, 210.0, 600.0, 1200.0]);
+        assert_eq!(taken, [0.0, 210.0, 600.0, 900.0, 1200.0]);
     }
 
     #[test]
     fn without_room_the_next_reading_goes_unless_this_one_is_a_change_of_an_instance() {
         let thinning = Thinning::from(Duration::from_secs(30));
         let mut newest = None;
-        let mut takes = |meter, at, is_change, room: &mut usize| {
-            thinning.takes(meter, &taken_at(at, Some(1)), &mut newest, is_change, room)
+        let mut takes = |meter, at, volume, room: &mut usize| {
+            thinning.takes(meter, &taken_at(at, volume, Some(1)), &mut newest, room)
         };
-        assert!(!takes("storage_connectivity", 0.4, true, &mut 0));
+        assert!(!takes("storage_connectivity", 0.4, 1.0, &mut 0));
         let mut room = 1;
-        assert!(takes("storage_connectivity", 1.4, false, &mut room));
+        assert!(takes("storage_connectivity", 1.4, 1.0, &mut room));
         assert_eq!(room, 0);
-        assert!(takes("instance.state", 2.4, true, &mut room));
+        assert!(takes("instance.state", 2.4, 0.0, &mut room));
     }
 
     #[test]
-    fn what_comes_late_is_thinned_by_its_time_alone() {
+    fn a_slower_source_has_more_of_its_readings_in_history() {
+        let thinning = Thinning::from(Duration::from_secs(30));
+        let of_a_thousand =
+            |meter, interval| thinning.of_a_thousand(meter, &taken_at(0.0, 1.0, Some(interval)));
+        let meter = "storage_connectivity";
+        assert_eq!(
+            [1, 10, 30].map(|every| of_a_thousand(meter, every)),
+            [33, 333, 0]
+        );
+        assert_eq!(of_a_thousand("instance.state", 30), 50);
+    }
+
+    #[test]
+    fn what_is_older_than_history_is_thinned_by_its_time_alone() {
         let thinning = Thinning::from(Duration::from_secs(30));
         let meter = "storage_connectivity";
-        let late = |at| thinning.takes_late(meter, &taken_at(at, Some(1)));
+        let late = |at| thinning.takes_by_time(meter, &taken_at(at, 1.0, Some(1)));
         let taken: Vec<u32> = (0..90).filter(|n| late(f64::from(*n) + 0.4)).collect();
         assert_eq!(taken, [0, 30, 60]);
         // Also where newer ones are in history already, as after a clock was set back.
         let back = |n: &u32| {
-            let mut newest = Some(begin("n") + 1000 * SECOND);
-            let ours = taken_at(f64::from(*n) + 0.4, Some(1));
-            thinning.takes(meter, &ours, &mut newest, false, &mut 1000)
+            let at = begin("n") + 1000 * SECOND;
+            let mut newest = Some(NewestSample { at, volume: 1.0 });
+            let ours = taken_at(f64::from(*n) + 0.4, 1.0, Some(1));
+            thinning.takes(meter, &ours, &mut newest, &mut 1000)
         };
         assert_eq!((0..90).filter(back).collect::<Vec<u32>>(), [0, 30, 60]);
-        assert!(Thinning::default().takes_late(meter, &taken_at(7.0, Some(1))));
+        assert!(Thinning::default().takes_by_time(meter, &taken_at(7.0, 1.0, Some(1))));
     }
 }

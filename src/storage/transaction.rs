@@ -9,9 +9,9 @@ use super::memory::Memory;
 use super::parts::BatchPart;
 use super::plan::{self, EpochKey, EpochWindow, Sorted, Windows};
 use super::report::StoreReport;
-use super::rows::{self, HeldBack, Prepared, Row, RowRefusal};
+use super::rows::{self, HeldBack, Row, RowRefusal};
 use super::seen::SeqSet;
-use super::session::{DbSession, Engine, Existing, SqlTable, SqlValue, intact, table, values};
+use super::session::{DbSession, Engine, Existing, SqlTable, SqlValue, table, values};
 use super::thinning::Thinning;
 use crate::model::{Received, UtcTime, Value};
 
@@ -63,16 +63,16 @@ impl Transaction {
     /// Stores a part of a batch, and adds to the report what became of it.
     pub(crate) async fn store(
         &mut self,
-        batch: &Prepared,
+        batch: &[&Received],
         part: &BatchPart,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
         // By index within the part.
         let mut refused = Vec::new();
         let mut rows = Vec::new();
-        match part.condemned {
-            None => rows = batch.rows(part.range.clone(), &mut refused),
-            Some(_) => refused.push((0, RowRefusal::DatabaseRefused)),
+        match (&part.condemned, batch.get(part.range.clone())) {
+            (None, Some(messages)) => rows = rows::rows_of(messages, &mut refused),
+            _ => refused.push((0, RowRefusal::DatabaseRefused)),
         }
         if self.engine == Engine::Mysql {
             rows::retain_finite(&mut rows, &mut refused);
@@ -98,10 +98,15 @@ impl Transaction {
         let history = sorted
             .new
             .iter()
-            .filter(|row| match (row.ours, row.live()) {
-                (Some(_), Some(_)) => changes.history.rows.contains(&row.index),
-                (Some(ours), None) => self.thinning.takes_late(&row.received.meter.name, &ours),
+            .filter(|row| match (row.ours, row.held_back) {
                 (None, _) => true,
+                (Some(_), None | Some(HeldBack::Backlog)) => {
+                    changes.history.rows.contains(&row.index)
+                }
+                // What it says mayn't count for what its state says.
+                (Some(ours), Some(_)) => {
+                    self.thinning.takes_by_time(&row.received.meter.name, &ours)
+                }
             });
         let history: Vec<&Row<'_>> = history.collect();
         report.thinned += sorted.new.len() - history.len();
@@ -133,6 +138,8 @@ impl Transaction {
         let mut sorted = plan::sort_out(rows, &mut windows, &mut HashSet::new());
         sorted.new.append(&mut sorted.duplicates);
         let mut report = StoreReport::default();
+        // History gets none of them now, so none takes the place there of one that comes.
+        self.thinning = Thinning::default();
         // The rest of a round may be stored already, or comes as what waited somewhere.
         let changes = self.state_changes(&sorted, &mut report).await?;
         self.put_present(&sorted, changes, &windows, &mut report)
@@ -197,8 +204,7 @@ impl Transaction {
         let find = self.session.find(&SEEN, "runs, retired_seq", &unknown, key);
         let found: Vec<(&EpochKey<'_>, (Vec<u8>, i64))> = find.await?;
         for ((observer, epoch), (runs, retired_seq)) in found {
-            let subject = format!("{observer} {epoch}");
-            let seen = intact("ha_seen", &subject, SeqSet::decode(&runs))?;
+            let seen = seen_of(observer, *epoch, &runs);
             let window = EpochWindow { seen, retired_seq };
             self.memory.set_window((observer, *epoch), window);
         }
@@ -255,7 +261,6 @@ impl Transaction {
                 ("seen_at", self.now.into()),
             ]
         });
-        let rows = rows.collect();
         self.session.put(&SEEN, rows).await?;
         let mut new = Vec::new();
         for (key, window) in changed {
@@ -319,10 +324,23 @@ impl Transaction {
         let known: HashSet<&str> = known.map(|(id, _)| **id).collect();
         let fresh = ids.iter().filter(|id| !known.contains(*id));
         let row = |id: &&str| vec![("message_id", (*id).into()), ("seen_at", self.now.into())];
-        let rows = fresh.clone().map(row).collect();
+        let rows = fresh.clone().map(row);
         self.session.put(&SEEN_MESSAGES, rows).await?;
         Ok(fresh.map(|id| (*id).to_owned()).collect())
     }
+}
+
+/// Which numbers of an epoch were seen. A damaged row says that none was, and is written anew: a restored backup mustn't
+/// keep a fleet from being stored.
+pub(super) fn seen_of(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
+    SeqSet::decode(runs).unwrap_or_else(|error| {
+        tracing::warn!(
+            observer,
+            epoch,
+            "ha_seen: {error}, as after a restore that changed its bytes; copies of what is stored already may be stored again"
+        );
+        SeqSet::default()
+    })
 }
 
 /// Where metadata say which host a sample is of.

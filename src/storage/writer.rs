@@ -6,14 +6,14 @@ use super::link::Link;
 use super::memory::Memory;
 use super::parts::BatchParts;
 use super::report::StoreReport;
-use super::rows::{Prepared, RowRefusal};
+use super::rows::RowRefusal;
 use super::schema;
 use super::session::{Access, DbSession, DbTarget};
 use super::transaction::Transaction;
 use crate::clock;
 use crate::config::HistorySettings;
 use crate::log::Chain;
-use crate::model::Shared;
+use crate::model::{Received, Shared};
 
 /// The connection, and what it remembers.
 pub(crate) struct Writer {
@@ -45,9 +45,9 @@ impl Writer {
 
     /// Stores a batch in one transaction; in several where the engine refuses the data of single
     /// rows, so that each of these costs itself alone.
-    pub(crate) async fn store(&mut self, batch: &Prepared) -> Result<StoreReport, StoreError> {
+    pub(crate) async fn store(&mut self, batch: &[&Received]) -> Result<StoreReport, StoreError> {
         let mut report = StoreReport::default();
-        let mut parts = BatchParts::of(batch.messages().len());
+        let mut parts = BatchParts::of(batch.len());
         while let Some(part) = parts.take() {
             let before = report.clone();
             let mut transaction = self.begin().await?;
@@ -74,11 +74,17 @@ impl Writer {
         let known = self.is_taken_over.filter(|_| is_known);
         let (others_wrote, now, is_taken_over) = match begin(&mut session, known).await {
             Ok(begun) => begun,
-            Err(error) => return self.link.put_back(session, Err(error)).await,
+            Err(error) => {
+                // It may have been about to say that others wrote.
+                self.memory.forget();
+                return self.link.put_back(session, Err(error)).await;
+            }
         };
         self.is_taken_over = Some(is_taken_over);
         let mut memory = std::mem::take(&mut self.memory);
-        if others_wrote || !is_known {
+        if !is_known {
+            memory = Memory::default();
+        } else if others_wrote {
             memory.forget();
         }
         memory.make_room();

@@ -2,7 +2,7 @@
 //! messages in it that are authentic and make sense.
 
 use std::borrow::Cow;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use rmp::encode::ByteBuf;
 
@@ -175,11 +175,18 @@ fn accept_each<K: AsRef<str>>(
     verifier: &Verifier,
     via: Via<'_>,
 ) -> (Vec<Received>, Vec<Refusal>) {
-    let mut received = Vec::with_capacity(messages.size_hint().0);
+    let mut received: Vec<Received> = Vec::with_capacity(messages.size_hint().0);
     let mut refusals = Vec::new();
     for message in messages {
         match message.and_then(|message| accept(message, verifier, via)) {
-            Ok(message) => received.push(message),
+            Ok(mut message) => {
+                if let Some(before) = received.last()
+                    && before.metadata == message.metadata
+                {
+                    message.metadata = Arc::clone(&before.metadata);
+                }
+                received.push(message);
+            }
             Err(refusal) => refusals.push(refusal),
         }
     }
@@ -312,7 +319,7 @@ impl<K: AsRef<str>> Fields<K> {
             signature: self.text(signature::KEY)?,
             project_id: self.nullable_text("project_id")?,
             resource_id: self.text("resource_id")?,
-            metadata: self.required("resource_metadata")?,
+            metadata: Arc::new(self.required("resource_metadata")?),
             source: self.text("source")?,
             timestamp: self.time("timestamp")?,
             user_id: self.nullable_text("user_id")?,

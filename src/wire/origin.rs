@@ -121,7 +121,7 @@ mod tests {
             user_id: None,
             project_id: None,
             timestamp: None,
-            metadata: Value::Map(metadata.collect()),
+            metadata: Value::Map(metadata.collect()).into(),
         }
     }
 

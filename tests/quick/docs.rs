@@ -313,7 +313,7 @@ fn of_another_time() -> Received {
         user_id: None,
         project_id: None,
         timestamp: Some(UtcTime::from_unix_micros(0)),
-        metadata: Value::Null,
+        metadata: Value::Null.into(),
     }
 }
 
@@ -780,7 +780,6 @@ fn every_commented_sample_loads_without_a_word() {
         line.starts_with([' ', '-'])
             && (line.contains(": ") || line.ends_with(':') || line.trim_start().starts_with("- "))
     });
-    let yaml = yaml.replacen("- name: ha_slow", "- name: ha_bmc", 1);
     assert!(yaml.contains("\n    - name: ha_outside\n"), "{yaml}");
     load_yaml("pipeline_ha.yaml", &yaml);
     let ini = uncommented(&read("ceilometer_ha.conf"), |line| {

@@ -323,7 +323,7 @@ pub fn reading_of(observer: &str, epoch: u64, seq: u64) -> Received {
         timestamp: Some(UtcTime::from_unix_micros(
             OBSERVED + i64::try_from(seq % 1_000_000).unwrap(),
         )),
-        metadata: Value::Map(vec![("node".to_owned(), Value::from(observer))]),
+        metadata: Value::Map(vec![("node".to_owned(), Value::from(observer))]).into(),
     }
 }
 

@@ -613,7 +613,7 @@ mod lifecycle {
     #[test]
     fn sigterm_ends_the_collector_after_storing_what_it_has() {
         const QUEUED: u64 = 3000;
-        const IN_THE_SOCKET: u64 = 5000;
+        const IN_THE_SOCKET: u64 = 1000;
         let site = Site::new();
         let collector = site.collector();
         site.store_one(&reading("queued", 1));

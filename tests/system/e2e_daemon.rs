@@ -395,6 +395,7 @@ mod log {
             lines.iter().any(|line| line.starts_with("EPOCH=")),
             "{entry}"
         );
+        site.wait_for_health(Daemon::Agent);
         // Nobody reads any more: its socket is soon full.
         assert_the_beat_goes_on(&site);
         end(agent);

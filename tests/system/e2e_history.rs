@@ -68,7 +68,7 @@ fn reading(host: &str, seq: u64) -> Received {
         user_id: None,
         project_id: None,
         timestamp: Some(UtcTime::from_unix_micros(start.unix_micros() + seconds)),
-        metadata: Value::Map(vec![("user_metadata".to_owned(), Value::Map(tags))]),
+        metadata: Value::Map(vec![("user_metadata".to_owned(), Value::Map(tags))]).into(),
     }
 }
 

@@ -472,7 +472,7 @@ on_each_engine! {
                 identity: None,
                 message_id: format!("{resource} {}", metadata.len()),
                 resource_id: resource.to_owned(),
-                metadata: Value::Map(metadata.collect()),
+                metadata: Value::Map(metadata.collect()).into(),
                 ..reading_of("x", 1, 1)
             }
         };

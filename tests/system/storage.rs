@@ -573,7 +573,7 @@ mod store {
                             "user_metadata".into(),
                             Value::Map(vec![("cluster".into(), "blue".into())]),
                         ),
-                    ]),
+                    ]).into(),
                     ..reading(seq)
                 };
                 writer.store(std::slice::from_ref(&received)).await.unwrap();
@@ -935,19 +935,26 @@ mod store {
         async fn each_distinct_resource_has_one_row_whoever_asks(scratch: Scratch) {
             let variants = |seq: u64| -> Vec<Received> {
                 let base = unnumbered(reading(seq));
-                let changes: [fn(&mut Received); 7] = [
-                    |_| (),
-                    |r| r.user_id = Some("user".into()),
-                    |r| r.user_id = Some("other user".into()),
-                    |r| r.project_id = Some("project".into()),
-                    |r| r.source = "another".into(),
-                    |r| r.metadata = Value::Map(vec![]),
-                    |r| r.resource_id = "node-2".into(),
+                let entry = |key: &str| (key.to_owned(), Value::Null);
+                let list = |items| Value::Map(vec![("k".to_owned(), Value::List(items))]);
+                let changes: [&dyn Fn(&mut Received); 11] = [
+                    &|_| (),
+                    &|r| r.user_id = Some("user".into()),
+                    &|r| r.user_id = Some("other user".into()),
+                    &|r| r.project_id = Some("project".into()),
+                    &|r| r.source = "another".into(),
+                    &|r| r.metadata = Value::Map(vec![]).into(),
+                    &|r| r.resource_id = "node-2".into(),
+                    &|r| r.metadata = Value::Map(vec![entry("a"), entry("b")]).into(),
+                    &|r| r.metadata = list(vec![Value::List(vec![Value::Null]), Value::Null]).into(),
+                    &|r| r.metadata = list(vec![Value::List(vec![Value::Null, Value::Null])]).into(),
+                    // The order of a map says nothing.
+                    &|r| r.metadata = Value::Map(vec![entry("b"), entry("a")]).into(),
                 ];
-                let change = |(number, change): (usize, fn(&mut Received))| {
+                let change = |(number, change): (usize, &dyn Fn(&mut Received))| {
                     let mut received = base.clone();
                     change(&mut received);
-                    received.message_id = format!("{number}");
+                    received.message_id = format!("{number:02}");
                     received.signature = seq.to_string();
                     received
                 };
@@ -962,18 +969,18 @@ mod store {
                 )
             };
             let first = scratch.open().await;
-            assert_eq!(first.store(&variants(1)).await.unwrap().stored, 7);
+            assert_eq!(first.store(&variants(1)).await.unwrap().stored, 11);
             scratch.run("DELETE FROM ha_seen_message").await;
             let second = Database::open(&scratch.url).await.unwrap();
-            assert_eq!(second.store(&variants(2)).await.unwrap().stored, 7);
+            assert_eq!(second.store(&variants(2)).await.unwrap().stored, 11);
             assert_eq!(
                 scratch.look("SELECT count(*) FROM resource").await,
-                ["7"],
+                ["10"],
                 "one that remembers nothing finds them"
             );
             let seen = scratch.look(&look(1)).await;
             assert_eq!(scratch.look(&look(2)).await, seen);
-            assert_eq!(seen[4], "4|NULL|NULL|another|node-1|{\"node\": \"node-1\"}");
+            assert_eq!(seen[4], "04|NULL|NULL|another|node-1|{\"node\": \"node-1\"}");
         }
     }
 
@@ -990,7 +997,7 @@ mod store {
                 })
                 .await;
             let bare = Received {
-                metadata: Value::Map(vec![]),
+                metadata: Value::Map(vec![]).into(),
                 ..reading(1)
             };
             let report = db.store(&[bare]).await.unwrap();
@@ -1028,7 +1035,7 @@ mod store {
                 metadata: Value::Map(vec![
                     ("a".into(), Value::Map(vec![("b".into(), Value::Int(2))])),
                     ("a.b".into(), Value::Int(1)),
-                ]),
+                ]).into(),
                 ..reading(1)
             };
             assert_eq!(db.store(&[twins]).await.unwrap().stored, 1);
@@ -1042,12 +1049,17 @@ mod store {
     }
 
     on_each_engine! {
-        async fn damage_in_our_own_tables_is_an_error_that_names_the_row(scratch: Scratch) {
+        async fn damage_in_our_own_tables_is_written_over_or_named(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(1)]).await.unwrap();
-            scratch.change("UPDATE ha_seen SET runs = x'ff'").await;
-            let error = db.store(&[reading(2)]).await.unwrap_err();
-            assert!(error.to_string().contains("ha_seen for node-1"), "{error}");
+            db.store(&[reading(2)]).await.unwrap();
+            scratch.change(
+                "UPDATE ha_seen SET runs = x'ff'; UPDATE ha_state SET paths = 'x'; \
+                 UPDATE ha_round SET paths = 'x', volumes = 'x'",
+            ).await;
+            assert_eq!(db.store(&[reading(3)]).await.unwrap().stored, 1);
+            let fleet = db.fleet().await.unwrap();
+            assert_eq!(fleet.states[0].seq, 3);
             scratch.run("UPDATE ha_state SET metadata = 'x'").await;
             let error = db.fleet().await.unwrap_err();
             assert!(error.to_string().contains("ha_state for node-1"), "{error}");
@@ -1402,7 +1414,7 @@ mod contract {
                 let received = Received {
                     volume: Some(0.0),
                     timestamp: Some(now),
-                    metadata: Value::Map(vec![("cluster".into(), "green".into())]),
+                    metadata: Value::Map(vec![("cluster".into(), "green".into())]).into(),
                     ..reading_of("moved", EPOCH, seq)
                 };
                 db.store(&[received]).await.unwrap();
@@ -1418,7 +1430,7 @@ mod contract {
                 metadata: Value::Map(vec![(
                     "user_metadata".into(),
                     Value::Map(vec![("cluster".into(), cluster.into())]),
-                )]),
+                )]).into(),
                 ..reading_of(host, EPOCH, seq)
             };
             db.store(&[
@@ -1452,7 +1464,7 @@ mod contract {
                 for seq in [1, 2] {
                     let received = Received {
                         volume: Some(volume),
-                        metadata: Value::Map(vec![("cluster".into(), "blue".into())]),
+                        metadata: Value::Map(vec![("cluster".into(), "blue".into())]).into(),
                         ..reading_of(host, EPOCH, seq)
                     };
                     db.store(&[received]).await.unwrap();
@@ -1523,7 +1535,7 @@ mod contract {
         Received {
             volume: Some(volume),
             resource_id: about.to_owned(),
-            metadata: Value::Map(vec![("reason".into(), "booted".into())]),
+            metadata: Value::Map(vec![("reason".into(), "booted".into())]).into(),
             ..received
         }
     }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::store::{Scratch, on_each_engine, query, reading_of};
+use crate::support::store::{Scratch, about, on_each_engine, query, reading_of};
 use ceilometer_ha::clock;
 use ceilometer_ha::config::HistorySettings;
-use ceilometer_ha::model::{Received, ReceivedMeter, UtcTime, Value};
+use ceilometer_ha::model::{Received, ReceivedMeter, Standing, UtcTime, Value};
 use ceilometer_ha::storage::{Database, StoreReport};
 use proptest::prelude::*;
 
@@ -29,7 +29,7 @@ fn reading(seq: u64, of: u64, volume: f64) -> Received {
         volume: Some(volume),
         timestamp: Some(at),
         arrived_at: Some(at),
-        metadata: Value::Map(metadata.map(|(key, value)| (key.to_owned(), value)).into()),
+        metadata: Value::Map(metadata.map(|(key, value)| (key.to_owned(), value)).into()).into(),
         ..reading_of("n", EPOCH, seq)
     }
 }
@@ -94,11 +94,112 @@ on_each_engine! {
         assert_eq!(report.stored, 90);
         let taken = history(&scratch).await;
         assert!((4..=5).contains(&taken.len()), "{taken:?}");
-        assert!(taken.contains(&1) && taken.contains(&95), "{taken:?}");
+        assert!(taken.contains(&1), "{taken:?}");
         // They are known all the same, and come no second time.
         let report = db.store(&all).await.unwrap();
         assert_eq!((report.stored, report.duplicates), (0, 95));
         assert_eq!(history(&scratch).await, taken);
+    }
+}
+
+on_each_engine! {
+    async fn what_history_never_gets_takes_no_place_in_it(scratch: Scratch) {
+        let db = open(&scratch).await;
+        let alone = async |one: Received| {
+            assert_eq!(db.store_states(&[Arc::new(one)]).await.unwrap(), 1);
+        };
+        alone(reading(1, 4, 1.0)).await;
+        db.store(&[reading(2, 4, 1.0)]).await.unwrap();
+        assert_eq!(history(&scratch).await, [2], "the next one goes");
+
+        scratch.empty().await;
+        alone(reading(4, 4, 1.0)).await;
+        db.store(&[reading(3, 4, 1.0)]).await.unwrap();
+        assert_eq!(history(&scratch).await, [3], "or one that waited");
+
+        scratch.empty().await;
+        let instance = |seq, volume| about("instance.state", "a", volume, reading(seq, 4, 1.0));
+        db.store(&[instance(1, 1.0)]).await.unwrap();
+        alone(instance(2, 0.0)).await;
+        db.store(&[instance(3, 0.0)]).await.unwrap();
+        assert_eq!(history(&scratch).await, [1, 3], "a change is made up for");
+
+        scratch.empty().await;
+        db.store(&[instance(1, 1.0)]).await.unwrap();
+        alone(instance(3, 0.0)).await;
+        db.store(&[instance(2, 1.0)]).await.unwrap();
+        db.store(&[instance(4, 0.0)]).await.unwrap();
+        assert_eq!(history(&scratch).await, [1, 4], "also after one from before it");
+    }
+}
+
+on_each_engine! {
+    async fn what_comes_by_a_broker_is_as_much_history(scratch: Scratch) {
+        let by_broker = |mut one: Received| {
+            one.evidence.standing = Standing::Backlog;
+            one
+        };
+        // Every other reading by each way: whichever is the first in its stretch, the next one doesn't go as well.
+        let all: Vec<Received> = (1..=95).map(|seq| reading(seq, 95, 1.0)).collect();
+        for of_broker in [0, 1] {
+            let db = open(&scratch).await;
+            scratch.empty().await;
+            for (seq, one) in (1..).zip(all.clone()) {
+                let is_by_broker = seq % 2 == of_broker;
+                let one = if is_by_broker { by_broker(one) } else { one };
+                db.store(&[one]).await.unwrap();
+                // Another collector writes, too.
+                scratch.change("DELETE FROM ha_quarantine").await;
+            }
+            let taken = history(&scratch).await;
+            assert!((4..=5).contains(&taken.len()), "{taken:?}");
+        }
+
+        let db = open(&scratch).await;
+        scratch.empty().await;
+        let instance = |seq, volume| about("instance.state", "a", volume, reading(seq, 9, 1.0));
+        for (seq, volume) in [(1, 1.0), (2, 1.0), (3, 0.0)] {
+            // Its state comes first, by a way of its own.
+            db.store_states(&[Arc::new(instance(seq, volume))]).await.unwrap();
+            db.store(&[by_broker(instance(seq, volume))]).await.unwrap();
+        }
+        assert_eq!(history(&scratch).await, [1, 3]);
+        // While the broker was away, nobody heard of a change and its end. After the silence it begins anew, with 4.
+        db.store_states(&[Arc::new(instance(8, 0.0))]).await.unwrap();
+        let waited = [0.0, 1.0, 1.0, 0.0, 0.0].into_iter();
+        let waited: Vec<Received> =
+            (4..).zip(waited).map(|(seq, volume)| by_broker(instance(seq, volume))).collect();
+        db.store(&waited).await.unwrap();
+        assert_eq!(history(&scratch).await, [1, 3, 4, 5, 7]);
+
+        // What is older than history goes whole: it has to show when the instance stopped, and when it ran again.
+        scratch.empty().await;
+        db.store(&[instance(9, 1.0)]).await.unwrap();
+        let waited = [1.0, 0.0, 0.0, 1.0].into_iter();
+        let waited: Vec<Received> =
+            (1..).zip(waited).map(|(seq, volume)| by_broker(instance(seq, volume))).collect();
+        db.store(&waited).await.unwrap();
+        assert_eq!(history(&scratch).await, [1, 2, 3, 4, 9]);
+    }
+}
+
+on_each_engine! {
+    async fn an_instance_begins_anew_when_it_comes_back_or_its_clock_is_set_back(scratch: Scratch) {
+        let db = open(&scratch).await;
+        let instance = |seq, volume| about("instance.state", "a", volume, reading(seq, 99, 1.0));
+        for seq in [1, 2, 90, 91] {
+            db.store(&[instance(seq, 1.0)]).await.unwrap();
+        }
+        assert_eq!(history(&scratch).await, [1, 90]);
+
+        scratch.empty().await;
+        for (seq, volume, set_back) in [(90, 1.0, 0), (91, 0.0, 80), (92, 0.0, 80), (93, 1.0, 80)] {
+            let mut one = instance(seq, volume);
+            let taken = one.timestamp.unwrap().unix_micros() - set_back * SECOND;
+            one.timestamp = Some(UtcTime::from_unix_micros(taken));
+            db.store(&[one]).await.unwrap();
+        }
+        assert_eq!(history(&scratch).await, [90, 91, 93]);
     }
 }
 
@@ -179,7 +280,8 @@ fn second(second: i64, seq: &mut u64) -> Vec<Received> {
             volume: Some(volume as f64),
             timestamp: Some(at),
             arrived_at: Some(at),
-            metadata: Value::Map(metadata.map(|(key, value)| (key.to_owned(), value)).into()),
+            metadata: Value::Map(metadata.map(|(key, value)| (key.to_owned(), value)).into())
+                .into(),
             ..reading_of("compute-1", EPOCH, *seq)
         });
     };

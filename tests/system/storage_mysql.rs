@@ -317,7 +317,7 @@ async fn text_is_whole_in_ours_and_compared_as_each_table_does() {
     let smiling = Received {
         resource_id: "node-😀".to_owned(),
         message_id: "id-😀".to_owned(),
-        metadata: Value::Map(vec![("who".into(), "me 😀".into())]),
+        metadata: Value::Map(vec![("who".into(), "me 😀".into())]).into(),
         ..reading(1)
     };
     db.store(&[smiling]).await.unwrap();
@@ -340,7 +340,7 @@ async fn text_is_whole_in_ours_and_compared_as_each_table_does() {
             received.meter.name = name.to_owned();
             received.resource_id = name.to_owned();
             // About the host that they are on plain senders say nothing where it proves what it says.
-            received.metadata = Value::Map(vec![]);
+            received.metadata = Value::Map(vec![]).into();
             received
         })
         .collect();
@@ -431,6 +431,7 @@ async fn the_statements_themselves_keep_the_newer_reading() {
                     .bind(epoch)
                     .bind(seq)
                     .bind(number)
+                    .bind(seq)
                     .bind(seq)
                     .bind(seq)
                     .bind(seq)

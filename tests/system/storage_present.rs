@@ -501,6 +501,29 @@ mod forget {
     }
 
     on_each_engine! {
+        async fn that_it_was_silent_stays_known(scratch: Scratch) {
+            let db = scratch.open().await;
+            for host in ["n-1", "n-2"] {
+                let beat = about("compute.heartbeat", host, 1.0, reading_of(host, 1, 1));
+                db.store(&[beat]).await.unwrap();
+            }
+            for table in ["ha_state", "ha_path", "ha_observer", "ha_round"] {
+                let micros = 600 * SECOND;
+                let age = format!(
+                    "UPDATE {table} SET received_at = received_at - {micros} WHERE observer = 'n-1'"
+                );
+                scratch.change(&age).await;
+            }
+            for host in ["n-1", "n-2"] {
+                db.forget(host, FORCE).await.unwrap();
+            }
+            let silences = "SELECT observer, round((since - before_until) / 60e6) FROM ha_change \
+                            WHERE meter = 'compute.heartbeat' AND before_until IS NOT NULL";
+            assert_eq!(scratch.look(silences).await, ["n-1|10.0"]);
+        }
+    }
+
+    on_each_engine! {
         async fn its_present_goes_and_nothing_else_and_no_copy_brings_it_back(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;

@@ -295,11 +295,11 @@ async fn run(scratch: &Scratch, db: &Database, sent: Vec<(u8, bool)>, cuts: Vec<
             3 => Received {
                 identity: None,
                 resource_id: "old".to_owned(),
-                metadata: Value::Map(vec![]),
+                metadata: Value::Map(vec![]).into(),
                 ..poison(seq)
             },
             4 => Received {
-                metadata: Value::Map(vec![("seq".into(), Value::from(seq))]),
+                metadata: Value::Map(vec![("seq".into(), Value::from(seq))]).into(),
                 ..good(seq)
             },
             _ => good(seq),

@@ -68,7 +68,7 @@ impl Known {
             user_id: None,
             project_id: self.project.map(|project| format!("p{project}")),
             timestamp: self.at(),
-            metadata: Value::Map(metadata),
+            metadata: Value::Map(metadata).into(),
         }
     }
 

@@ -416,7 +416,8 @@ mod day {
                 metadata
                     .map(|(key, value)| (key.to_owned(), Value::from(value.as_str())))
                     .collect(),
-            );
+            )
+            .into();
             all.push(received);
         };
         let tags = || vec![("node", observer.clone()), ("cluster", "west".to_owned())];

@@ -107,7 +107,7 @@ fn reading(host: &str, look: i64, place: usize, seq: u64, looked: Looked) -> Rec
         }),
         timestamp: Some(UtcTime::from_unix_micros(at + apart)),
         arrived_at: Some(UtcTime::from_unix_micros(at)),
-        metadata: Value::Map(metadata.map(|(key, value)| (key.to_owned(), value)).into()),
+        metadata: Value::Map(metadata.map(|(key, value)| (key.to_owned(), value)).into()).into(),
         resource_id: "it".to_owned(),
         ..reading_of(host, 7, seq)
     }

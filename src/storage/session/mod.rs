@@ -9,6 +9,7 @@ mod value;
 
 use std::path::PathBuf;
 
+use futures_util::future::join;
 use sqlx::mysql::MySqlRow;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, SqlSafeStr};
@@ -232,19 +233,39 @@ impl DbSession {
             .await
     }
 
-    /// Puts rows into a table, many with each statement.
-    pub(crate) async fn put(
-        &mut self,
-        table: &SqlTable,
-        rows: Vec<Vec<SqlColumn>>,
-    ) -> Result<(), StoreError> {
+    /// Puts rows into a table, many with each statement. While the engine works on some, the next ones are made.
+    pub(crate) fn put<'s, R>(
+        &'s mut self,
+        table: &'s SqlTable,
+        rows: R,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send
+    where
+        R: IntoIterator<Item = Vec<SqlColumn>>,
+        R::IntoIter: Send + 's,
+    {
         let engine = self.engine();
-        let text = |row: &[SqlColumn], count| insert(engine, table, row, count);
-        for (text, values) in statements(rows, ROWS_PER_STATEMENT, table.again(), text) {
-            let text = AssertSqlSafe(text);
-            self.run(table.operation, text, values).await?;
+        let text = move |row: &[SqlColumn], count| insert(engine, table, row, count);
+        let mut rows = rows.into_iter();
+        let mut make = move || {
+            let some = rows.by_ref().take(ROWS_PER_STATEMENT).collect();
+            statements(some, ROWS_PER_STATEMENT, table.again(), text)
+        };
+        async move {
+            let mut made = make();
+            while !made.is_empty() {
+                let run = async {
+                    for (text, values) in made {
+                        let text = AssertSqlSafe(text);
+                        self.run(table.operation, text, values).await?;
+                    }
+                    Ok(())
+                };
+                let (ran, next) = join(run, async { make() }).await;
+                ran?;
+                made = next;
+            }
+            Ok(())
         }
-        Ok(())
     }
 
     /// Looks rows up in a table of ours, many with each statement: those whose columns have the values of a key.

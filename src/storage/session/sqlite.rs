@@ -78,10 +78,17 @@ impl SqliteSession {
             .disable_statement_logging();
         let options = match access {
             Access::Read => options.read_only(true),
-            Access::Migrate | Access::Write => options
-                .synchronous(SqliteSynchronous::Full)
-                .pragma("wal_autocheckpoint", CHECKPOINT_PAGES)
-                .pragma("cache_size", CACHE_KIB),
+            Access::Migrate | Access::Write => {
+                // There is a copy of each page that a statement changes, while it runs. A migration also sorts there what a
+                // new index has of a large table.
+                let is_writer = access == Access::Write;
+                let temp_store = if is_writer { "MEMORY" } else { "FILE" };
+                options
+                    .synchronous(SqliteSynchronous::Full)
+                    .pragma("wal_autocheckpoint", CHECKPOINT_PAGES)
+                    .pragma("cache_size", CACHE_KIB)
+                    .pragma("temp_store", temp_store)
+            }
         };
         let file = OpenFile::at(path).await;
         let connecting = options.connect().await;

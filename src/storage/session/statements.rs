@@ -8,7 +8,7 @@ use super::{Engine, SqlValue};
 pub(crate) type SqlColumn = (&'static str, SqlValue);
 
 /// How many rows one statement may carry: any power of two up to this. Rows are cut into these sizes only, so
-/// that each text is prepared once. The widest row has 22 columns: 256 of them stay far below
+/// that each text is prepared once. The widest row has 23 columns: 256 of them stay far below
 /// SQLite's 32,766, and more rows in a statement gain nothing.
 pub(super) const ROWS_PER_STATEMENT: usize = 256;
 
@@ -304,24 +304,28 @@ mod tests {
     /// However many there are: the rows of each are looked up, and nothing is gone through for each.
     #[tokio::test]
     async fn what_is_changed_is_found_by_its_key() {
-        use crate::storage::present::CONFIRM;
+        use crate::storage::present::{CONFIRM, SAMPLE};
         use sqlx::{AssertSqlSafe, Connection, Row, raw_sql};
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await
             .unwrap();
         let tables = raw_sql(include_str!("../sql/ha_sqlite.sql"));
         tables.execute(&mut conn).await.unwrap();
-        let key = ["who", "life", "first", "last", "at"].map(|column| (column, SqlValue::Null));
-        for count in [1, 2, 8, 32, ROWS_PER_STATEMENT] {
-            let text = change(Engine::Sqlite, "ha_state", CONFIRM, &key, count);
+        let columns = [
+            "who", "life", "first", "last", "what", "about", "at", "said",
+        ];
+        let key = columns.map(|column| (column, SqlValue::Null));
+        let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND resource_id=? AND observer=?)";
+        let of_observer = "SEARCH ha_state USING PRIMARY KEY (observer=?)";
+        let all = [(CONFIRM, of_observer), (SAMPLE, whole)];
+        let counts = [1, 2, 8, 32, ROWS_PER_STATEMENT];
+        for (count, (what, expected)) in counts.iter().flat_map(|count| all.map(|it| (*count, it)))
+        {
+            let text = change(Engine::Sqlite, "ha_state", what, &key, count);
             let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
             let plan = plan.fetch_all(&mut conn).await.unwrap();
             let plan: Vec<String> = plan.iter().map(|row| row.get("detail")).collect();
-            assert_eq!(
-                plan.last().unwrap(),
-                "SEARCH ha_state USING PRIMARY KEY (observer=?)",
-                "{plan:?}"
-            );
+            assert_eq!(plan.last().unwrap(), expected, "{plan:?}");
         }
     }
 

@@ -14,6 +14,7 @@ CREATE TABLE ha_state (
     believed_for BIGINT NOT NULL,
     confirmed_at BIGINT,
     history_at BIGINT,
+    history_volume DOUBLE,
     round BIGINT,
     round_place BIGINT,
     round_before BIGINT,
