@@ -79,7 +79,10 @@ impl BatchWriter {
             match work {
                 Work::States(states) => self.store_states(states, &from, &mut pause).await,
                 Work::Batch(batch) => match self.store(batch).await {
-                    Some(report) => thins = report.thins,
+                    Some(report) => {
+                        from.committed(clock::now());
+                        thins = report.thins;
+                    }
                     None => {
                         left_unstored(from.only_here());
                         break;
@@ -149,7 +152,7 @@ impl BatchWriter {
             return self.signs.are_through(states.sign);
         }
         self.health.readiness().asked(clock::now());
-        let result = self.move_states(&newest, &passed).await;
+        let result = self.move_states(&newest, &passed, from).await;
         self.health.readiness().answered();
         let now = clock::now();
         match result {
@@ -180,11 +183,13 @@ impl BatchWriter {
         &self,
         readings: &[Arc<Received>],
         passed: &[Arc<Received>],
+        from: &Outlet,
     ) -> Result<u64, StoreError> {
         let mut moved = 0;
         for portion in portions(readings) {
             let readings = [portion, passed].concat();
             moved += self.database.store_states(&readings).await?;
+            from.committed(clock::now());
         }
         Ok(moved)
     }

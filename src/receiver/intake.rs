@@ -30,8 +30,9 @@ metrics! {
         .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);
 }
 
-/// How soon after a batch the next one is taken while the database keeps storing. Where it doesn't, nobody waits for it.
-const NEXT_BATCH_WITHIN: Duration = Duration::from_millis(500);
+/// How soon after one transaction the next one ends while the database keeps storing, however busy it is. Where it doesn't,
+/// nobody waits for it.
+const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Makes the two ends.
 pub fn intake() -> (Inlet, Outlet) {
@@ -100,8 +101,8 @@ struct Inside {
     inlets: usize,
     /// How many must wait for the writer to be woken before its time.
     wanted: usize,
-    /// When the last batch was taken.
-    taken_at: Option<Instant>,
+    /// When the writer last committed.
+    committed_at: Option<Instant>,
 }
 
 impl Intake {
@@ -143,13 +144,13 @@ impl Inlet {
         self.0.senders.of_address(from)
     }
 
-    /// Whether there is hardly any room, and will be more in a moment, for a batch was taken just now. What comes meanwhile
+    /// Whether there is hardly any room, and will be more in a moment, for the writer committed just now. What comes meanwhile
     /// had better wait: to verify it and have no room for it would take the time that storing needs.
     pub(super) fn is_congested(&self, now: Instant) -> bool {
         let inside = self.0.inside.lock();
         let is_draining = inside
-            .taken_at
-            .is_some_and(|at| now < at + NEXT_BATCH_WITHIN);
+            .committed_at
+            .is_some_and(|at| now < at + NEXT_COMMIT_WITHIN);
         is_draining && inside.waiting.is_nearly_full()
     }
 
@@ -239,7 +240,6 @@ impl Outlet {
                 let is_closed = inside.inlets == 0;
                 match inside.waiting.due(limits, is_closed, clock::now()) {
                     Due::Batch => {
-                        inside.taken_at = Some(clock::now());
                         self.0.room.notify_waiters();
                         return inside.waiting.take(limits.size).map(Work::Batch);
                     }
@@ -261,6 +261,12 @@ impl Outlet {
                 None => rung.await,
             }
         }
+    }
+
+    /// Something was committed. States alone count too: else, once they had piled up, receivers would make new ones faster
+    /// than they are stored, for ever.
+    pub fn committed(&self, now: Instant) {
+        self.0.inside.lock().committed_at = Some(now);
     }
 
     /// Takes back states that could not be stored now. Returns of how many the state is lost.
@@ -356,7 +362,7 @@ mod tests {
 
     /// Where the database stands still, the newest states are to be known all the same.
     #[tokio::test]
-    async fn receivers_wait_for_room_only_while_batches_are_taken() {
+    async fn receivers_wait_for_room_only_while_the_writer_commits() {
         let (inlet, outlet) = intake();
         let now = clock::now();
         for n in 1..=u64::try_from(WAITING_MAX).unwrap() {
@@ -370,15 +376,16 @@ mod tests {
             ..PATIENT
         };
         assert!(next(&outlet, batches).await.starts_with("batch"));
-        let taken = clock::now();
-        assert!(inlet.is_congested(taken));
-        assert!(!inlet.is_congested(taken + NEXT_BATCH_WITHIN));
+        assert!(!inlet.is_congested(clock::now()), "nor stored any");
+        outlet.committed(now);
+        assert!(inlet.is_congested(now));
+        assert!(!inlet.is_congested(now + NEXT_COMMIT_WITHIN));
         let half = Limits {
             size: WAITING_MAX / 2,
             ..batches
         };
         assert!(next(&outlet, half).await.starts_with("batch"));
-        assert!(!inlet.is_congested(clock::now()), "there is room");
+        assert!(!inlet.is_congested(now), "there is room");
     }
 
     #[tokio::test]
