@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// A point in time in UTC with microsecond resolution, the finest that Ceilometer keeps.
@@ -53,14 +55,10 @@ impl UtcTime {
     /// zone is applied, and none means UTC.
     pub fn parse(text: &str) -> Result<Self, ParseTimeError> {
         let bad = || ParseTimeError(text.chars().take(64).collect());
-        let timestamp = match text.parse::<jiff::Timestamp>() {
-            Ok(timestamp) => timestamp,
-            Err(_) => text
-                .parse::<jiff::civil::DateTime>()
-                .and_then(|civil| civil.to_zoned(jiff::tz::TimeZone::UTC))
-                .map_err(|_| bad())?
-                .timestamp(),
-        };
+        let pieces = Pieces::parse(text).map_err(|_| bad())?;
+        let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+        let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+        let timestamp = offset.to_timestamp(civil).map_err(|_| bad())?;
         let time = UtcTime::from_unix_micros(timestamp.as_microsecond());
         let year = time.civil().map_or(0, jiff::civil::DateTime::year);
         if year < YEAR_FIRST {
@@ -71,7 +69,7 @@ impl UtcTime {
 
     fn civil(self) -> Option<jiff::civil::DateTime> {
         let timestamp = jiff::Timestamp::from_microsecond(self.micros).ok()?;
-        Some(timestamp.to_zoned(jiff::tz::TimeZone::UTC).datetime())
+        Some(Offset::UTC.to_datetime(timestamp))
     }
 
     /// `2016-05-04 03:02:01`, for people.

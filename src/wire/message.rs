@@ -70,6 +70,12 @@ impl Signing {
         Signing { own, ..self }
     }
 
+    /// The same with the key at hand that the secret yields for this observer, so that no copy has to derive it.
+    pub fn ready_for(self, observer: &str) -> Self {
+        let shared = HostKey::shared(&self.secret, observer).into();
+        Signing { shared, ..self }
+    }
+
     /// Puts proof and signature into a message: the proof comes first, so that the signature covers it too. One that names no
     /// observer has nothing to prove.
     pub fn sign<K: AsRef<str> + From<&'static str>>(&self, message: &mut Vec<(K, Value)>) {
@@ -282,6 +288,9 @@ fn agreed_value(value: &Value) -> Value {
 /// A double as old and current verifiers print it alike: at most six places and twelve digits,
 /// and from 1e11 on, where the one writes `1e+11` and the other `100000000000.0`, an integer.
 fn agreed(number: f64) -> Value {
+    if pytext::small_whole(number).is_some() {
+        return Value::Float(number);
+    }
     let millionths = (number * 1e6).round() / 1e6;
     let rounded = if millionths.is_finite() {
         millionths

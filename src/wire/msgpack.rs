@@ -188,6 +188,9 @@ impl<'a> Decoder<'a> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
+        if let Some(bytes) = self.short_string() {
+            return Ok(Value::Text(text(bytes)?.to_owned()));
+        }
         Ok(match self.head()? {
             Head::Scalar(value) => value,
             Head::Bytes(bytes) => Value::Text(text(bytes)?.to_owned()),
@@ -237,6 +240,9 @@ impl<'a> Decoder<'a> {
 
     /// A key: text, or the text that Python gives a number, a truth value or None.
     fn key(&mut self) -> Result<Cow<'a, str>, Refusal> {
+        if let Some(bytes) = self.short_string() {
+            return text(bytes).map(Cow::Borrowed);
+        }
         let scalar = match self.head()? {
             Head::Bytes(bytes) => return text(bytes).map(Cow::Borrowed),
             Head::Scalar(value) => value,
@@ -245,6 +251,17 @@ impl<'a> Decoder<'a> {
         let mut key = String::new();
         pytext::write_str(&mut key, &scalar, Dialect::Current);
         Ok(Cow::Owned(key))
+    }
+
+    /// Takes a whole string of up to 31 bytes, if one stands here: four of five keys and values are.
+    #[inline]
+    fn short_string(&mut self) -> Option<&'a [u8]> {
+        let (marker @ 0xa0..=0xbf, rest) = self.rest.split_first()? else {
+            return None;
+        };
+        let (taken, rest) = rest.split_at_checked(usize::from(marker & 0x1f))?;
+        self.rest = rest;
+        Some(taken)
     }
 
     fn head(&mut self) -> Result<Head<'a>, Refusal> {

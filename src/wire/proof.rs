@@ -23,7 +23,7 @@ const USUAL_BYTES: usize = 768;
 /// The proof of a message under a key: `<key number>:<64 hex digits>`.
 pub(super) fn make<K: AsRef<str>>(message: &[(K, Value)], key: &HostKey) -> String {
     let sum = summed(message, key.mac()).finalize().into_bytes();
-    format!("{}:{}", key.number(), hex::encode(sum))
+    format!("{}:{}", key.number(), base16ct::lower::encode_string(&sum))
 }
 
 /// A proof as a message claims it.
@@ -58,8 +58,9 @@ impl Claimed {
 fn summed<K: AsRef<str>>(message: &[(K, Value)], mut mac: HmacSha256) -> HmacSha256 {
     let mut encoded = ByteBuf::with_capacity(USUAL_BYTES);
     let entries = message.iter().map(|(key, value)| (key.as_ref(), value));
-    let covered = entries.filter(|(key, _)| *key != KEY && *key != signature::KEY);
-    write_map(&mut encoded, covered.collect());
+    let mut covered: Vec<(&str, &Value)> = entries.collect();
+    covered.retain(|(key, _)| *key != KEY && *key != signature::KEY);
+    write_map(&mut encoded, covered);
     mac.update(encoded.as_slice());
     mac
 }

@@ -30,6 +30,8 @@ const SIGNED_TIMES_MAX: usize = 4;
 
 /// The room that a usual text needs.
 const USUAL_BYTES: usize = 1024;
+/// The same for a key with the names above it.
+const USUAL_PATH_BYTES: usize = 64;
 
 /// The signature of a message, in hex, in the text that current senders sign; empty for an empty
 /// secret, as Ceilometer has it, and for a message beyond [`SIGNED_BYTES_MAX`], which no receiver
@@ -37,7 +39,7 @@ const USUAL_BYTES: usize = 1024;
 pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
     let text = signed_text(message, Dialect::Current).ok();
     let sum = text.and_then(|text| Some(keyed(secret)?.chain_update(text)));
-    sum.map(|sum| hex::encode(sum.finalize().into_bytes()))
+    sum.map(|sum| base16ct::lower::encode_string(&sum.finalize().into_bytes()))
         .unwrap_or_default()
 }
 
@@ -78,7 +80,8 @@ fn keyed(secret: &Secret) -> Option<HmacSha256> {
 fn signed_text<K: AsRef<str>>(message: &[(K, Value)], dialect: Dialect) -> Result<String, Refusal> {
     let most = SIGNED_BYTES_MAX + SIGNED_TIMES_MAX * bytes_in(message);
     let mut text = String::with_capacity(USUAL_BYTES);
-    write(&mut text, message, &mut String::new(), (dialect, most))?;
+    let mut path = String::with_capacity(USUAL_PATH_BYTES);
+    write(&mut text, message, &mut path, (dialect, most))?;
     Ok(text)
 }
 
@@ -135,9 +138,8 @@ fn bytes_of(value: &Value) -> usize {
 /// Reads 64 lower-case digits. Others than lower-case ones are wrong: Ceilometer compares texts.
 pub(super) fn from_hex(text: &str) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
-    let is_read = hex::decode_to_slice(text, &mut bytes).is_ok();
-    let has_capitals = text.bytes().any(|digit| digit.is_ascii_uppercase());
-    (is_read && !has_capitals).then_some(bytes)
+    let read = base16ct::lower::decode(text, &mut bytes).ok()?;
+    read.try_into().ok()
 }
 
 #[cfg(test)]
