@@ -165,7 +165,7 @@ mod tests {
         for seq in seen {
             set.insert(*seq);
         }
-        let windows: Windows<'_> = [(("n", 7), window(set))].into();
+        let windows = Windows::from_iter([(("n", 7), window(set))]);
         let settled = settle("n", held, new, &windows);
         (seqs(&settled.kept), seqs(&settled.completed))
     }
@@ -241,7 +241,7 @@ mod tests {
             set.insert(seq);
         }
         set.close_gaps(0);
-        let windows: Windows<'_> = [(("n", 7), window(set)), (("n", 8), None)].into();
+        let windows = Windows::from_iter([(("n", 7), window(set)), (("n", 8), None)]);
         let other_life = InstanceRound {
             order: ReadingOrder { epoch: 8, seq: 3 },
             ..round(3, 2, 2)

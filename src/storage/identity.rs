@@ -3,9 +3,7 @@
 //!
 //! Only arrival counts. By its clock an agent may be in the past or in the future, and a rival of it as well.
 
-use std::collections::BTreeMap;
-
-use super::plan::Sorted;
+use super::plan::{Sorted, grouped};
 use super::rows::{Ours, Row};
 
 /// How long after the first reading of a life one of an earlier life must have arrived to be a sign of a
@@ -47,12 +45,10 @@ pub(crate) struct ObserverChange<'a> {
 }
 
 /// The new readings of a batch that may move states, by observer.
-pub(crate) fn by_observer<'a>(sorted: &Sorted<'a>) -> BTreeMap<&'a str, Vec<Ours<'a>>> {
-    let mut readings: BTreeMap<&str, Vec<Ours<'_>>> = BTreeMap::new();
-    for ours in sorted.new.iter().filter_map(Row::live) {
-        readings.entry(ours.observer).or_default().push(ours);
-    }
-    readings
+pub(crate) fn by_observer<'a>(sorted: &Sorted<'a>) -> Vec<(&'a str, Vec<Ours<'a>>)> {
+    grouped(sorted.new.iter().filter_map(Row::live), |ours| {
+        ours.observer
+    })
 }
 
 /// Judges new readings of one observer by what is held of it. None if there are no readings.

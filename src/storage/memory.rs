@@ -1,16 +1,18 @@
 //! Pure. What the writer remembers from batch to batch, so that it needn't ask the database again.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::Arc;
 
+use foldhash::{HashMap, HashSet};
+
 use super::identity::ObserverLife;
 use super::plan::{EpochWindow, HeardPaths, KnownState, StateKey};
-use super::rounds::{BEAT, SharedRound};
+use super::rounds::{self, BEAT, SharedRound};
 use super::rows::ResourceOf;
 use crate::model::{Received, ReceivedMeter};
 
-/// How many bytes may be remembered, roughly: the states and ids of ten thousand hosts with two gateways and twenty
+/// How many bytes may be remembered, roughly: the states and ids of ten thousand hosts with two gateways and fifty
 /// instances each, and what was seen of them. When it is full it is emptied, which costs a query for each thing that comes
 /// again.
 const REMEMBERED_BYTES_MAX: usize = 128 << 20;
@@ -58,11 +60,11 @@ pub(crate) struct Observer {
     pub(crate) paths: HashSet<String>,
     /// Its epochs.
     pub(crate) windows: HashMap<i64, EpochWindow>,
-    /// What its states show, in the order of their names: those of one resource stand together.
+    /// What its states show that may share a round, in the order of their names: those of one resource stand together.
     states: Vec<(StateName, KnownState)>,
     /// The rounds that some of them share.
     pub(crate) rounds: HashMap<i64, SharedRound>,
-    /// Whether all of its states were read.
+    /// Whether all of these were read.
     pub(crate) is_read: bool,
 }
 
@@ -150,8 +152,11 @@ impl Memory {
         self.observer(key.observer)?.state(key)
     }
 
-    /// Remembers what a state shows.
+    /// Remembers what a state shows, unless it is one of [`rounds::ALONE`].
     pub(crate) fn set_state(&mut self, key: StateKey<'_>, mut state: KnownState) {
+        if !rounds::may_share(key.meter) {
+            return;
+        }
         state.paths = once(&mut self.paths, &*state.paths);
         if let Some(known) = self.observers.get_mut(key.observer)
             && let Ok(at) = known.find(key)

@@ -17,8 +17,11 @@
 //! Of a fast meter history gets only some: [`Thinning`] says which.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
+use std::hash::Hash;
 use std::sync::Arc;
+
+use foldhash::HashMap;
 
 use super::rows::{self, HeldBack, Ours, ReadingOrder, Row, RowRefusal};
 use super::run::ValueRun;
@@ -66,6 +69,7 @@ pub(crate) fn sort_out<'a>(
     fresh: &mut HashSet<String>,
 ) -> Sorted<'a> {
     let mut sorted = Sorted::default();
+    sorted.new.reserve(rows.len());
     for mut row in rows {
         let is_new = match &row.ours {
             Some(ours) => {
@@ -99,7 +103,7 @@ pub(crate) fn close_gaps(windows: &mut Windows<'_>) -> usize {
 }
 
 /// What a state is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StateKey<'a> {
     /// Who saw it.
     pub(crate) observer: &'a str,
@@ -166,8 +170,15 @@ impl KnownState {
 }
 
 /// The readings of a batch about one state, in the batch's order; those that are new before the duplicates.
-#[derive(Debug, Default)]
-pub(crate) struct Readings<'r, 'a>(Vec<(&'r Row<'a>, Ours<'a>, Role)>);
+#[derive(Debug)]
+pub(crate) struct Readings<'g, 'r, 'a>(&'g mut [StateReading<'r, 'a>]);
+
+/// A reading that has to do with a state.
+type StateReading<'r, 'a> = (&'r Row<'a>, &'r Ours<'a>, Role);
+
+/// The readings of a batch that have to do with states, in the order of these.
+#[derive(Debug)]
+pub(crate) struct ByState<'r, 'a>(Vec<StateReading<'r, 'a>>);
 
 /// What a reading may do to its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,34 +191,52 @@ enum Role {
     Backlog,
 }
 
-/// The readings that have to do with states, by what they are about.
-pub(crate) fn by_state<'r, 'a>(sorted: &'r Sorted<'a>) -> BTreeMap<StateKey<'a>, Readings<'r, 'a>> {
-    let new = sorted.new.iter().map(|row| match row.held_back {
-        Some(HeldBack::Backlog) => (row, row.ours, Role::Backlog),
-        _ => (row, row.live(), Role::New),
-    });
-    let duplicates = sorted.duplicates.iter();
-    let all = new.chain(duplicates.map(|row| (row, row.live(), Role::Duplicate)));
-    let mut by_state: BTreeMap<StateKey<'a>, Readings<'r, 'a>> = BTreeMap::new();
-    for (row, ours, role) in all {
-        if let Some(ours) = ours {
-            let key = StateKey {
-                observer: ours.observer,
-                meter: &row.received.meter.name,
-                resource_id: &row.received.resource_id,
-            };
-            let readings = by_state.entry(key).or_default();
-            readings.0.push((row, ours, role));
+impl<'r, 'a> ByState<'r, 'a> {
+    /// Those of this batch.
+    pub(crate) fn of(sorted: &'r Sorted<'a>) -> Self {
+        let new = sorted.new.iter().filter_map(|row| match row.held_back {
+            None => Some((row, Role::New)),
+            Some(HeldBack::Backlog) => Some((row, Role::Backlog)),
+            Some(_) => None,
+        });
+        let duplicates = sorted
+            .duplicates
+            .iter()
+            .filter(|row| row.held_back.is_none());
+        let all = new.chain(duplicates.map(|row| (row, Role::Duplicate)));
+        let all = all.filter_map(|(row, role)| Some((row, row.ours.as_ref()?, role)));
+        let mut by_state = Vec::with_capacity(sorted.new.len());
+        for (_, mut readings) in grouped(all, |(_, ours, _)| ours.observer) {
+            readings.sort_by_key(|(row, ..)| (&row.received.meter.name, &row.received.resource_id));
+            by_state.append(&mut readings);
         }
+        ByState(by_state)
     }
-    by_state
+
+    /// Each state with its readings.
+    pub(crate) fn states(&mut self) -> Vec<(StateKey<'a>, Readings<'_, 'r, 'a>)> {
+        let key = |(row, ours, _): &StateReading<'r, 'a>| StateKey {
+            observer: ours.observer,
+            meter: &row.received.meter.name,
+            resource_id: &row.received.resource_id,
+        };
+        let states = self.0.chunk_by_mut(|one, next| key(one) == key(next));
+        let states =
+            states.filter_map(|readings| Some((key(readings.first()?), Readings(readings))));
+        states.collect()
+    }
 }
 
 /// How many readings of a transaction go into history of which the next one would do as well, and fewer if it has more
-/// readings than this: then others wait. A fleet that is new has a hundred thousand states, whose first samples would keep
-/// the present waiting for seconds. But there is always room for twice what such readings need in the long run, so that
-/// those who wait get their turn.
+/// readings than this: then others wait. After an outage every state is due, and all their samples would keep the present
+/// waiting for seconds. But there is always room for twice what such readings need in the long run, so that those who wait
+/// get their turn.
 const HISTORY_ROOM: usize = 1000;
+
+/// How many states get their first sample in a transaction, and fewer if it has more readings than this. Most need a new
+/// resource with its metadata, which costs as much as ten readings do, and a fleet that is new has half a million. The
+/// others are in the present and in `ha_change` at once, and in history with a later round.
+const FIRST_SAMPLES_ROOM: usize = 500;
 
 /// What history gets of a batch.
 #[derive(Debug)]
@@ -216,6 +245,8 @@ pub(crate) struct HistoryPart {
     pub(crate) rows: BTreeSet<usize>,
     /// For how many there is room of which the next one does as well.
     room: usize,
+    /// For how many first samples there is.
+    room_for_firsts: usize,
 }
 
 impl HistoryPart {
@@ -227,9 +258,11 @@ impl HistoryPart {
         };
         let needed = readings.iter().filter_map(share).sum::<usize>() / 1000;
         let room = HISTORY_ROOM * HISTORY_ROOM / readings.len().max(HISTORY_ROOM);
+        let times = readings.len().div_ceil(FIRST_SAMPLES_ROOM).max(1);
         HistoryPart {
             rows: BTreeSet::new(),
             room: room.max(2 * needed),
+            room_for_firsts: FIRST_SAMPLES_ROOM.div_ceil(times),
         }
     }
 }
@@ -241,14 +274,16 @@ pub(crate) struct StateChange<'r, 'a> {
     pub(crate) state: KnownState,
     /// The message by which its row is written anew; None if the row stays, and its value has just held for a shorter
     /// time than was thought, or history got a reading of it.
-    pub(crate) shown: Option<(&'r Row<'a>, Ours<'a>)>,
+    pub(crate) shown: Option<(&'r Row<'a>, &'r Ours<'a>)>,
     /// Whether it shows a newer reading.
     pub(crate) is_moved: bool,
+    /// Whether its value has held for as long as was thought.
+    pub(crate) is_same_run: bool,
     /// The readings that began with another value, or after nobody knew it for a while, each with what held before.
     pub(crate) changes: Vec<(Ours<'a>, Option<ValueRun>)>,
 }
 
-impl<'r, 'a> Readings<'r, 'a> {
+impl<'r, 'a> Readings<'_, 'r, 'a> {
     /// How many of the new ones came after a newer one, and are history only.
     pub(crate) fn late(&self, held: Option<&KnownState>) -> usize {
         let mut newest = held.map(|held| held.run.order);
@@ -263,7 +298,7 @@ impl<'r, 'a> Readings<'r, 'a> {
     /// What they change, if anything. A duplicate only tells by which further path the reading was heard that is shown.
     /// The indexes of those that history gets are added to `history`.
     pub(crate) fn change(
-        mut self,
+        self,
         held: Option<&KnownState>,
         thinning: Thinning,
         history: &mut HistoryPart,
@@ -271,9 +306,11 @@ impl<'r, 'a> Readings<'r, 'a> {
         self.0.sort_by_key(|(_, ours, _)| ours.order);
         let mut state = held.cloned();
         let (mut shown, mut is_moved, mut changes) = (None, false, Vec::new());
-        for (row, ours, role) in self.0 {
+        for &(row, ours, role) in &*self.0 {
             let meter = row.received.meter.name.as_str();
             let path = row.received.path.as_ref();
+            let is_instance = meter == meters::INSTANCE_STATE.name;
+            let is_change = state.as_ref().is_some_and(|it| it.run.says_otherwise(ours));
             let order = match &state {
                 Some(state) => ours.order.cmp(&state.run.order),
                 None => Ordering::Greater,
@@ -282,17 +319,15 @@ impl<'r, 'a> Readings<'r, 'a> {
                 _ if role == Role::Backlog => {}
                 (Ordering::Greater, before) if role == Role::New => {
                     let was = before.as_ref().map(|before| before.run);
-                    let mut moved = KnownState::moved(before.take(), row, &ours);
-                    let is_unseen = was.is_none_or(|was| was.is_overdue(&ours));
+                    let mut moved = KnownState::moved(before.take(), row, ours);
+                    let is_unseen = was.is_none_or(|was| was.is_overdue(ours));
                     let is_before = |it: NewestSample| it.at > ours.observed_at.unix_micros();
-                    if meter == meters::INSTANCE_STATE.name
-                        && (is_unseen || moved.in_history.is_some_and(is_before))
-                    {
+                    if is_instance && (is_unseen || moved.in_history.is_some_and(is_before)) {
                         // It came back, or its host's clock was set back: history begins anew.
                         moved.in_history = None;
                     }
                     if moved.run.began == ours.order && (is_unseen || meters::is_state(meter)) {
-                        changes.push((ours, was));
+                        changes.push((*ours, was));
                     }
                     state = Some(moved);
                     (shown, is_moved) = (Some((row, ours)), true);
@@ -305,19 +340,22 @@ impl<'r, 'a> Readings<'r, 'a> {
                         shown = Some((row, ours));
                     }
                 }
-                (Ordering::Less, Some(state)) => state.run = state.run.despite(&ours),
+                (Ordering::Less, Some(state)) => state.run = state.run.despite(ours),
                 _ => {}
             }
             let mut unlimited = usize::MAX;
+            let is_first = state.as_ref().is_some_and(|it| it.in_history.is_none());
             let room = match role {
                 Role::Duplicate => continue,
+                Role::New if is_instance && is_change => &mut unlimited,
+                Role::New if is_first => &mut history.room_for_firsts,
                 Role::New => &mut history.room,
                 // The next one may be of another time.
                 Role::Backlog => &mut unlimited,
             };
             let is_taken = match &mut state {
-                Some(state) => thinning.takes(meter, &ours, &mut state.in_history, room),
-                None => thinning.takes_by_time(meter, &ours),
+                Some(state) => thinning.takes(meter, ours, &mut state.in_history, room),
+                None => thinning.takes_by_time(meter, ours),
             };
             if is_taken {
                 history.rows.insert(row.index);
@@ -325,6 +363,7 @@ impl<'r, 'a> Readings<'r, 'a> {
         }
         let state = state.filter(|state| shown.is_some() || held != Some(state))?;
         Some(StateChange {
+            is_same_run: held.is_some_and(|held| held.run == state.run),
             state,
             shown,
             is_moved,
@@ -334,8 +373,8 @@ impl<'r, 'a> Readings<'r, 'a> {
 }
 
 /// The newest reading that each path brought, by observer and path; a duplicate counts, for it was heard.
-pub(crate) fn newest_by_path<'a>(sorted: &Sorted<'a>) -> BTreeMap<(&'a str, &'a str), Ours<'a>> {
-    let mut newest = BTreeMap::new();
+pub(crate) fn newest_by_path<'a>(sorted: &Sorted<'a>) -> Vec<((&'a str, &'a str), Ours<'a>)> {
+    let mut newest = HashMap::default();
     for row in sorted.new.iter().chain(&sorted.duplicates) {
         if let (Some(ours), Some(path)) = (row.live(), &row.received.path) {
             let held = newest.entry((ours.observer, path.as_str())).or_insert(ours);
@@ -344,5 +383,33 @@ pub(crate) fn newest_by_path<'a>(sorted: &Sorted<'a>) -> BTreeMap<(&'a str, &'a 
             }
         }
     }
-    newest
+    in_order(newest)
+}
+
+/// Items by their keys, in the order of these: as tables have them. A batch has ten times as many readings as hosts, so
+/// only the keys are sorted.
+pub(crate) fn grouped<K: Hash + Ord, T>(
+    items: impl Iterator<Item = T>,
+    key: impl Fn(&T) -> K,
+) -> Vec<(K, Vec<T>)> {
+    let mut groups: HashMap<K, Vec<T>> = HashMap::default();
+    for item in items {
+        groups.entry(key(&item)).or_default().push(item);
+    }
+    in_order(groups)
+}
+
+/// Each key once, in their order. Equal ones mostly come together.
+pub(crate) fn distinct<K: Ord>(keys: impl Iterator<Item = K>) -> Vec<K> {
+    let mut keys: Vec<K> = keys.collect();
+    keys.dedup();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}
+
+fn in_order<K: Ord, V>(map: HashMap<K, V>) -> Vec<(K, V)> {
+    let mut entries = Vec::from_iter(map);
+    entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    entries
 }

@@ -1,6 +1,8 @@
 //! Storing the present: what each reading changes in tables of ours, a table after the other.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
+
+use foldhash::HashMap;
 
 use super::about;
 use super::complete::{self, InstanceRound};
@@ -8,7 +10,8 @@ use super::error::StoreError;
 use super::identity::{self, IdentityConflict, ObserverChange, ObserverLife};
 use super::json::{self, NonFinite};
 use super::plan::{
-    self, HistoryPart, KnownState, MAX_PATHS, RoundPlace, Sorted, StateChange, StateKey, Windows,
+    self, ByState, HistoryPart, KnownState, MAX_PATHS, RoundPlace, Sorted, StateChange, StateKey,
+    Windows, distinct,
 };
 use super::report::StoreReport;
 use super::rounds::{self, InRound, Moved, SharedRound};
@@ -123,19 +126,20 @@ impl Transaction {
         sorted: &'r Sorted<'a>,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
-        let by_state = plan::by_state(sorted);
-        self.read_states(by_state.keys().map(|key| key.observer))
-            .await?;
+        let mut readings = ByState::of(sorted);
+        let mut by_state = readings.states();
+        let keys: Vec<StateKey<'a>> = by_state.iter().map(|(key, _)| *key).collect();
+        self.read_states(&keys).await?;
+        let alone = self.read_states_alone(keys).await?;
         let mut changes = StateChanges {
-            by_state: Vec::new(),
+            by_state: Vec::with_capacity(by_state.len()),
             history: HistoryPart::of(&sorted.new, self.thinning),
         };
-        let mut by_state: Vec<_> = by_state.into_iter().collect();
         // Where history has no room for all, each time others come first.
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
         by_state.rotate_left(first);
         for (key, readings) in by_state {
-            let held = self.memory.state(key);
+            let held = self.memory.state(key).or_else(|| alone.get(&key));
             report.late += readings.late(held);
             let change = readings.change(held, self.thinning, &mut changes.history);
             if let Some(change) = change {
@@ -147,17 +151,37 @@ impl Transaction {
         Ok(changes)
     }
 
-    /// Reads all states of observers of which they aren't known.
-    async fn read_states(
+    /// Reads those of these states that aren't remembered because they stand alone.
+    async fn read_states_alone<'a>(
         &mut self,
-        observers: impl Iterator<Item = &str>,
-    ) -> Result<(), StoreError> {
+        mut keys: Vec<StateKey<'a>>,
+    ) -> Result<HashMap<StateKey<'a>, KnownState>, StoreError> {
+        keys.retain(|key| !rounds::may_share(key.meter));
+        let key = |key: &StateKey<'_>| {
+            vec![
+                ("observer", key.observer.into()),
+                ("meter", key.meter.into()),
+                ("resource_id", key.resource_id.into()),
+            ]
+        };
+        let found = self
+            .session
+            .find(&STATES, KNOWN_COLUMNS, &keys, key)
+            .await?;
+        Ok(found
+            .into_iter()
+            .map(|(key, state)| (*key, state))
+            .collect())
+    }
+
+    /// Reads all rounds of the observers of these states, and the states that may share them, where they aren't remembered.
+    async fn read_states(&mut self, keys: &[StateKey<'_>]) -> Result<(), StoreError> {
         let is_read = |observer: &&str| {
             let known = self.memory.observer(observer);
             known.is_some_and(|known| known.is_read)
         };
-        let unread: BTreeSet<&str> = observers.filter(|observer| !is_read(observer)).collect();
-        let unread: Vec<&str> = unread.into_iter().collect();
+        let mut unread = distinct(keys.iter().map(|key| key.observer));
+        unread.retain(|observer| !is_read(observer));
         let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
         let find = self
             .session
@@ -167,10 +191,12 @@ impl Transaction {
             let known = self.memory.observer_mut(observer);
             known.rounds.insert(number, round);
         }
-        let columns = "meter, resource_id, epoch, seq, volume, since, since_epoch, since_seq, rounds, \
-             received_at, paths, history_at, history_volume, round, \
-             round_place, round_before, tags";
-        let find = self.session.find(&STATES, columns, &unread, of_observer);
+        let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
+        let alone = rounds::ALONE.each_ref().map(|meter| &*meter.name);
+        let may_share = format!("meter NOT IN ('{}')", alone.join("', '"));
+        let find = self
+            .session
+            .find_where(&STATES, &columns, &may_share, &unread, of_observer);
         let found: Vec<(&&str, OwnRow)> = find.await?;
         for (observer, own) in found {
             let OwnRow(meter, resource_id, own) = own;
@@ -192,12 +218,12 @@ impl Transaction {
 
     /// Moves states to their newest readings, and notes what changed.
     async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
-        let mut in_rounds = self.put_shared_rounds(&changes.by_state).await?;
+        let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
         let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, (key, change)) in changes.by_state.into_iter().enumerate() {
+        for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
             changed.extend(change.changes.iter().map(|change| change_row(key, change)));
             let mut state = change.state;
-            match in_rounds.remove(&index) {
+            match in_round {
                 Some(InRound::Carried(shown)) => {
                     self.memory.set_state(key, shown);
                     continue;
@@ -214,7 +240,7 @@ impl Transaction {
                             .await?;
                     }
                 }
-                None if self.memory.state(key).is_some_and(|it| it.run == state.run) => {
+                None if change.is_same_run => {
                     sampled.push(vec![
                         ("who", key.observer.into()),
                         ("what", key.meter.into()),
@@ -236,36 +262,26 @@ impl Transaction {
         self.session.put(&STATES, states).await
     }
 
-    /// Writes the rounds of states that came together, and says by index what became of each.
+    /// Writes the rounds of states that came together, and says what became of each, in their order.
     async fn put_shared_rounds(
         &mut self,
         changes: &[(StateKey<'_>, StateChange<'_, '_>)],
-    ) -> Result<HashMap<usize, InRound>, StoreError> {
-        let mut looks: BTreeMap<&str, BTreeMap<Look<'_>, Vec<usize>>> = BTreeMap::new();
-        for (index, (key, change)) in changes.iter().enumerate() {
-            if let Some((_, ours)) = change.shown.filter(|_| change.is_moved)
-                && rounds::may_share(key.meter)
-            {
-                let is_beat =
-                    key.meter == meters::HEARTBEAT.name && key.resource_id == key.observer;
-                let other = about::host_of(key.observer, key.meter, key.resource_id);
-                let look = (ours.order.epoch, ours.observed_at, is_beat, other);
-                let looks = looks.entry(key.observer).or_default();
-                looks.entry(look).or_default().push(index);
-            }
-        }
-        let (mut in_rounds, mut rows) = (HashMap::new(), Vec::new());
-        for (observer, looks) in looks {
+    ) -> Result<Vec<Option<InRound>>, StoreError> {
+        let (mut in_rounds, mut rows) = (Vec::with_capacity(changes.len()), Vec::new());
+        for changes in changes.chunk_by(|(one, _), (next, _)| one.observer == next.observer) {
+            let before = in_rounds.len();
+            in_rounds.resize_with(before + changes.len(), || None);
+            let observer = changes.first().map_or("", |(key, _)| key.observer);
             let known = self.memory.observer_mut(observer);
             let members = known.members();
             let mut free = known.free_rounds(&members);
-            for ((_, _, is_beat, _), indexes) in looks {
+            for ((_, _, is_beat, _), indexes) in looks(changes) {
                 let moved = |index: &usize| {
                     let (key, change) = changes.get(*index)?;
                     Some(Moved {
                         before: known.state(*key),
                         after: &change.state,
-                        ours: change.shown?.1,
+                        ours: *change.shown?.1,
                         meter: key.meter,
                     })
                 };
@@ -278,7 +294,11 @@ impl Transaction {
                     rows.push(shared_round_row(observer, write.round, &row));
                     known.rounds.insert(write.round, row);
                 }
-                in_rounds.extend(indexes.into_iter().zip(write.states));
+                for (index, state) in indexes.into_iter().zip(write.states) {
+                    if let Some(in_round) = in_rounds.get_mut(before + index) {
+                        *in_round = Some(state);
+                    }
+                }
             }
         }
         self.session.put(&SHARED_ROUNDS, rows).await?;
@@ -339,8 +359,7 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         let live = sorted.new.iter().chain(&sorted.duplicates);
         let observers = live.filter_map(|row| Some(row.live()?.observer));
-        let unknown: BTreeSet<&str> = observers.filter(|it| self.life(it).is_none()).collect();
-        let unknown: Vec<&str> = unknown.into_iter().collect();
+        let unknown = distinct(observers.filter(|it| self.life(it).is_none()));
         let columns = "epoch, began_at, received_at";
         let find = self
             .session
@@ -399,7 +418,7 @@ impl Transaction {
     /// Remembers paths. A copy of what an observer said before it was forgotten brings none back.
     async fn put_paths(&mut self, sorted: &Sorted<'_>) -> Result<(), StoreError> {
         let mut newest = plan::newest_by_path(sorted);
-        newest.retain(|(observer, _), _| self.life(observer).is_some());
+        newest.retain(|((observer, _), _)| self.life(observer).is_some());
         let rows = newest.iter().map(|((observer, path), ours)| {
             vec![
                 ("observer", (*observer).into()),
@@ -411,7 +430,7 @@ impl Transaction {
         });
         self.session.put(&PATHS, rows).await?;
         let mut new = Vec::new();
-        for (observer, path) in newest.into_keys() {
+        for ((observer, path), _) in newest {
             let known = &mut self.memory.observer_mut(observer).paths;
             if !known.contains(path) {
                 known.insert(path.to_owned());
@@ -452,7 +471,7 @@ impl Transaction {
             };
             Some((row.live()?.observer, number))
         });
-        let used: BTreeSet<(&str, u32)> = used.collect();
+        let used = distinct(used);
         let now = self.now;
         let mut rows = Vec::new();
         for (host, number) in used {
@@ -517,6 +536,22 @@ impl Transaction {
         drop.await?;
         self.session.put(&INSTANCE_ROUNDS, rows).await
     }
+}
+
+/// Which states of one observer came together, by their indexes.
+fn looks<'a>(changes: &[(StateKey<'a>, StateChange<'_, '_>)]) -> BTreeMap<Look<'a>, Vec<usize>> {
+    let mut looks: BTreeMap<Look<'_>, Vec<usize>> = BTreeMap::new();
+    for (index, (key, change)) in changes.iter().enumerate() {
+        if let Some((_, ours)) = change.shown.filter(|_| change.is_moved)
+            && rounds::may_share(key.meter)
+        {
+            let is_beat = key.meter == meters::HEARTBEAT.name && key.resource_id == key.observer;
+            let other = about::host_of(key.observer, key.meter, key.resource_id);
+            let look = (ours.order.epoch, ours.observed_at, is_beat, other);
+            looks.entry(look).or_default().push(index);
+        }
+    }
+    looks
 }
 
 fn of_observer(observer: &&str) -> Vec<SqlColumn> {
@@ -588,7 +623,16 @@ struct OwnRow(String, String, KnownState);
 
 impl FromRow for OwnRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let (meter, resource_id): (String, String) = (row.read()?, row.read()?);
+        Ok(OwnRow(row.read()?, row.read()?, KnownState::from_row(row)?))
+    }
+}
+
+/// The columns of a state's own row that the writer goes by.
+const KNOWN_COLUMNS: &str = "epoch, seq, volume, since, since_epoch, since_seq, rounds, received_at, \
+     paths, history_at, history_volume, round, round_place, round_before, tags";
+
+impl FromRow for KnownState {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let run = ValueRun {
             order: ReadingOrder::from_row(row)?,
             volume: row.read()?,
@@ -616,14 +660,13 @@ impl FromRow for OwnRow {
         let tags: Option<i64> = row.read()?;
         // A damaged row is written anew, as one is of which the tags aren't known.
         let tags = tags.filter(|_| paths.is_ok());
-        let state = KnownState {
+        Ok(KnownState {
             run,
             paths: paths.unwrap_or_default().into_iter().collect(),
             in_history,
             place,
             tags: tags.unwrap_or(0).cast_unsigned(),
-        };
-        Ok(OwnRow(meter, resource_id, state))
+        })
     }
 }
 

@@ -5,13 +5,15 @@
 //! A state is as its own row says, or if its round has come again since, as that says. The writer's memory holds the whole
 //! state; here is decided what has to be written of it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use foldhash::HashMap;
 
 use super::plan::{HeardPaths, KnownState, RoundPlace};
 use super::rows::{Ours, ReadingOrder};
 use super::run::ValueRun;
-use crate::model::meters;
+use crate::model::{Meter, meters};
 
 /// How a round came last, and thereby each of its states.
 #[derive(Debug, Clone, PartialEq)]
@@ -147,14 +149,19 @@ const SPAN_MAX: i64 = 100_000;
 /// The highest of these numbers, for the same reason.
 const SEQ_MAX: i64 = i64::MAX / 2;
 
-/// Whether the rows of rounds do for states of a meter. What tells of others stands in its own, where everybody finds it.
+/// Meters whose states stand in no round: their own rows say all, where everybody finds it. They come seldom and are most of a
+/// fleet's states, so the writer doesn't remember them either, and looks them up when they come.
+pub(crate) static ALONE: [Meter; 5] = [
+    meters::INSTANCE_STATE,
+    meters::INSTANCE_ROUND,
+    meters::INSTANCE,
+    meters::POWER_STATE,
+    meters::POLLSTER_FAILED,
+];
+
+/// Whether the rows of rounds do for states of a meter.
 pub(crate) fn may_share(meter: &str) -> bool {
-    let alone = [
-        meters::INSTANCE_STATE,
-        meters::INSTANCE_ROUND,
-        meters::POLLSTER_FAILED,
-    ];
-    !alone.iter().any(|alone| alone.name == meter)
+    !ALONE.iter().any(|alone| alone.name == meter)
 }
 
 /// Decides how states that came together are written; `is_beat` says that it is the heartbeat alone. `rounds` are those of

@@ -1,7 +1,7 @@
 //! Pure. What one received message becomes in the tables: Ceilometer's `meter`, `resource`,
 //! `sample` and `metadata_*` as its own collector would fill them, and what our tables need beside.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -394,7 +394,7 @@ fn check_value(
 
 /// A hash of all that a state's row says beside its value, its place and its times.
 pub(crate) fn tags(received: &Received) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     received.evidence.proof.hash(&mut hasher);
     hash(&received.metadata, &mut hasher);
     hasher.finish()

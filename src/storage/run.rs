@@ -70,7 +70,8 @@ impl ValueRun {
         next.received_at > self.received_at.saturating_add(next.believed_for)
     }
 
-    fn says_otherwise(&self, other: &Ours<'_>) -> bool {
+    /// Whether a reading has another value.
+    pub(crate) fn says_otherwise(&self, other: &Ours<'_>) -> bool {
         self.volume.total_cmp(&other.volume).is_ne()
     }
 }

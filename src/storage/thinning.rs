@@ -10,7 +10,7 @@ use crate::model::meters;
 
 /// Over how long the beginnings of stretches are spread, in microseconds: a fleet whose history is written at one moment
 /// would keep the database busy for seconds.
-const SPREAD_MICROS: u64 = 30 * 1_000_000;
+const SPREAD_MICROS: u64 = INSTANCE_STATE_MICROS.unsigned_abs();
 
 /// How often history gets the state of an instance that doesn't change, in microseconds.
 const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
@@ -50,9 +50,9 @@ impl Thinning {
             return true;
         };
         let at = ours.observed_at.unix_micros();
-        let is_same =
-            |newest: NewestSample| newest.at <= at && newest.volume.total_cmp(&ours.volume).is_eq();
-        let must_go = meter == meters::INSTANCE_STATE.name && !newest.is_some_and(is_same);
+        let is_other =
+            |newest: NewestSample| newest.at > at || newest.volume.total_cmp(&ours.volume).is_ne();
+        let must_go = meter == meters::INSTANCE_STATE.name && newest.is_some_and(is_other);
         let is_due = newest.is_none_or(|newest| {
             let begin = begin(ours.observer);
             let number = |at: i64| (at - begin).div_euclid(stretch);
@@ -194,6 +194,19 @@ mod tests {
         assert!(takes("storage_connectivity", 1.4, 1.0, &mut room));
         assert_eq!(room, 0);
         assert!(takes("instance.state", 2.4, 0.0, &mut room));
+    }
+
+    #[test]
+    fn the_instances_of_a_fleet_are_due_all_through_their_ten_minutes() {
+        let mut hosts_by_minute = [0; 10];
+        for host in 0..1000 {
+            let minute = begin(&format!("compute-{host}")) / (60 * SECOND);
+            hosts_by_minute[usize::try_from(minute).unwrap()] += 1;
+        }
+        assert!(
+            hosts_by_minute.iter().all(|hosts| *hosts < 150),
+            "{hosts_by_minute:?}"
+        );
     }
 
     #[test]

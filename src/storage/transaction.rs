@@ -1,13 +1,13 @@
 //! How a batch is stored: from its readings to the statements of one transaction. [`Transaction::store`] has the steps;
 //! `history` and `present` hold what each writes, a table after the other.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::error::StoreError;
 use super::memory::Memory;
 use super::parts::BatchPart;
-use super::plan::{self, EpochKey, EpochWindow, Sorted, Windows};
+use super::plan::{self, EpochKey, EpochWindow, Sorted, Windows, distinct};
 use super::report::StoreReport;
 use super::rows::{self, HeldBack, Row, RowRefusal};
 use super::seen::SeqSet;
@@ -170,8 +170,7 @@ impl Transaction {
         refused: &mut Vec<(usize, RowRefusal)>,
     ) -> Result<(), StoreError> {
         let plain = rows.iter().filter(|row| row.ours.is_none());
-        let names: BTreeSet<&str> = plain.flat_map(|row| hosts_in(row.received)).collect();
-        let names: Vec<&str> = names.into_iter().collect();
+        let names = distinct(plain.flat_map(|row| hosts_in(row.received)));
         let engine = self.engine;
         let operation = "looking for hosts that prove what they say";
         let question = "1 FROM ha_host_key WHERE observer = ?";
@@ -194,8 +193,7 @@ impl Transaction {
     /// What was seen of each observer and epoch that the batch speaks of.
     async fn windows<'a>(&mut self, rows: &[Row<'a>]) -> Result<Windows<'a>, StoreError> {
         let ours = rows.iter().filter_map(|row| row.ours);
-        let keys: BTreeSet<EpochKey<'a>> =
-            ours.map(|ours| (ours.observer, ours.order.epoch)).collect();
+        let keys = distinct(ours.map(|ours| (ours.observer, ours.order.epoch)));
         let is_unknown = |key: &&EpochKey<'_>| self.memory.window(**key).is_none();
         let unknown: Vec<EpochKey<'_>> = keys.iter().filter(is_unknown).copied().collect();
         let key = |(observer, epoch): &EpochKey<'_>| {
@@ -247,9 +245,7 @@ impl Transaction {
         mut windows: Windows<'_>,
     ) -> Result<(), StoreError> {
         let new = sorted.new.iter().filter_map(|row| row.ours);
-        let changed: BTreeSet<EpochKey<'_>> =
-            new.map(|ours| (ours.observer, ours.order.epoch)).collect();
-        let changed = changed.into_iter();
+        let changed = distinct(new.map(|ours| (ours.observer, ours.order.epoch))).into_iter();
         let changed: Vec<(EpochKey<'_>, EpochWindow)> = changed
             .filter_map(|key| Some((key, windows.remove(&key)??)))
             .collect();
@@ -314,8 +310,7 @@ impl Transaction {
     async fn fresh_messages(&mut self, rows: &[Row<'_>]) -> Result<HashSet<String>, StoreError> {
         let plain = rows.iter().filter(|row| row.ours.is_none());
         let ids = plain.map(|row| row.received.message_id.as_str());
-        let ids: BTreeSet<&str> = ids.filter(|id| !id.is_empty()).collect();
-        let ids: Vec<&str> = ids.into_iter().collect();
+        let ids = distinct(ids.filter(|id| !id.is_empty()));
         let key = |id: &&str| vec![("message_id", (*id).into())];
         let find = self.session.find(&SEEN_MESSAGES, "seen_at", &ids, key);
         let found: Vec<(&&str, i64)> = find.await?;

@@ -204,6 +204,36 @@ on_each_engine! {
 }
 
 on_each_engine! {
+    async fn of_a_new_fleet_the_present_comes_first_and_history_with_later_rounds(scratch: Scratch) {
+        const INSTANCES: u64 = 600;
+        let db = open(&scratch).await;
+        let round = async |round: u64, volume: f64| {
+            let instance = |number: u64| {
+                let one = Received {
+                    identity: reading_of("n", EPOCH, round * INSTANCES + number).identity,
+                    ..reading(round, 9, 1.0)
+                };
+                about("instance.state", &number.to_string(), volume, one)
+            };
+            let all: Vec<Received> = (1..=INSTANCES).map(instance).collect();
+            db.store(&all).await.unwrap();
+            let sampled = format!("SELECT count(DISTINCT resource_id) FROM sample WHERE volume = {volume}");
+            scratch.look(&sampled).await[0].parse::<u64>().unwrap()
+        };
+        assert!(round(0, 1.0).await < INSTANCES / 2);
+        for table in ["ha_present", "ha_change"] {
+            assert_eq!(scratch.look(&format!("SELECT count(*) FROM {table}")).await, ["600"]);
+        }
+        round(1, 1.0).await;
+        assert_eq!(round(2, 1.0).await, INSTANCES);
+
+        scratch.empty().await;
+        round(0, 1.0).await;
+        assert_eq!(round(1, 0.0).await, INSTANCES, "a change waits for nobody");
+    }
+}
+
+on_each_engine! {
     async fn every_change_is_noted_with_what_held_before(scratch: Scratch) {
         let db = open(&scratch).await;
         let volumes = [1.0, 1.0, 0.0, 0.0, 1.0];

@@ -277,8 +277,22 @@ impl DbSession {
         keys: &'k [K],
         key: impl Fn(&K) -> Vec<SqlColumn>,
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
+        self.find_where(table, columns, "TRUE", keys, key).await
+    }
+
+    /// The same, of those rows of which a condition holds.
+    pub(crate) async fn find_where<'k, K, T: FromRow>(
+        &mut self,
+        table: &SqlTable,
+        columns: &str,
+        condition: &str,
+        keys: &'k [K],
+        key: impl Fn(&K) -> Vec<SqlColumn>,
+    ) -> Result<Vec<(&'k K, T)>, StoreError> {
         let engine = self.engine();
-        let text = |key: &[SqlColumn], count| lookup(engine, table.name, columns, key, count);
+        let text = |key: &[SqlColumn], count| {
+            lookup(engine, table.name, columns, key, count) + " WHERE " + condition
+        };
         let statements = statements(numbered(keys, key), ROWS_PER_STATEMENT, UNNUMBERED, text);
         self.answers("looking up what a batch needs", keys, statements)
             .await

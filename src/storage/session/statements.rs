@@ -315,7 +315,7 @@ mod tests {
             "who", "life", "first", "last", "what", "about", "at", "said",
         ];
         let key = columns.map(|column| (column, SqlValue::Null));
-        let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND resource_id=? AND observer=?)";
+        let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
         let of_observer = "SEARCH ha_state USING PRIMARY KEY (observer=?)";
         let all = [(CONFIRM, of_observer), (SAMPLE, whole)];
         let counts = [1, 2, 8, 32, ROWS_PER_STATEMENT];

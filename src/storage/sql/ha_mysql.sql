@@ -24,7 +24,7 @@ CREATE TABLE ha_state (
     metadata MEDIUMTEXT NOT NULL,
     paths MEDIUMTEXT NOT NULL,
     PRIMARY KEY (observer, meter, resource_id),
-    KEY ix_ha_state_meter (meter, resource_id)
+    KEY ix_ha_state_meter (meter, observer)
 ) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=OUR_COLLATION;
 CREATE TABLE ha_round (
     observer VARCHAR(255) NOT NULL,

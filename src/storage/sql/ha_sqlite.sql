@@ -25,7 +25,7 @@ CREATE TABLE ha_state (
     paths TEXT NOT NULL,
     PRIMARY KEY (observer, meter, resource_id)
 ) WITHOUT ROWID;
-CREATE INDEX ix_ha_state_meter ON ha_state (meter, resource_id);
+CREATE INDEX ix_ha_state_meter ON ha_state (meter, observer);
 CREATE TABLE ha_round (
     observer VARCHAR(255) NOT NULL,
     round BIGINT NOT NULL,
