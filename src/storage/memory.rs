@@ -132,6 +132,11 @@ impl Memory {
         }
     }
 
+    /// About how many hosts are heard. Uses of keys tell it where another collector makes this one forget the rest.
+    pub(crate) fn hosts(&self) -> usize {
+        self.observers.len().max(self.key_uses.len())
+    }
+
     /// By what the resource of a message is remembered.
     pub(crate) fn mark(&self, received: &Received) -> ResourceMark {
         self.marking.hash_one(ResourceOf(received))

@@ -233,10 +233,13 @@ impl<'r, 'a> ByState<'r, 'a> {
 /// get their turn.
 const HISTORY_ROOM: usize = 1000;
 
-/// How many states get their first sample in a transaction, and fewer if it has more readings than this. Most need a new
+/// How many states of a large fleet get their first sample in a transaction, and fewer if it has more readings than this. Most need a new
 /// resource with its metadata, which costs as much as ten readings do, and a fleet that is new has half a million. The
 /// others are in the present and in `ha_change` at once, and in history with a later round.
 const FIRST_SAMPLES_ROOM: usize = 500;
+
+/// Up to how many hosts a fleet isn't large: all their first samples keep nobody waiting.
+const SMALL_FLEET: usize = 500;
 
 /// What history gets of a batch.
 #[derive(Debug)]
@@ -250,8 +253,8 @@ pub(crate) struct HistoryPart {
 }
 
 impl HistoryPart {
-    /// Of a transaction with these readings.
-    pub(crate) fn of(readings: &[Row<'_>], thinning: Thinning) -> Self {
+    /// Of a transaction with these readings, where so many hosts are heard.
+    pub(crate) fn of(readings: &[Row<'_>], hosts: usize, thinning: Thinning) -> Self {
         let share = |row: &Row<'_>| {
             let ours = row.ours.as_ref()?;
             Some(thinning.of_a_thousand(&row.received.meter.name, ours))
@@ -262,7 +265,10 @@ impl HistoryPart {
         HistoryPart {
             rows: BTreeSet::new(),
             room: room.max(2 * needed),
-            room_for_firsts: FIRST_SAMPLES_ROOM.div_ceil(times),
+            room_for_firsts: match hosts {
+                ..=SMALL_FLEET => usize::MAX,
+                _ => FIRST_SAMPLES_ROOM.div_ceil(times),
+            },
         }
     }
 }

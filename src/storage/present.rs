@@ -133,7 +133,7 @@ impl Transaction {
         let alone = self.read_states_alone(keys).await?;
         let mut changes = StateChanges {
             by_state: Vec::with_capacity(by_state.len()),
-            history: HistoryPart::of(&sorted.new, self.thinning),
+            history: HistoryPart::of(&sorted.new, self.memory.hosts(), self.thinning),
         };
         // Where history has no room for all, each time others come first.
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);

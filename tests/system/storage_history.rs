@@ -204,13 +204,14 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn of_a_new_fleet_the_present_comes_first_and_history_with_later_rounds(scratch: Scratch) {
+    async fn of_a_large_new_fleet_the_present_comes_first_and_history_with_later_rounds(scratch: Scratch) {
         const INSTANCES: u64 = 600;
         let db = open(&scratch).await;
-        let round = async |round: u64, volume: f64| {
+        let round = async |hosts: u64, round: u64, volume: f64| {
             let instance = |number: u64| {
+                let host = format!("n-{}", number % hosts);
                 let one = Received {
-                    identity: reading_of("n", EPOCH, round * INSTANCES + number).identity,
+                    identity: reading_of(&host, EPOCH, round * INSTANCES + number).identity,
                     ..reading(round, 9, 1.0)
                 };
                 about("instance.state", &number.to_string(), volume, one)
@@ -220,16 +221,19 @@ on_each_engine! {
             let sampled = format!("SELECT count(DISTINCT resource_id) FROM sample WHERE volume = {volume}");
             scratch.look(&sampled).await[0].parse::<u64>().unwrap()
         };
-        assert!(round(0, 1.0).await < INSTANCES / 2);
+        assert_eq!(round(10, 0, 1.0).await, INSTANCES, "a small one doesn't wait");
+
+        scratch.empty().await;
+        assert!(round(600, 0, 1.0).await < INSTANCES / 2);
         for table in ["ha_present", "ha_change"] {
             assert_eq!(scratch.look(&format!("SELECT count(*) FROM {table}")).await, ["600"]);
         }
-        round(1, 1.0).await;
-        assert_eq!(round(2, 1.0).await, INSTANCES);
+        round(600, 1, 1.0).await;
+        assert_eq!(round(600, 2, 1.0).await, INSTANCES);
 
         scratch.empty().await;
-        round(0, 1.0).await;
-        assert_eq!(round(1, 0.0).await, INSTANCES, "a change waits for nobody");
+        round(600, 0, 1.0).await;
+        assert_eq!(round(600, 1, 0.0).await, INSTANCES, "a change waits for nobody");
     }
 }
 
