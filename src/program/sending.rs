@@ -20,9 +20,9 @@ use crate::wire::Signing;
 
 /// How many rounds may wait for the broker before whoever makes more waits too. Nothing is lost here: a
 /// tool waits, other than an agent.
-const WAITING_MAX: usize = 16;
+const WAITING_MAX: usize = 256;
 /// How often it is looked whether there is room again.
-const LOOK: Duration = Duration::from_millis(20);
+const LOOK: Duration = Duration::from_millis(5);
 /// What a broker is given for what still waits at the end.
 const FINISH_LIMIT: Duration = Duration::from_secs(10);
 

@@ -403,27 +403,14 @@ fn the_database_shows_what_a_simulated_fleet_said() {
         run_unchecked(command.arg("--config-file").arg(&config))
     };
     let file = manifest.to_str().unwrap();
-    let fleet = [
-        "--publisher",
-        &url,
-        "--hosts",
-        "12",
-        "--for",
-        "2",
-        "--interval",
-        "0.5",
-    ];
-    let fates = [
-        "--cut",
-        "3",
-        "--silent",
-        "2",
-        "--restart",
-        "2",
-        "--manifest",
-        file,
-    ];
-    let sent = simulate(&[&fleet[..], &fates[..]].concat());
+    let too_many = words(&simulate(&[
+        "--hosts", "2", "--cut", "2", "--lossy", "1", "--for", "1",
+    ]));
+    assert!(too_many.contains("trouble is asked for 3"), "{too_many}");
+    let fleet = "--hosts 14 --for 8 --interval 0.5 --cut 3 --silent 2 --restart 2 --double 1 --lossy 2 --skewed 2";
+    let mut arguments = vec!["--publisher", &url, "--manifest", file];
+    arguments.extend(fleet.split(' '));
+    let sent = simulate(&arguments);
     assert!(sent.status.success(), "{}", words(&sent));
     wait_until("all of it to be stored", || {
         let verified = simulate(&["--verify", file]);
@@ -435,6 +422,14 @@ fn the_database_shows_what_a_simulated_fleet_said() {
     });
     let lost = "SELECT count(*) FROM ha_present WHERE meter = 'storage_connectivity' AND value = 0";
     assert_eq!(site.number(lost), 3);
+    let doubles = "SELECT count(*) FROM ha_observer WHERE rival_at IS NOT NULL";
+    assert_eq!(site.number(doubles), 1);
+    let skewed = "SELECT count(*) FROM ha_observer WHERE abs(observed_at - received_at) > 100e6";
+    assert_eq!(site.number(skewed), 2);
+    let beats = "SELECT count(*) FROM sample JOIN meter ON meter.id = meter_id \
+                 JOIN resource ON internal_id = sample.resource_id \
+                 WHERE name = 'compute.heartbeat' AND resource.resource_id = 'simulated-00009'";
+    assert_eq!(site.number(beats), 13, "of sixteen, on a bad network");
 
     let other = "UPDATE ha_state SET volume = 1 WHERE observer = 'simulated-00002'";
     run(Command::new("sqlite3").arg(site.database()).arg(other));

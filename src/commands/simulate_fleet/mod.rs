@@ -1,17 +1,16 @@
 //! `compute-ha simulate-fleet`: sends what a fleet of hosts would, real messages of made-up hosts, and checks that the
 //! database then shows what they said. It tells how many hosts a collector and its database can carry.
 
-use std::collections::HashMap;
-use std::fs;
+mod manifest;
+
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
-use super::ask;
+use self::manifest::Told;
 use crate::clock;
-use crate::config::Settings;
 use crate::model::{
     GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
 };
@@ -19,7 +18,6 @@ use crate::pipeline::Emitter;
 use crate::program::sending::{Sending, Sent};
 use crate::program::{ConfigArgs, DaemonError, Stop, output};
 use crate::publisher::queue::Batch;
-use crate::storage::Database;
 use crate::wire::Signing;
 
 /// The most hosts that one run simulates.
@@ -30,8 +28,12 @@ const INSTANCES_EVERY: Duration = Duration::from_secs(30);
 const SLOT: Duration = Duration::from_millis(2);
 /// How often a terminal is told how far it is.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// How much later than it was sent a loss may have been seen.
-const SEEN_WITHIN_SECONDS: f64 = 1.0;
+/// Of how many rounds a host on a bad network loses one.
+const LOSS_EVERY: u32 = 3;
+/// How far a wrong clock is off, in microseconds: within the default of `clock_tolerance`.
+const SKEW_MICROS: i64 = 120_000_000;
+/// After how long a collector has to know of a second agent. Before, it may take the first one's readings for late ones.
+const DOUBLE_KNOWN_AFTER: Duration = Duration::from_millis(2500);
 
 /// A fleet, and what befalls it.
 #[derive(Debug, Clone, clap::Args)]
@@ -63,6 +65,12 @@ pub struct FleetArgs {
     /// So many others have a second agent of their name then
     #[arg(long, value_name = "N", default_value_t = 0)]
     double: u32,
+    /// So many others lose every third round on its way from then on
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    lossy: u32,
+    /// So many others have a clock that is two minutes ahead or behind, all the time
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skewed: u32,
     /// Where to, as in pipeline_ha.yaml; may be given several times, for a collector on each controller. Default: the UDP
     /// port of [collector] on this machine
     #[arg(long, value_name = "URL")]
@@ -75,7 +83,21 @@ pub struct FleetArgs {
     verify: Option<PathBuf>,
 }
 
-/// What befalls a host after half of the time.
+impl FleetArgs {
+    /// How many hosts each fate befalls, in the order of their names.
+    fn fates(&self) -> [(u32, Fate); 6] {
+        [
+            (self.cut, Fate::Cut),
+            (self.silent, Fate::Silent),
+            (self.restart, Fate::Restart),
+            (self.double, Fate::Double),
+            (self.lossy, Fate::Lossy),
+            (self.skewed, Fate::Skewed),
+        ]
+    }
+}
+
+/// What befalls a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     None,
@@ -83,6 +105,8 @@ enum Fate {
     Silent,
     Restart,
     Double,
+    Lossy,
+    Skewed,
 }
 
 /// A host that there isn't.
@@ -90,6 +114,8 @@ struct SimulatedHost {
     name: String,
     address: Ipv4Addr,
     fate: Fate,
+    /// How far its clock is ahead, in microseconds.
+    skew: i64,
     emitter: Emitter,
     /// The second agent of its name.
     rival: Option<Emitter>,
@@ -97,39 +123,38 @@ struct SimulatedHost {
     told: Told,
 }
 
-/// What a host last said of its storage.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct Told {
-    epoch: u64,
-    seq: u64,
-    /// 1 or 0.
-    storage: i64,
-    /// When it first said so; unix microseconds.
-    since: i64,
-}
-
 /// The address before that of the first host: a collector gives each address its share.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 0);
 /// How many hosts share a cluster.
 const CLUSTER_HOSTS: u32 = 40;
 
-/// How often, a second apart, the database is looked at again that doesn't show everything.
-const LOOKS_AGAIN: usize = 2;
-
-/// What the database has to show, by host.
-type Manifest = HashMap<String, Told>;
-
 /// Simulates the fleet, or verifies what came of an earlier run. Fails if readings couldn't be sent, and if the database
 /// shows something else.
 pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     if let Some(file) = &fleet.verify {
-        return super::run(args, async |settings| verify(settings, file).await);
+        return super::run(args, async |settings| {
+            manifest::verify(settings, file).await
+        });
+    }
+    let befallen: u64 = fleet
+        .fates()
+        .iter()
+        .map(|(hosts, _)| u64::from(*hosts))
+        .sum();
+    if befallen > fleet.hosts.into() {
+        let what = format!("simulating {} hosts", fleet.hosts);
+        let why = format!(
+            "trouble is asked for {befallen}, and each has one kind at most: raise --hosts"
+        );
+        return Err(DaemonError::failed(what, why));
     }
     super::send(args, &fleet.publisher, |_, signing, sending, stop| {
         let mut hosts = hosts(fleet, signing);
         let (sent, late) = send_all(fleet, &mut hosts, sending, stop);
         if let Some(file) = &fleet.manifest {
-            write_manifest(file, &hosts)?;
+            let heard = hosts.iter().filter(|host| host.told.seq > 0);
+            let told = heard.map(|host| (host.name.clone(), host.told));
+            manifest::write(file, &told.collect())?;
         }
         let what = format!(
             "{} readings of {} hosts in {} messages, {} bytes; the latest round began {:.1} s late",
@@ -143,33 +168,44 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     })
 }
 
+/// The hosts in the order in which they send. As in a real fleet that is not the order of their names: else a batch would find
+/// all its rows in a few pages, and a database would seem faster than it is.
 fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
-    let cut = fleet.cut;
-    let silent = cut.saturating_add(fleet.silent);
-    let restart = silent.saturating_add(fleet.restart);
-    let double = restart.saturating_add(fleet.double);
+    let fates = fleet.fates().into_iter();
+    let mut fates = fates.flat_map(|(hosts, fate)| (0..hosts).map(move |_| fate));
     let host = |number: u32| {
         let name = format!("simulated-{number:05}");
-        let fate = match number {
-            number if number <= cut => Fate::Cut,
-            number if number <= silent => Fate::Silent,
-            number if number <= restart => Fate::Restart,
-            number if number <= double => Fate::Double,
-            _ => Fate::None,
+        let fate = fates.next().unwrap_or(Fate::None);
+        let skew = match (fate, number % 2) {
+            (Fate::Skewed, 0) => SKEW_MICROS,
+            (Fate::Skewed, _) => -SKEW_MICROS,
+            _ => 0,
         };
         let cluster = format!("simulated-{}", number.div_ceil(CLUSTER_HOSTS));
         SimulatedHost {
             emitter: Emitter::new(&name, epoch, metadata([("cluster", cluster.into())])),
-            signing: signing.clone(),
+            signing: signing.clone().ready_for(&name),
             rival: None,
             address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
             fate,
+            skew,
             name,
-            told: Told::default(),
+            told: Told {
+                is_double: Some(false),
+                ..Told::default()
+            },
         }
     };
-    (1..=fleet.hosts).map(host).collect()
+    let mut hosts: Vec<SimulatedHost> = (1..=fleet.hosts).map(host).collect();
+    hosts.sort_by_cached_key(|host| scattered(&host.name, 0));
+    hosts
+}
+
+/// Bits that look like chance, and are the same in each run.
+fn scattered(host: &str, number: u32) -> u128 {
+    let sum = Sha256::new_with_prefix(host).chain_update(number.to_be_bytes());
+    u128::from_be_bytes(sum.finalize().first_chunk().copied().unwrap_or_default())
 }
 
 /// Sends each host's rounds at their time, and returns what was sent and how late the latest round began.
@@ -202,11 +238,13 @@ fn send_all(
             }
             // Instances of the fleet are spread over the rounds, as agents do that began at different times.
             let has_instances = (round + number) % instances_every == 0;
-            let address = host.address;
-            host.round(fleet, has_failed, has_instances, |signing, batch| {
-                sending.pretend(signing, address);
-                sending.send(&batch, stop);
-            });
+            if has_failed && host.fate == Fate::Lossy && round % LOSS_EVERY == 0 {
+                host.round(fleet, has_failed, has_instances, drop);
+                continue;
+            }
+            sending.pretend(&host.signing, host.address);
+            let send = |batch| sending.send(&batch, stop);
+            host.told = host.round(fleet, has_failed, has_instances, send);
         }
         let now = clock::now();
         if now - told >= PROGRESS_EVERY {
@@ -229,14 +267,16 @@ fn rounds_between(every: Duration, interval: Duration) -> u32 {
 type Pollster<'p> = &'p dyn Fn(UtcTime) -> Vec<Sample>;
 
 impl SimulatedHost {
-    /// Says what a host says in a second: each pollster's readings by themselves, as an agent does.
+    /// Says what a host says in a second: each pollster's readings by themselves, as an agent does. Returns what
+    /// the database has to show if it arrives.
     fn round(
         &mut self,
         fleet: &FleetArgs,
         has_failed: bool,
         has_instances: bool,
-        mut send: impl FnMut(&Signing, Batch),
-    ) {
+        mut send: impl FnMut(Batch),
+    ) -> Told {
+        let mut told = self.told;
         if has_failed && self.fate == Fate::Restart {
             self.fate = Fate::None;
             self.emitter.begin(clock::utc().unix_millis());
@@ -247,8 +287,10 @@ impl SimulatedHost {
             let now = clock::utc();
             let beat = Sample::of_host(meters::HEARTBEAT, 0, &self.name, now);
             rival.emit(fleet.interval, vec![beat], |readings| {
-                send(&self.signing, readings.into());
+                send(readings.into());
             });
+            let lived = Duration::from_millis(now.unix_millis().saturating_sub(rival.epoch()));
+            told.is_double = (lived > DOUBLE_KNOWN_AFTER).then_some(true);
         }
         let is_up = !(has_failed && self.fate == Fate::Cut);
         let host = self.name.as_str();
@@ -261,11 +303,10 @@ impl SimulatedHost {
             (often, &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now)),
             (seldom, &|now| self.instances(fleet, now)),
         ];
-        let mut told = self.told;
         let looks = looks.iter().take(3 + usize::from(has_instances));
         for (pollster, (interval, look)) in looks.enumerate() {
             // No two pollsters look at the same moment.
-            let now = clock::utc();
+            let now = UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew);
             let samples = look(now);
             let mut batch = Batch::from([]);
             self.emitter.emit(*interval, samples, |readings| {
@@ -273,21 +314,17 @@ impl SimulatedHost {
             });
             if let (0, Some(first)) = (pollster, batch.first()) {
                 let storage = i64::from(is_up);
-                let is_new = told.storage != storage || told.since == 0;
-                told = Told {
-                    epoch: first.identity.epoch,
-                    seq: first.identity.seq,
-                    storage,
-                    since: if is_new {
-                        now.unix_micros()
-                    } else {
-                        told.since
-                    },
-                };
+                if told.storage != storage || told.since == 0 {
+                    (told.storage, told.since) = (storage, now.unix_micros() - self.skew);
+                }
+                (told.epoch, told.seq) = (first.identity.epoch, first.identity.seq);
             }
-            send(&self.signing, batch);
+            send(batch);
         }
-        self.told = told;
+        if has_instances {
+            told.instances = Some(fleet.instances);
+        }
+        told
     }
 
     fn storage(&self, fleet: &FleetArgs, is_up: bool, now: UtcTime) -> Vec<Sample> {
@@ -323,11 +360,8 @@ impl SimulatedHost {
 
     fn instances(&self, fleet: &FleetArgs, now: UtcTime) -> Vec<Sample> {
         let host = self.name.as_str();
-        let number: u128 = host
-            .bytes()
-            .fold(0, |sum, byte| sum * 31 + u128::from(byte));
         let instance = |instance: u32| {
-            let id = uuid(number << 16 | u128::from(instance), 8);
+            let id = uuid(scattered(host, instance), 8);
             let about = metadata([
                 ("host", host.into()),
                 (
@@ -346,94 +380,6 @@ impl SimulatedHost {
     }
 }
 
-fn write_manifest(file: &Path, hosts: &[SimulatedHost]) -> Result<(), DaemonError> {
-    // Of two agents nobody knows which one is believed.
-    let hosts = hosts.iter().filter(|host| host.rival.is_none());
-    let manifest = hosts.map(|host| (host.name.clone(), host.told));
-    let manifest: Manifest = manifest.collect();
-    let text = serde_json::to_string(&manifest);
-    let failed = |error| DaemonError::failed(format!("writing {}", file.display()), error);
-    let text = text.map_err(|error| failed(error.into()))?;
-    fs::write(file, text).map_err(failed)
-}
-
-/// Says of how many hosts the database shows what they said.
-async fn verify(settings: &Settings, file: &Path) -> Result<(), DaemonError> {
-    let failed = |error| DaemonError::failed(format!("reading {}", file.display()), error);
-    let text = fs::read_to_string(file).map_err(failed)?;
-    let manifest: Manifest = serde_json::from_str(&text).map_err(|error| failed(error.into()))?;
-    let mut wrong = differences(settings, &manifest).await?;
-    // What was sent just now may be on its way.
-    for _ in 0..LOOKS_AGAIN {
-        if wrong.is_empty() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        wrong = differences(settings, &manifest).await?;
-    }
-    for line in wrong.iter().take(20) {
-        output::say!("{line}")?;
-    }
-    match wrong.len() {
-        0 => output::say!("the database shows what {} hosts said", manifest.len()),
-        count => {
-            let what = format!("finding what {} hosts said", manifest.len());
-            let why = format!("{count} are shown otherwise");
-            Err(DaemonError::failed(what, why))
-        }
-    }
-}
-
-/// What the database shows otherwise than hosts said it, by name.
-async fn differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<String>, DaemonError> {
-    let database = Database::open_read_only(&settings.database.connection);
-    let what = "reading the database";
-    let fleet = ask(what, database, async |database| database.fleet().await).await?;
-    let of_storage = fleet.states.iter();
-    let of_storage = of_storage.filter(|state| state.meter == meters::STORAGE_CONNECTIVITY.name);
-    let shown = of_storage.map(|state| {
-        let told = Told {
-            epoch: state.epoch,
-            seq: state.seq,
-            storage: i64::from(state.volume > 0.0),
-            since: state.since.unix_micros(),
-        };
-        (state.observer.as_str(), told)
-    });
-    let shown: HashMap<&str, Told> = shown.collect();
-    let wrong = manifest.iter().filter_map(|(host, told)| {
-        let difference = difference(*told, shown.get(host.as_str()))?;
-        Some(format!("{host}: {difference}"))
-    });
-    let mut wrong: Vec<String> = wrong.collect();
-    wrong.sort_unstable();
-    Ok(wrong)
-}
-
-/// What the database shows otherwise than the host said it.
-fn difference(told: Told, shown: Option<&Told>) -> Option<String> {
-    let Some(shown) = shown else {
-        return Some("not there".to_owned());
-    };
-    if shown.storage != told.storage {
-        return Some(format!(
-            "its storage is {}, not {}",
-            shown.storage, told.storage
-        ));
-    }
-    if (shown.epoch, shown.seq) != (told.epoch, told.seq) {
-        return Some(format!(
-            "its last reading is {}, not {}",
-            shown.seq, told.seq
-        ));
-    }
-    let late =
-        UtcTime::from_unix_micros(shown.since).seconds_since(UtcTime::from_unix_micros(told.since));
-    // Where nobody heard of a host for a while, it may have had its storage for longer than is shown.
-    (told.storage == 0 && late > SEEN_WITHIN_SECONDS)
-        .then(|| format!("its storage changed {late:.1} s before that was seen"))
-}
-
 fn seconds(text: &str) -> Result<Duration, String> {
     let seconds = text
         .parse()
@@ -441,47 +387,4 @@ fn seconds(text: &str) -> Result<Duration, String> {
         .filter(|seconds| (0.05..=86_400.0).contains(seconds));
     let seconds: f64 = seconds.ok_or("expected seconds from 0.05 to 86400")?;
     Ok(Duration::from_secs_f64(seconds))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_the_database_shows_otherwise_is_said() {
-        let told = Told {
-            epoch: 7,
-            seq: 40,
-            storage: 0,
-            since: 5_000_000,
-        };
-        let seen = Told {
-            since: 5_900_000,
-            ..told
-        };
-        assert_eq!(difference(told, Some(&seen)), None);
-        let up = Told { storage: 1, ..told };
-        let heard_again = Told {
-            since: 90_000_000,
-            ..up
-        };
-        assert_eq!(difference(up, Some(&heard_again)), None);
-        for (shown, expected) in [
-            (None, "not there"),
-            (Some(Told { storage: 1, ..told }), "its storage is 1, not 0"),
-            (
-                Some(Told { seq: 39, ..told }),
-                "its last reading is 39, not 40",
-            ),
-            (
-                Some(Told {
-                    since: 6_500_000,
-                    ..told
-                }),
-                "its storage changed 1.5 s before that was seen",
-            ),
-        ] {
-            assert_eq!(difference(told, shown.as_ref()).as_deref(), Some(expected));
-        }
-    }
 }
