@@ -59,6 +59,7 @@ lint: ## Check format and lints
 
 bench: ## Run the benchmarks
 	@scripts/install-build-parts
+	@scripts/install-packages libjemalloc2
 	cargo bench
 
 fuzz: ## Fuzz each target for a minute; scripts/fuzz does one for as long as you like

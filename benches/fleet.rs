@@ -1,11 +1,13 @@
-//! What a fleet costs a controller: simulated hosts say each second what hosts say, to a collector and a database on the
-//! same machine, and a few of them lose their storage, fall silent or restart.
+//! What a fleet costs a controller: simulated hosts say what hosts say to a new collector and a new database on the same
+//! machine, and a few of them have each kind of trouble.
 //!
-//! `cargo bench --bench fleet -- mariadb 1000 600` is a thousand hosts for ten minutes. Instead of `mariadb` there are
-//! `sqlite`, `galera` with three nodes, and `rabbitmq`, which brings the readings to SQLite: one connection brings those of
-//! 250 hosts. With `faults` behind it, the database is killed after an eighth of the time and hangs for ten seconds after a
-//! quarter. It says how many cores the collector and the servers took, how soon batches were stored, and whether the
-//! database shows what the hosts said.
+//! `cargo bench --bench fleet -- mariadb 1000 600 50 1` is a thousand hosts for 600 s, with 50 instances and a round each
+//! second; numbers may be left out from the end. Instead of `mariadb` there are `sqlite`, `galera` with three nodes, and
+//! `rabbitmq`, which brings the readings to SQLite. With `faults` behind it, a database server is killed and hangs in the
+//! first half of the time; MariaDB alone is also read-only for a while, and its disk is full.
+//!
+//! It says what the collector and the servers took, how soon a reader saw what hosts said, and whether the database shows it
+//! in the end. The collector has the package's allocator, which `make bench` installs.
 
 // A benchmark measures time, paces what it does and may stop at the first thing that is wrong.
 #![allow(
@@ -20,19 +22,36 @@
 #[path = "../tests/support/mod.rs"]
 mod support;
 
+use std::collections::HashMap;
+use std::fs;
 use std::process::Command;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use ceilometer_ha::clock;
+use ceilometer_ha::model::{Secret, meters};
+use ceilometer_ha::storage::Database;
 use nix::sys::signal::Signal;
 
+use support::disk::{Disk, fill};
 use support::mariadb::{Cluster, Server};
 use support::process::{Process, ticks};
 use support::site::{Daemon, Site};
 use support::{program, rabbitmq, run};
 
-/// How long a database hangs.
-const HANG: Duration = Duration::from_secs(10);
+/// How long a fault lasts.
+const FAULT: Duration = Duration::from_secs(10);
+/// How many hosts a reader watches, at the most: those that lose their storage.
+const WATCHED: u32 = 5;
+/// How often it looks. It sees a reading up to so much later than it could have.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// InnoDB's sizes, other than those of the tests.
+const SIZES: [&str; 2] = [
+    "--innodb-buffer-pool-size=256M",
+    "--innodb-log-file-size=96M",
+];
+/// The size of the disk that gets full.
+const DISK_BYTES: u64 = 1 << 30;
 /// The kernel counts processor time in hundredths of a second.
 const TICKS: f64 = 100.0;
 
@@ -45,22 +64,25 @@ enum Way {
 }
 
 impl Way {
-    fn start(name: &str) -> Self {
+    fn start(name: &str, site: &Site) -> Self {
         match name {
-            "mariadb" => Way::Mariadb(Server::start_with(&["--innodb-buffer-pool-size=256M"])),
-            "galera" => Way::Galera(Cluster::start()),
+            "mariadb" => {
+                fs::create_dir_all(site.path("disk")).unwrap();
+                Way::Mariadb(Server::start_in(&site.path("disk"), &SIZES))
+            }
+            "galera" => Way::Galera(Cluster::start_with(&SIZES)),
             "rabbitmq" => Way::Rabbitmq(rabbitmq::Server::start()),
             _ => Way::Sqlite,
         }
     }
 
-    /// Lines of the configuration of collector and hosts.
-    fn lines(&self) -> String {
+    fn connection(&self, site: &Site) -> String {
         match self {
-            Way::Sqlite => String::new(),
-            Way::Mariadb(server) => format!("connection = {}", server.url()),
-            Way::Galera(cluster) => format!("connection = {}", cluster.url(&[0, 1, 2])),
-            Way::Rabbitmq(server) => format!("[DEFAULT]\ntransport_url = {}", server.url()),
+            Way::Sqlite | Way::Rabbitmq(_) => {
+                format!("sqlite:///{}", site.path("ha.sqlite").display())
+            }
+            Way::Mariadb(server) => server.url(),
+            Way::Galera(cluster) => cluster.url(&[0, 1, 2]),
         }
     }
 
@@ -98,96 +120,167 @@ fn main() {
         .find(|name| arguments.iter().any(|one| one == name));
     let name = name.unwrap_or("sqlite");
     let mut numbers = arguments.iter().filter_map(|one| one.parse().ok());
-    let (hosts, seconds) = (numbers.next().unwrap_or(1000), numbers.next().unwrap_or(60));
-    let has_faults = arguments.iter().any(|one| one == "faults");
-    measure(name, hosts, seconds, has_faults);
+    let numbers = [1000, 60, 50, 1].map(|usual| numbers.next().unwrap_or(usual));
+    measure(name, numbers, arguments.iter().any(|one| one == "faults"));
 }
 
-fn measure(name: &str, hosts: u32, seconds: u32, has_faults: bool) {
-    let mut way = Way::start(name);
+fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faults: bool) {
     let site = Site::new();
-    let lines = format!("[database]\nhistory_interval = 30\n{}", way.lines());
-    let mut dbsync = Command::new(program("ceilometer-collector-ha"));
-    let dbsync = dbsync.arg("dbsync").arg("--config-file");
-    run(dbsync.arg(site.collector_config(&lines)));
-    let collector = site.collector_with(&lines);
-    let to = match &way {
-        Way::Rabbitmq(_) => "notifier://".to_owned(),
-        _ => site.url(),
-    };
-    let manifest = site.path("told.json");
-    let simulate = || {
-        let mut command = Command::new(program("compute-ha"));
-        command.arg("simulate-fleet").arg("--config-file");
-        command.arg(site.path("collector.conf"));
+    let _disk = has_faults.then(|| Disk::of(DISK_BYTES, &site.path("disk")));
+    let mut way = Way::start(name, &site);
+    let connection = way.connection(&site);
+    let mut lines = format!("[database]\nhistory_interval = 30\nconnection = {connection}\n");
+    let mut to = site.url();
+    if let Way::Rabbitmq(server) = &way {
+        lines += &format!("[DEFAULT]\ntransport_url = {}", server.url());
+        to = "notifier://".to_owned();
+    }
+    let config = site.collector_config(&lines);
+    let command = |name: &str, arguments: &str| {
+        let mut command = Command::new(program(name));
+        command.args(arguments.split_whitespace()).envs(allocator());
+        command.arg("--config-file").arg(&config);
+        command.current_dir(site.path(""));
         command
     };
-    let mut command = simulate();
-    command
-        .args(["--publisher", &to, "--manifest"])
-        .arg(&manifest);
-    command.args(["--hosts", &hosts.to_string(), "--for", &seconds.to_string()]);
-    command.args(["--cut", "20", "--silent", "20", "--restart", "20"]);
-    let before: f64 = way.pids().into_iter().map(cpu_seconds).sum();
-    let mut fleet = Process::start(&mut command, &site.path("fleet.log"));
-    if has_faults {
-        befall(&mut way, Duration::from_secs(seconds.into()));
-    }
-    while fleet.is_running() {
-        sleep(Duration::from_millis(200));
-    }
-    // A server that was killed has lost what it had counted.
-    let servers = way.pids().into_iter().map(cpu_seconds).sum::<f64>() - before;
-    let seconds = f64::from(seconds);
-    println!(
-        "{name}, {hosts} hosts for {seconds} s: collector {:.2} cores, {} MB at most; servers {:.2} cores",
-        cpu_seconds(collector.pid()) / seconds,
-        collector.status("VmHWM") / 1024,
-        servers / seconds,
+    run(&mut command("ceilometer-collector-ha", "dbsync"));
+    let collector = Process::start(
+        &mut command("ceilometer-collector-ha", ""),
+        &site.path("collector.log"),
     );
-    println!("  {}", fleet.log().trim());
-    println!("  {}", stored_within(&site));
-    let verified = simulate().arg("--verify").arg(&manifest).output().unwrap();
-    for said in [verified.stdout, verified.stderr] {
-        String::from_utf8_lossy(&said)
-            .lines()
-            .for_each(|line| println!("  {line}"));
+    site.wait_for_health(Daemon::Collector);
+
+    let few = (hosts / 10).clamp(1, WATCHED);
+    let simulate = format!(
+        "simulate-fleet --publisher {to} --manifest told.json --hosts {hosts} --for {seconds} \
+         --instances {instances} --interval {interval} \
+         --cut {few} --silent {few} --restart {few} --double {few} --lossy {few} --skewed {few}"
+    );
+    let length = Duration::from_secs(seconds.into());
+    let mut fleet = Process::start(
+        &mut command("compute-ha", &simulate),
+        &site.path("fleet.log"),
+    );
+    let reader = std::thread::spawn(move || watch(&Secret::new(connection), few, length));
+    let middle = Instant::now() + length / 2;
+    if has_faults {
+        befall(&mut way, &site, length / 20);
+    }
+    sleep(middle.saturating_duration_since(Instant::now()));
+    let first_half = losses(&site);
+    let pids = [vec![collector.pid()], way.pids(), vec![fleet.pid()]];
+    let used = || {
+        pids.each_ref()
+            .map(|pids| pids.iter().copied().map(cpu_seconds).sum::<f64>())
+    };
+    let (before, since) = (used(), Instant::now());
+    let seen = reader.join().unwrap();
+    let (after, took) = (used(), since.elapsed().as_secs_f64());
+    let cores = [0, 1, 2].map(|who| (after[who] - before[who]) / took);
+    while fleet.is_running() {
+        sleep(LOOK_EVERY);
+    }
+
+    println!(
+        "{name}, {hosts} hosts with {instances} instances, every {interval} s for {seconds} s"
+    );
+    println!(
+        "  cores in the second half: collector {:.3}, servers {:.2}, simulation {:.2}",
+        cores[0], cores[1], cores[2]
+    );
+    let [most, now] = ["VmHWM", "VmRSS"].map(|which| collector.status(which) / 1024);
+    println!("  collector's memory: {most} MB at most, {now} MB in the end");
+    println!("  {}\n  {seen}", fleet.log().lines().last().unwrap());
+    println!(
+        "  dropped in the first half: {first_half}; in all: {}",
+        losses(&site)
+    );
+    let verified = command("compute-ha", "simulate-fleet --verify told.json")
+        .output()
+        .unwrap();
+    let said = [verified.stdout, verified.stderr].concat();
+    let said = String::from_utf8_lossy(&said);
+    for line in said.lines().filter(|line| !line.starts_with("warning")) {
+        println!("  {line}");
     }
 }
 
-/// Kills the database, and lets it hang later on.
-fn befall(way: &mut Way, length: Duration) {
-    sleep(length / 8);
-    let server = way.kill();
-    sleep(length / 8);
-    server.signal(Signal::SIGSTOP);
-    sleep(HANG);
-    server.signal(Signal::SIGCONT);
+/// What the package's unit sets.
+fn allocator() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let unit = include_str!("../packaging/systemd/ceilometer-collector-ha.service").lines();
+    let set = unit.filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+    set.filter(|(name, _)| ["LD_PRELOAD", "MALLOC_CONF"].contains(name))
 }
 
-/// How soon batches were stored after their first reading had come, and what was lost.
-fn stored_within(site: &Site) -> String {
-    let series = "ceilometer_ha_store_lag_seconds_bucket{le=\"";
-    let text = site.scrape(Daemon::Collector);
-    let buckets = text.lines().filter_map(|line| line.strip_prefix(series));
-    let buckets: Vec<(&str, f64)> = buckets
-        .filter_map(|line| line.split_once("\"} "))
-        .map(|(limit, count)| (limit, count.parse().unwrap()))
-        .collect();
-    let all = buckets.last().map_or(1.0, |(_, count)| *count);
-    let shares = buckets
-        .iter()
-        .filter(|(limit, _)| ["0.2", "0.5", "1", "5"].contains(limit));
-    let shares = shares.map(|(limit, count)| format!("{limit} s: {:.2} %", 100.0 * count / all));
-    let lost = ["queue_full", "state_lost"].map(|reason| {
-        let series = format!("messages_dropped_total{{reason=\"{reason}\"}}");
-        site.metric(Daemon::Collector, &series)
-    });
-    let shares: Vec<String> = shares.collect();
-    let [history, states] = lost;
+/// One fault after the other, with a pause before each.
+fn befall(way: &mut Way, site: &Site, pause: Duration) {
+    sleep(pause);
+    let server = way.kill();
+    sleep(pause);
+    server.signal(Signal::SIGSTOP);
+    sleep(FAULT);
+    server.signal(Signal::SIGCONT);
+    let Way::Mariadb(server) = way else { return };
+    sleep(pause);
+    server.sql("SET GLOBAL read_only = ON");
+    sleep(FAULT);
+    server.sql("SET GLOBAL read_only = OFF");
+    sleep(pause);
+    let ballast = site.path("disk/ballast");
+    fill(&ballast);
+    // What InnoDB has in its files already is used up first.
+    sleep(3 * FAULT);
+    fs::remove_file(ballast).unwrap();
+    server.start_if_it_ended();
+}
+
+/// Reads the present of the first hosts for so long, and says how long after a host had looked at its storage a reader saw
+/// that. The collector's own histogram doesn't know what waits unread.
+#[tokio::main(flavor = "current_thread")]
+async fn watch(connection: &Secret, hosts: u32, length: Duration) -> String {
+    let database = Database::open_read_only(connection).await.unwrap();
+    let end = Instant::now() + length;
+    let (mut last, mut lags, mut loss_lag) = (HashMap::new(), Vec::new(), 0_f64);
+    let mut looks = tokio::time::interval(LOOK_EVERY / hosts);
+    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    for host in (1..=hosts).cycle().take_while(|_| Instant::now() < end) {
+        looks.tick().await;
+        // A database that is away shows nothing.
+        let states = database.states_of(&format!("simulated-{host:05}")).await;
+        let mut states = states.into_iter().flatten();
+        let Some(state) = states.find(|it| it.meter == meters::STORAGE_CONNECTIVITY.name) else {
+            continue;
+        };
+        let lag = clock::utc().seconds_since(state.observed_at);
+        let (seq, volume) = last
+            .insert(host, (state.seq, state.volume))
+            .unwrap_or_default();
+        if state.seq != seq {
+            lags.push(lag);
+        }
+        if state.volume < volume {
+            loss_lag = loss_lag.max(lag);
+        }
+    }
+    lags.sort_by(f64::total_cmp);
+    let [p50, p99] = [50, 99].map(|percent| lags[(lags.len() - 1) * percent / 100]);
     format!(
-        "batches stored within {}; without room: {history} for history, {states} for states",
-        shares.join(", ")
+        "a reader saw {} readings after p50 {p50:.2} s, p99 {p99:.2} s; the losses after {loss_lag:.2} s at most",
+        lags.len()
+    )
+}
+
+/// What the collector had no room or no time for.
+fn losses(site: &Site) -> String {
+    let [datagrams, history, states, errors] = [
+        "datagrams_dropped_total{transport=\"udp\"}",
+        "messages_dropped_total{reason=\"queue_full\"}",
+        "messages_dropped_total{reason=\"state_lost\"}",
+        "store_errors_total",
+    ]
+    .map(|series| site.metric(Daemon::Collector, series));
+    format!(
+        "{datagrams} datagrams, history of {history} readings, {states} states ({errors} transactions failed)"
     )
 }
 

@@ -1,7 +1,7 @@
 //! A file system of the test's own that can be frozen: ext4 on a loop device.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -78,4 +78,14 @@ impl Drop for Disk {
         // Lazily, because a process of a test that failed may still be there for a moment.
         let _ = Command::new("umount").arg("-l").arg(&self.at).output();
     }
+}
+
+/// Writes until nothing more fits.
+pub fn fill(path: &Path) {
+    let mut file = File::create(path).expect("make a file");
+    for size in [1 << 20, 4096, 1] {
+        let block = vec![0; size];
+        while file.write_all(&block).is_ok() {}
+    }
+    let _ = file.sync_all();
 }

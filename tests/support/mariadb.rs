@@ -217,6 +217,11 @@ const PATIENCE: &str = "evs.suspect_timeout=PT4S;evs.inactive_timeout=PT8S;evs.i
 impl Cluster {
     /// Starts one with an empty database.
     pub fn start() -> Self {
+        Cluster::start_with(&[])
+    }
+
+    /// The same with further options of mariadbd.
+    pub fn start_with(further: &[&str]) -> Self {
         let own = tempfile::tempdir().expect("make a folder");
         // Loopback has sixteen million addresses, so each cluster has some to itself.
         static CLUSTERS: AtomicU8 = AtomicU8::new(0);
@@ -248,7 +253,7 @@ impl Cluster {
                 ),
                 "--wsrep-sst-method=rsync",
             ];
-            let node = Server::make(&folder, &options);
+            let node = Server::make(&folder, &[&options, further].concat());
             run(Command::new("chown").args(["-R", "nobody"]).arg(&folder));
             node
         };

@@ -1,12 +1,12 @@
 //! What befalls a database while a collector stores into it: whatever it is, receiving goes on, memory
 //! stays bounded, and once it is over everything that was taken in is there, once.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use crate::support::disk::Disk;
+use crate::support::disk::{Disk, fill};
 use crate::support::site::{Daemon, Lock, Site, reading, signed};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
 use ceilometer_ha::wire;
@@ -105,16 +105,6 @@ fn wait_for_failures(site: &Site) {
         let now = site.metric(Daemon::Collector, "store_errors_total");
         (now > before).then_some(())
     });
-}
-
-/// Writes until nothing more fits.
-fn fill(path: &Path) {
-    let mut file = File::create(path).unwrap();
-    for size in [1 << 20, 4096, 1] {
-        let block = vec![0; size];
-        while file.write_all(&block).is_ok() {}
-    }
-    let _ = file.sync_all();
 }
 
 mod sqlite {
