@@ -34,6 +34,15 @@ fn reading(seq: u64, of: u64, volume: f64) -> Received {
     }
 }
 
+/// The same of an instance. Its host's clock is the same in each run, so that no ten minutes end by chance.
+fn of_instance(seq: u64, of: u64, volume: f64) -> Received {
+    let at = (1_790_000_000 + i64::try_from(seq).unwrap()) * SECOND;
+    Received {
+        timestamp: Some(UtcTime::from_unix_micros(at)),
+        ..about("instance.state", "a", volume, reading(seq, of, 1.0))
+    }
+}
+
 async fn open(scratch: &Scratch) -> Database {
     let database = scratch.open().await;
     database.set_history(USUAL);
@@ -118,7 +127,7 @@ on_each_engine! {
         assert_eq!(history(&scratch).await, [3], "or one that waited");
 
         scratch.empty().await;
-        let instance = |seq, volume| about("instance.state", "a", volume, reading(seq, 4, 1.0));
+        let instance = |seq, volume| of_instance(seq, 4, volume);
         db.store(&[instance(1, 1.0)]).await.unwrap();
         alone(instance(2, 0.0)).await;
         db.store(&[instance(3, 0.0)]).await.unwrap();
@@ -157,7 +166,7 @@ on_each_engine! {
 
         let db = open(&scratch).await;
         scratch.empty().await;
-        let instance = |seq, volume| about("instance.state", "a", volume, reading(seq, 9, 1.0));
+        let instance = |seq, volume| of_instance(seq, 9, volume);
         for (seq, volume) in [(1, 1.0), (2, 1.0), (3, 0.0)] {
             // Its state comes first, by a way of its own.
             db.store_states(&[Arc::new(instance(seq, volume))]).await.unwrap();
@@ -186,7 +195,7 @@ on_each_engine! {
 on_each_engine! {
     async fn an_instance_begins_anew_when_it_comes_back_or_its_clock_is_set_back(scratch: Scratch) {
         let db = open(&scratch).await;
-        let instance = |seq, volume| about("instance.state", "a", volume, reading(seq, 99, 1.0));
+        let instance = |seq, volume| of_instance(seq, 99, volume);
         for seq in [1, 2, 90, 91] {
             db.store(&[instance(seq, 1.0)]).await.unwrap();
         }
