@@ -96,13 +96,13 @@ impl Told {
         if !is_first && look.mark_of_all == self.mark {
             return Vec::new();
         }
-        self.mark = look.mark_of_all;
         let since = *self.since.get_or_insert(now);
         let stretch = (since.before(LATE_SECONDS), now);
         let Ok(events) = looks.events(&look, stretch, None).await else {
             return Vec::new();
         };
-        self.since = Some(now);
+        // Only now: what couldn't be read is tried again at the next look.
+        (self.mark, self.since) = (look.mark_of_all, Some(now));
         let known = std::mem::replace(&mut self.events, events);
         // What an age was made of differs by a moment each time.
         let is_same = |one: &status::Event, other: &status::Event| {

@@ -195,8 +195,16 @@ impl Reloader {
             }
             Err(error) => {
                 let problems = problems_of(&error);
-                RELOADS.inc(&["refused"]);
                 IS_SUCCESSFUL.set(&[], false);
+                let refusal = Refusal {
+                    since: clock::now(),
+                    problems: problems.len(),
+                    first: problems.first().cloned().unwrap_or_default(),
+                };
+                let words = refusal.words();
+                // Before anybody is told: who waits for the end of a reload then asks /readyz how it ended.
+                *self.refusal.lock() = Some(refusal);
+                RELOADS.inc(&["refused"]);
                 for problem in problems.iter().take(PROBLEMS_TOLD_MAX) {
                     tracing::error!("configuration refused: {problem}");
                 }
@@ -204,13 +212,7 @@ impl Reloader {
                     problems = problems.len(),
                     "the configuration was refused: the one before it stays in force"
                 );
-                let refusal = Refusal {
-                    since: clock::now(),
-                    problems: problems.len(),
-                    first: problems.into_iter().next().unwrap_or_default(),
-                };
-                self.service.reloaded(&refusal.words());
-                *self.refusal.lock() = Some(refusal);
+                self.service.reloaded(&words);
             }
         }
     }

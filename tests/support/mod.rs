@@ -129,10 +129,16 @@ pub fn status(config: &Path) -> Option<Value> {
     serde_json::from_slice(&output.stdout).ok()
 }
 
+/// The `sqlite3` program on a database. It waits for locks: even a collector that hears nobody writes each second.
+pub fn sqlite3(database: &Path) -> Command {
+    let mut command = Command::new("sqlite3");
+    command.args(["-cmd", ".timeout 10000"]).arg(database);
+    command
+}
+
 /// Rows of a query on an SQLite database, as the `sqlite3` program gives them to anybody.
 pub fn query(database: &Path, sql: &str) -> Vec<Value> {
-    let mut command = Command::new("sqlite3");
-    let output = run_unchecked(command.arg("-readonly").arg("-json").arg(database).arg(sql));
+    let output = run_unchecked(sqlite3(database).args(["-readonly", "-json", sql]));
     let text = String::from_utf8_lossy(&output.stdout);
     if text.trim().is_empty() {
         return Vec::new();

@@ -406,14 +406,13 @@ pub struct Lock {
 impl Lock {
     /// Takes the lock and returns once it is held.
     pub fn hold(database: &Path) -> Self {
-        let mut holder = Command::new("sqlite3")
-            .arg(database)
+        let mut holder = super::sqlite3(database)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("start sqlite3");
         let mut stdin = holder.stdin.take().expect("its stdin");
-        writeln!(stdin, ".timeout 10000\nBEGIN EXCLUSIVE;\nSELECT 'held';").expect("tell sqlite3");
+        writeln!(stdin, "BEGIN EXCLUSIVE;\nSELECT 'held';").expect("tell sqlite3");
         let mut line = String::new();
         let stdout = holder.stdout.as_mut().expect("its stdout");
         BufReader::new(stdout).read_line(&mut line).expect("hear");

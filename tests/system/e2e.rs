@@ -1083,7 +1083,7 @@ mod command_line {
 
         let tables = "SELECT group_concat(sql) AS sql FROM sqlite_master";
         let before = query(&site.database(), tables);
-        run(Command::new("sqlite3").arg(site.database()).arg(
+        run(crate::support::sqlite3(&site.database()).arg(
             "INSERT INTO ha_schema (version, what, applied_at) VALUES (9999, 'from the future', 0)",
         ));
         for refused in [

@@ -9,7 +9,7 @@ use crate::support::broker::{Client, TOPIC, body, body_with};
 use crate::support::process::Process;
 use crate::support::rabbitmq::{Server, USER, VHOST};
 use crate::support::site::{Daemon, Lock, SECRET, Site, reading, signed};
-use crate::support::{program, run, wait_for, wait_until};
+use crate::support::{program, query, run, wait_for, wait_until};
 use ceilometer_ha::model::Reading;
 use lapin::options::QueueDeclareOptions;
 use nix::sys::signal::Signal;
@@ -52,6 +52,13 @@ fn wait_until_stored(site: &Site, count: u64) {
     wait_until("all to be stored", || match samples(site) {
         stored if stored == count => Ok(()),
         stored => Err(format!("{stored} of {count} samples")),
+    });
+}
+
+/// A collector counts an answer after the broker has it.
+fn wait_until_answered(site: &Site) {
+    wait_for("all answers to be counted", || {
+        (of_topic(site, "deliveries_unacknowledged") == 0).then_some(())
     });
 }
 
@@ -105,11 +112,10 @@ fn what_real_senders_published_is_stored_and_what_is_bad_is_put_aside() {
         ),
         good
     );
-    assert_eq!(
-        samples(&site) + site.readings("refused"),
-        good,
-        "or no table holds them"
-    );
+    wait_until("all to be stored, or counted as fit for no table", || {
+        let count = samples(&site) + site.readings("refused");
+        (count == good).then_some(()).ok_or(count.to_string())
+    });
     assert_eq!(server.queue_length(&quarantine()), Some(bad_count));
     site.assert_nothing_twice();
     // Ceilometer publishes everything twice where it has a topic for each meter as well.
@@ -121,7 +127,7 @@ fn what_real_senders_published_is_stored_and_what_is_bad_is_put_aside() {
     client.publish(&bodies("ours", 40, 20));
     wait_until_acknowledged(&server);
     site.wait_for_samples("ours", 40);
-    assert_eq!(of_topic(&site, "deliveries_unacknowledged"), 0);
+    wait_until_answered(&site);
     // A reading whose history overtook its live copy moves no state; the host's next one does.
     let state = "SELECT coalesce(max(seq), 0) FROM ha_observer WHERE observer = 'ours'";
     let mut seq = 40;
@@ -286,6 +292,8 @@ fn two_collectors_share_the_work_and_store_everything_once() {
     wait_until_acknowledged(&server);
     wait_until_stored(&site, COUNT);
     site.assert_nothing_twice();
+    wait_until_answered(&site);
+    wait_until_answered(&other);
     let [one, two] = [&site, &other].map(|site| of_topic(site, "deliveries_acknowledged_total"));
     assert_eq!(one + two, COUNT / 5);
     assert!(one > 0 && two > 0, "{one} and {two}");
@@ -296,7 +304,7 @@ fn at_its_end_it_acknowledges_what_it_stored_and_gives_the_rest_back() {
     const COUNT: u64 = 4000;
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
-    let running = collector(&site, &server, "batch_size = 40");
+    let running = collector(&site, &server, "prefetch = 4");
     wait_until_consuming(&site);
     client.publish(&bodies("node-1", COUNT, 10));
     wait_for("some to be stored", || (samples(&site) > 100).then_some(()));
@@ -455,9 +463,12 @@ fn a_backlog_does_not_stand_before_the_present() {
     client.publish(&bodies("node-old", BACKLOG, 50));
     client.publish(&[body(&[reading("node-now", 1)])]);
     lock.release();
-    let state = "SELECT count(*) FROM ha_state WHERE observer = 'node-now'";
-    wait_for("the present", || (site.number(state) == 1).then_some(()));
-    assert!(samples(&site) < BACKLOG, "the backlog was done before");
+    let both =
+        "SELECT (SELECT count(*) FROM sample) AS samples FROM ha_state WHERE observer = 'node-now'";
+    let stored = wait_for("the present", || {
+        query(&site.database(), both).first()?["samples"].as_u64()
+    });
+    assert!(stored < BACKLOG, "the backlog was done before");
     wait_until_acknowledged(&server);
     wait_until_stored(&site, BACKLOG + 1);
     site.assert_nothing_twice();

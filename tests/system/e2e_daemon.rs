@@ -704,12 +704,11 @@ mod systemd {
         let agent = manager.start(&site, command);
         assert_eq!(manager.hear(), "READY=1\nSTATUS=running");
         site.wait_for_health(Daemon::Agent);
-        let today = fs::read_to_string(&log).unwrap();
         fs::write(&offset, "-86400\n").unwrap();
         wait_for("a line of yesterday", || {
             let text = fs::read_to_string(&log).ok()?;
             let last = text.lines().last()?;
-            (last.get(..10)? < today.get(..10)?).then_some(())
+            (last.get(..16)? < text.get(..16)?).then_some(())
         });
         fs::rename(&log, site.path("agent.file.1")).unwrap();
         for _ in 0..4 {

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST as NODE, Site, reading, signed};
-use crate::support::{program, run, run_unchecked, wait_until};
+use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 
 const PORT: u16 = 8780;
 
@@ -112,7 +112,17 @@ fn a_certificate_makes_it_speak_tls_alone_and_followers_hear_what_happens() {
     next("HTTP/1.1 200");
     let mut lost = reading("node-1", 2);
     lost.sample.volume = ceilometer_ha::model::Volume::Int(0);
+    // Just when it happens, events can't be read.
+    let change = |sql: &str| run(sqlite3(&site.database()).arg(sql));
+    let ask = |path: &str| get(&format!("https://{ip}:{PORT}{path}"), &trust);
+    change("ALTER TABLE ha_notification RENAME TO away");
     site.send(&signed(&lost));
+    wait_until("the loss to be seen", || {
+        let (_, hosts) = ask("/v1/hosts?state=lost");
+        hosts.contains("node-1").then_some(()).ok_or(hosts)
+    });
+    assert_eq!(ask("/v1/events").0, 503);
+    change("ALTER TABLE away RENAME TO ha_notification");
     let line = next("data:");
     follow.kill().unwrap();
     follow.wait().unwrap();
@@ -234,13 +244,16 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
     let follow = |_| {
         let mut stream = TcpStream::connect((ip, PORT)).unwrap();
         write!(stream, "GET /live HTTP/1.1\r\nHost: {ip}\r\n\r\n").unwrap();
-        stream
+        // Each has its answer before the next one asks: else any of them might be served last.
+        let mut status = String::new();
+        BufReader::new(&stream).read_line(&mut status).unwrap();
+        (stream, status)
     };
-    let mut followers: Vec<TcpStream> = (0..600).map(follow).collect();
-    let mut refused = String::new();
-    let mut last = BufReader::new(followers.pop().unwrap());
-    last.read_line(&mut refused).unwrap();
-    assert!(refused.contains("503"), "{refused}");
+    let followers: Vec<(TcpStream, String)> = (0..600).map(follow).collect();
+    for (number, (_, status)) in (1..).zip(&followers) {
+        let expected = if number <= 512 { "200" } else { "503" };
+        assert!(status.contains(expected), "follower {number}: {status}");
+    }
     assert_eq!(get(&at("/"), &[]).0, 200);
     let mut list = Command::new(program("compute-ha"));
     let list = list.args(["events", "--config-file"]).arg(&config);

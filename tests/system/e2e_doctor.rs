@@ -11,7 +11,7 @@ use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::site::{Daemon, HOST, Lock, Site, reading, signed};
 use crate::support::told::Told;
-use crate::support::{mariadb, program, run, wait_for};
+use crate::support::{mariadb, program, run, sqlite3, wait_for};
 use ceilometer_ha::model::{UtcTime, Volume};
 
 /// What a doctor says who has this configuration and these variables.
@@ -24,10 +24,7 @@ fn doctor(config: &Path, environment: &[(&str, &str)]) -> Told {
 /// Runs statements on an SQLite database.
 #[track_caller]
 fn change(database: &Path, sql: &str) {
-    run(Command::new("sqlite3")
-        .args(["-cmd", ".timeout 10000"])
-        .arg(database)
-        .arg(sql));
+    run(sqlite3(database).arg(sql));
 }
 
 /// A collector that consumes from a broker, and that may not force its receive buffer.

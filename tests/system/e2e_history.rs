@@ -5,7 +5,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use crate::support::site::{Daemon, Site};
-use crate::support::{program, run, run_unchecked, wait_for};
+use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
 use ceilometer_ha::clock;
 use ceilometer_ha::model::{Identity, Received, ReceivedMeter, Secret, UtcTime, Value};
 use ceilometer_ha::storage::Database;
@@ -39,7 +39,7 @@ fn add_old(site: &Site, count: u32) {
          SELECT 1000, 1000, 1.0, t, t FROM n,
          (SELECT strftime('%Y-%m-%d %H:%M:%S.000000', 'now', '-1 hour') AS t)"
     );
-    run(Command::new("sqlite3").arg(site.database()).arg(sql));
+    run(sqlite3(&site.database()).arg(sql));
 }
 
 fn reading(host: &str, seq: u64) -> Received {

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 
 use crate::support::process::Process;
 use crate::support::site::{Daemon, Lock, SECRET, Site, reading, signed, signed_with};
-use crate::support::{program, query, run, run_unchecked, wait_until};
+use crate::support::{program, query, run, run_unchecked, sqlite3, wait_until};
 
 /// Hosts that beat as long as somebody looks.
 struct Fleet {
@@ -285,9 +285,7 @@ fn a_database_that_is_replaced_is_written_into_from_then_on() {
     let _collector = site.collector();
     let (file, backup) = (site.database(), site.path("collector/backup"));
     store(&site, "node-1", 1..=20);
-    run(Command::new("sqlite3")
-        .arg(&file)
-        .arg(format!(".backup {}", backup.display())));
+    run(sqlite3(&file).arg(format!(".backup {}", backup.display())));
     store(&site, "node-1", 21..=40);
     fs::rename(&backup, &file).unwrap();
     store(&site, "node-1", 41..=60);

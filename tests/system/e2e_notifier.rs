@@ -369,8 +369,10 @@ fn a_broker_that_blocks_is_sent_nothing_and_gets_all_when_it_takes_again() {
     server.memory_alarm(false);
     publishing.wait("to be told", |told| !told.is_blocked);
     let last = publishing.push(1);
-    let told = publishing.wait("all to be sent", |told| told.confirmed == 7);
-    assert_eq!((told.backlog, told.disconnected.len()), (0, 0), "{told:?}");
+    let told = publishing.wait("all to be sent", |told| {
+        told.confirmed == 7 && told.backlog == 0
+    });
+    assert_eq!(told.disconnected.len(), 0, "{told:?}");
     publishing.end();
     let all = consume(&server.url());
     assert_eq!(assert_complete(&all, last), 0);
@@ -473,8 +475,10 @@ fn each_policy_keeps_what_it_says_while_a_broker_is_away() {
     let waited = retrying.wait("rounds that wait", |told| {
         told.backlog == 5 || told.lost == 5
     });
-    let told = retrying.wait("three attempts more", |told| told.lost == 5);
-    assert_eq!((told.backlog, waited.lost), (0, 0));
+    let told = retrying.wait("three attempts more", |told| {
+        told.lost == 5 && told.backlog == 0
+    });
+    assert_eq!(waited.lost, 0);
     assert!(
         told.disconnected.len() >= waited.disconnected.len() + 2,
         "{waited:?} {told:?}"

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::support::process::Process;
 use crate::support::site::{Daemon, EPOCH, HOST, Lock, Site, reading, signed};
 use crate::support::store::block;
-use crate::support::{program, query, run, run_unchecked, wait_for, wait_until};
+use crate::support::{program, query, run, run_unchecked, sqlite3, wait_for, wait_until};
 use ceilometer_ha::clock;
 use ceilometer_ha::model::{Identity, Reading, UtcTime, Value, Volume, meters};
 use nix::sys::signal::Signal;
@@ -32,11 +32,7 @@ fn said(output: &Output) -> (i32, String, String) {
 
 /// Lets time pass for the database.
 fn change(site: &Site, sql: &str) {
-    let script = format!(".timeout 10000\n{sql};\n");
-    let file = site.path("change.sql");
-    fs::write(&file, script).unwrap();
-    let read = format!(".read {}", file.display());
-    run(Command::new("sqlite3").arg(site.database()).arg(read));
+    run(sqlite3(&site.database()).arg(sql));
 }
 
 const BEAT: &str = "    - name: beat
@@ -217,7 +213,12 @@ fn what_is_held_back_on_its_way_is_as_old_as_it_is() {
     let _collector = site.collector();
     let last = believed(&site, "node-1", 1, 1, || {});
     let Identity { seq, .. } = last.identity;
-    pass(5.0);
+    // Until then the collector may be to blame.
+    let until = later(last.sample.timestamp, 5.0).unix_micros();
+    let listened = format!("SELECT count(*) FROM ha_collector WHERE listened_until > {until}");
+    wait_for("the collector to have listened for 5 s", || {
+        (site.number(&listened) == 1).then_some(())
+    });
     for held_back in 1..=3_u32 {
         let mut held = each_second("node-1", seq + u64::from(held_back), 1);
         held.sample.timestamp = later(last.sample.timestamp, f64::from(held_back) / 4.0);
@@ -437,10 +438,10 @@ fn what_could_not_be_stored_is_listed_shown_and_purged_and_steers_no_terminal() 
     assert_eq!(rows[0]["resource_id"], "evil\u{1b}[2J\u{9b}2J");
     assert_eq!(rows[0]["observer"], "node-1");
     let of = |series: &str| site.metric(Daemon::Collector, series);
-    assert_eq!(of("quarantined_messages"), 2);
     wait_for("all three to be told", || {
         (of("readings_refused_total{reason=\"volume_not_finite\"}") == 3).then_some(())
     });
+    assert_eq!(of("quarantined_messages"), 2);
 
     let id = rows[1]["id"].to_string();
     for arguments in [

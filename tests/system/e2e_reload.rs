@@ -905,10 +905,14 @@ fn options_of_the_collector_take_effect() {
     let site = Site::new();
     let collector = site.collector_with("batch_size = 500\nbatch_timeout = 0.5");
     let send = |observer: &str| {
+        let before = site.readings("stored");
         for seq in 1..=READINGS {
             site.send(&signed_with(&reading(observer, seq), "udp://test", SECRET));
         }
         site.wait_for_samples(observer, READINGS);
+        wait_for("their batches to be counted", || {
+            (site.readings("stored") == before + READINGS).then_some(())
+        });
     };
     let singles = || site.metric(Daemon::Collector, "batch_size_bucket{le=\"1\"}");
     send("many");

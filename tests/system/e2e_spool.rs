@@ -279,15 +279,12 @@ fn a_disk_that_is_frozen_or_full_delays_nothing_live_and_is_used_again() {
     wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
     wait_for_metric(&site, "publisher_spool_readings", |readings| readings > 0);
     assert_eq!(lost(&site, "disk"), 0);
-    agent.wait_for_log("the spool's disk is used again");
-    assert_eq!(agent.log().matches("the spool can't be used").count(), 2);
-    assert_eq!(
-        agent
-            .log()
-            .matches("the spool's disk is used again")
-            .count(),
-        2
-    );
+    wait_until("each trouble and its end to be told once", || {
+        let log = agent.log();
+        let told = ["the spool can't be used", "the spool's disk is used again"]
+            .map(|words| log.matches(words).count());
+        (told == [2, 2]).then_some(()).ok_or(log)
+    });
     assert!(agent.terminate().success());
 }
 

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
 use crate::support::process::Process;
-use crate::support::{program, query, run, volumes, wait_for, wait_until};
+use crate::support::{program, query, run, sqlite3, volumes, wait_for, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -117,6 +117,9 @@ fn a_name_that_resolves_is_probed() {
     .unwrap();
     let agent = lab.agent(&AgentConfig::new(&["gateway.example"]));
     lab.wait_for_node("the named gateway", |node| verdict(node) == "reachable");
+    // The first round may have come before the first lookup.
+    let failures = || volumes(&lab.database(), "pollster.failed");
+    let at_first = failures();
     // The address that is known outlives the name.
     fs::write(etc.join("hosts"), "127.0.0.1 localhost\n").unwrap();
     lab.silence("gw1", true);
@@ -127,12 +130,16 @@ fn a_name_that_resolves_is_probed() {
     // And it outlives the agent.
     let epoch = |node: &Value| node["heartbeat"]["epoch"].as_u64().unwrap();
     let before = epoch(&node);
+    wait_for("its address on the disk", || {
+        let remembered = fs::read_to_string(lab.path("agent/agent.json")).ok()?;
+        remembered.contains("10.77.1.11").then_some(())
+    });
     agent.kill();
     let _agent = lab.agent(&AgentConfig::new(&["gateway.example"]));
     lab.wait_for_node("it to be lost still", |node| {
         epoch(node) > before && verdict(node) == "lost"
     });
-    assert_eq!(lab.failures(), [], "its address is known");
+    assert_eq!(failures(), at_first, "its address is known");
 }
 
 #[test]
@@ -212,13 +219,10 @@ fn stopped_for_five_seconds() {
         wait_for("five seconds without a heartbeat", || {
             heartbeat_age(&lab).filter(|age| *age > 5.0)
         });
-        let node = lab.node().unwrap();
-        assert_eq!(
-            verdict(&node),
-            "unknown",
-            "seen from outside: silent, and not lost"
-        );
-        assert_eq!(node["storage"]["reason"], "silent");
+        let node = lab.wait_for_node("it to be silent", |node| {
+            node["storage"]["reason"] == "silent"
+        });
+        assert_eq!(verdict(&node), "unknown", "and not lost");
         agent.signal(Signal::SIGCONT);
         lab.wait_for_node("storage to be reached again", |node| {
             verdict(node) == "reachable"
@@ -505,14 +509,13 @@ fn a_locked_database_stops_no_receiving_and_loses_nothing() {
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
 
-    let mut holder = Command::new("sqlite3")
-        .arg(lab.database())
+    let mut holder = sqlite3(&lab.database())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut lines = holder.stdin.take().unwrap();
-    writeln!(lines, ".timeout 5000\nBEGIN IMMEDIATE;\nSELECT 'held';").unwrap();
+    writeln!(lines, "BEGIN IMMEDIATE;\nSELECT 'held';").unwrap();
     let mut said = [0; 4];
     holder
         .stdout

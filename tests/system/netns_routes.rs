@@ -77,11 +77,15 @@ fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
 /// An agent that has learnt by which routes so many gateways answer, and ended.
 fn learn(lab: &Lab, wanted: &AgentConfig) {
     let agent = lab.agent(wanted);
+    wait_until_remembered(lab, wanted);
+    assert!(agent.terminate().success());
+}
+
+fn wait_until_remembered(lab: &Lab, wanted: &AgentConfig) {
     wait_for("the routes of all gateways on the disk", || {
         let known = remembered(lab)?.as_object()?.len();
         (known == wanted.gateways.len()).then_some(())
     });
-    assert!(agent.terminate().success());
 }
 
 /// What is remembered of each gateway's route.
@@ -352,6 +356,7 @@ fn what_the_node_loses_of_its_own(family: Family) {
         let is_fresh = node["heartbeat"]["fresh"].as_bool().unwrap();
         assert!(is_fresh, "management still carries the heartbeat");
         // It is known after a restart as well, as after a reboot.
+        wait_until_remembered(&lab, &wanted);
         let restarted_at = wall_clock();
         agent = restart(&lab, agent, &wanted);
         expect_a_zero_soon(&lab, restarted_at, &format!("{cut}, after a restart"));

@@ -41,9 +41,12 @@ async fn collectors_on_two_nodes_store_each_reading_once() {
         }
         failures
     };
+    // A reader waits until its node has the tables too.
+    Database::open_read_only(&urls[1]).await.unwrap();
+    let one = Database::open(&urls[0]).await.unwrap();
+    let two = Database::open(&urls[1]).await.unwrap();
     // Each host reports to both.
-    let one = tokio::spawn(feed(Database::open(&urls[0]).await.unwrap()));
-    let two = tokio::spawn(feed(Database::open(&urls[1]).await.unwrap()));
+    let (one, two) = (tokio::spawn(feed(one)), tokio::spawn(feed(two)));
     let conflicts = one.await.unwrap() + two.await.unwrap();
     assert!(conflicts > 0, "they never met");
     for node in 0..3 {

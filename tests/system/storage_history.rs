@@ -1,6 +1,6 @@
 //! How much history a database gets: in the rhythm that Ceilometer's deciders count by, with every change beside it.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use crate::support::store::{Scratch, about, on_each_engine, query, reading_of};
@@ -20,10 +20,13 @@ const USUAL: HistorySettings = HistorySettings {
     keep: None,
 };
 
+/// One moment for a whole test: how long storing takes must not set its readings apart.
+static NOW: LazyLock<i64> = LazyLock::new(|| clock::utc().unix_micros());
+
 /// Reading `seq` of a source of one second, the last one of which is taken now.
 fn reading(seq: u64, of: u64, volume: f64) -> Received {
     let ago = i64::try_from(of - seq).unwrap();
-    let at = UtcTime::from_unix_micros(clock::utc().unix_micros() - ago * SECOND);
+    let at = UtcTime::from_unix_micros(*NOW - ago * SECOND);
     let metadata = [("node", Value::from("n")), ("interval", Value::from(1.0))];
     Received {
         volume: Some(volume),

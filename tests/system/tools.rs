@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::support::process::Process;
 use crate::support::rabbitmq::{Server, USER, VHOST};
 use crate::support::site::Site;
-use crate::support::{program, run, run_unchecked, wait_until};
+use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 use ceilometer_ha::model::Secret;
 use ceilometer_ha::wire::{self, Verifier, Via};
 use nix::sys::signal::Signal;
@@ -432,7 +432,7 @@ fn the_database_shows_what_a_simulated_fleet_said() {
     assert_eq!(site.number(beats), 13, "of sixteen, on a bad network");
 
     let other = "UPDATE ha_state SET volume = 1 WHERE observer = 'simulated-00002'";
-    run(Command::new("sqlite3").arg(site.database()).arg(other));
+    run(sqlite3(&site.database()).arg(other));
     let verified = simulate(&["--verify", file]);
     assert_eq!(verified.status.code(), Some(1));
     let said = words(&verified);
