@@ -33,6 +33,7 @@ use ceilometer_ha::model::{Secret, meters};
 use ceilometer_ha::storage::Database;
 use nix::sys::signal::Signal;
 
+use support::broker::TOPIC;
 use support::disk::{Disk, fill};
 use support::mariadb::{Cluster, Server};
 use support::process::{Process, ticks};
@@ -195,6 +196,10 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
         "  dropped in the first half: {first_half}; in all: {}",
         losses(&site)
     );
+    if let Way::Rabbitmq(server) = &way {
+        let waiting = server.queue_length(&format!("{TOPIC}.sample")).unwrap();
+        println!("  the history of {waiting} messages still waits in the broker");
+    }
     let verified = command("compute-ha", "simulate-fleet --verify told.json")
         .output()
         .unwrap();

@@ -3,18 +3,21 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::stream::Fuse;
 use futures_util::{FutureExt, StreamExt};
 use lapin::message::Delivery;
 use lapin::options::{
     BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicRejectOptions,
 };
 use lapin::{Channel, Consumer as Deliveries};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
 use super::super::delay::Delays;
 use super::super::intake::{DROPPED, Inlet};
 use super::super::receipt::{Receipt, Settled, Tickets, receipts};
+use super::answers::{Answer, Unanswered};
 use super::consumer::{Consumer, Ended, stopped};
 use super::quarantine::Quarantine;
 use super::queues;
@@ -26,6 +29,9 @@ use crate::wire::{self, Refusal, Via, envelope};
 /// Deliveries of the present that the broker may hand out before the first is acknowledged. That waits for
 /// nothing, so a few are enough to keep the connection busy.
 const LIVE_PREFETCH: u16 = 100;
+/// Bytes of the present that are read before others get their turn. History reads one body in its own, so the present goes
+/// first where time is short.
+const LIVE_TURN_BYTES_MAX: usize = 1 << 20;
 /// Messages of one body that are read before others get their turn.
 const CHUNK_MAX: usize = 256;
 /// A quiet broker is asked so often whether it and the queue are still there: one that hangs says nothing,
@@ -42,7 +48,8 @@ pub(super) struct Session<'a> {
 pub(super) struct Subscription {
     queue: String,
     pub(super) channel: Channel,
-    deliveries: Deliveries,
+    /// lapin says only once that they have ended, and [`Self::ready`] may be who hears it.
+    deliveries: Fuse<Deliveries>,
 }
 
 impl Subscription {
@@ -57,7 +64,7 @@ impl Subscription {
         Ok(Subscription {
             queue: queue.to_owned(),
             channel,
-            deliveries,
+            deliveries: deliveries.fuse(),
         })
     }
 
@@ -114,14 +121,15 @@ impl Session<'_> {
         events.connected(self.link.member());
         backoff.worked();
         let (tickets, told) = receipts();
+        let unanswered = Mutex::default();
         let channel = history.channel.clone();
-        let mut acknowledging = pin!(self.acknowledge(&channel, told));
+        let mut acknowledging = pin!(self.acknowledge(&channel, told, &unanswered));
         let ended = tokio::select! {
             biased;
             () = stopped(stop) => None,
             ended = &mut acknowledging => Some(ended.map_or_else(Ended::from, |()| history.cancelled(self.link))),
             ended = self.take_live(&mut live, delays, open) => Some(ended),
-            ended = self.take_history(&mut history, &tickets, open, quarantine) => Some(ended),
+            ended = self.take_history(&mut history, &tickets, &unanswered, open, quarantine) => Some(ended),
         };
         let result = match ended {
             Some(ended) => Err(ended),
@@ -158,6 +166,7 @@ impl Session<'_> {
         &self,
         from: &mut Subscription,
         tickets: &Tickets,
+        unanswered: &Mutex<Unanswered>,
         inlet: &Inlet,
         quarantine: &mut Quarantine<'_>,
     ) -> Ended {
@@ -166,6 +175,7 @@ impl Session<'_> {
             tokio::task::yield_now().await;
             match from.next(self.link).await {
                 Ok(delivery) => {
+                    unanswered.lock().taken(delivery.delivery_tag);
                     let ticket = tickets.open(delivery.delivery_tag);
                     match self.take_in(&delivery, &ticket, inlet).await {
                         Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
@@ -233,28 +243,42 @@ impl Session<'_> {
         delays: &mut Delays,
         inlet: &Inlet,
     ) -> Ended {
-        let Consumer { topic, events, .. } = self.consumer;
         loop {
-            let delivery = match from.next(self.link).await {
+            let mut delivery = match from.next(self.link).await {
                 Ok(delivery) => delivery,
                 Err(ended) => return ended,
             };
-            let wall = clock::utc();
-            let now = clock::now();
-            let verifier = self.consumer.verifier.get();
-            let (messages, _) = wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
-            let messages = messages.into_iter().filter_map(|mut message| {
-                let judged = verifier.judge(&mut message, wall);
-                events.health.dated(&message, now);
-                judged.ok()?;
-                delays.date(&mut message, now, wall);
-                Some(message)
-            });
-            DROPPED.add(&["state_lost"], inlet.show(messages, now));
-            if let Err(error) = acknowledge(&from.channel, delivery.delivery_tag).await {
+            self.show(&delivery, delays, inlet);
+            let mut bytes = delivery.data.len();
+            while bytes < LIVE_TURN_BYTES_MAX
+                && let Some(next) = from.ready()
+            {
+                delivery = next;
+                self.show(&delivery, delays, inlet);
+                bytes += delivery.data.len();
+            }
+            let all = Answer::AcknowledgeUpTo(delivery.delivery_tag);
+            if let Err(error) = give(&from.channel, all).await {
                 return error.into();
             }
+            tokio::task::yield_now().await;
         }
+    }
+
+    fn show(&self, delivery: &Delivery, delays: &mut Delays, inlet: &Inlet) {
+        let Consumer { topic, events, .. } = self.consumer;
+        let wall = clock::utc();
+        let now = clock::now();
+        let verifier = self.consumer.verifier.get();
+        let (messages, _) = wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
+        let messages = messages.into_iter().filter_map(|mut message| {
+            let judged = verifier.judge(&mut message, wall);
+            events.health.dated(&message, now);
+            judged.ok()?;
+            delays.date(&mut message, now, wall);
+            Some(message)
+        });
+        DROPPED.add(&["state_lost"], inlet.show(messages, now));
     }
 
     /// Answers what is settled, until nothing can be any more.
@@ -262,30 +286,38 @@ impl Session<'_> {
         &self,
         channel: &Channel,
         mut told: UnboundedReceiver<Settled>,
+        unanswered: &Mutex<Unanswered>,
     ) -> Result<(), BrokerError> {
-        let events = &self.consumer.events;
-        while let Some(Settled { delivery, is_lost }) = told.recv().await {
-            if is_lost {
-                let options = BasicRejectOptions { requeue: false };
-                let rejecting = channel.basic_reject(delivery, options);
-                in_time("rejecting", REPLY_LIMIT, rejecting).await?;
-            } else {
-                acknowledge(channel, delivery).await?;
+        let mut settled = Vec::new();
+        while told.recv_many(&mut settled, usize::MAX).await > 0 {
+            let answers = unanswered.lock().answer(&settled);
+            for answer in answers {
+                give(channel, answer).await?;
             }
-            events.answered(is_lost);
+            for one in settled.drain(..) {
+                self.consumer.events.answered(one.is_lost);
+            }
         }
         Ok(())
     }
 }
 
-/// Says that a delivery is done with.
-async fn acknowledge(channel: &Channel, delivery: u64) -> Result<(), BrokerError> {
-    let acknowledging = channel.basic_ack(delivery, BasicAckOptions { multiple: false });
+/// Gives the broker an answer.
+async fn give(channel: &Channel, answer: Answer) -> Result<(), BrokerError> {
+    let (delivery, multiple) = match answer {
+        Answer::Acknowledge(delivery) => (delivery, false),
+        Answer::AcknowledgeUpTo(delivery) => (delivery, true),
+        Answer::Reject(delivery) => {
+            let rejecting = channel.basic_reject(delivery, BasicRejectOptions { requeue: false });
+            return in_time("rejecting", REPLY_LIMIT, rejecting).await;
+        }
+    };
+    let acknowledging = channel.basic_ack(delivery, BasicAckOptions { multiple });
     in_time("acknowledging", REPLY_LIMIT, acknowledging).await
 }
 
 async fn cancel(subscription: &Subscription) -> Result<(), BrokerError> {
-    let tag = subscription.deliveries.tag();
+    let tag = subscription.deliveries.get_ref().tag();
     let cancelling = subscription
         .channel
         .basic_cancel(tag, BasicCancelOptions::default());
