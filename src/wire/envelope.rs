@@ -93,10 +93,12 @@ impl Body<'_> {
     /// Its messages, not yet verified, one after the other: a bad one costs itself alone, and no more than
     /// one is in memory unless somebody keeps it.
     pub fn messages(&self) -> impl Iterator<Item = Result<Decoded<'_>, Refusal>> {
-        let messages = json::items(&self.0).take(BODY_MESSAGES_MAX + 1).enumerate();
-        messages.map(|(index, text)| match index {
+        let messages = json::messages(&self.0)
+            .take(BODY_MESSAGES_MAX + 1)
+            .enumerate();
+        messages.map(|(index, message)| match index {
             BODY_MESSAGES_MAX => Err(Refusal::TooManyMessages),
-            _ => json::message(text),
+            _ => message,
         })
     }
 }

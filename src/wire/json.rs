@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::Refusal;
@@ -33,9 +34,8 @@ pub(super) fn members<'a>(
     }
 }
 
-/// The texts of the values in the list that a text is; the text itself where it is another value. Its syntax was
-/// checked before.
-pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
+/// The messages in the list that a text is; the text itself is one where it is no list. Its syntax was checked before.
+pub(super) fn messages(text: &str) -> impl Iterator<Item = Result<Message<'_>, Refusal>> {
     let mut reader = Reader::new(text);
     let is_list = reader.next_is(b'[') && reader.pass(b'[');
     std::iter::from_fn(move || {
@@ -43,18 +43,20 @@ pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
         if is_list {
             reader.pass(b',');
         }
-        // Behind the last one there is no value.
-        reader.raw(1).ok()
+        let start = reader.at;
+        let message = reader.message();
+        if message.is_err() {
+            // A bad one is passed over. Behind the last one there is no value.
+            reader.at = start;
+            reader.raw(1).ok()?;
+        }
+        Some(message)
     })
 }
 
 /// The message that a text is.
 pub(super) fn message(text: &str) -> Result<Message<'_>, Refusal> {
-    let mut reader = Reader::new(text);
-    if !reader.next_is(b'{') {
-        return Err(Refusal::NotAMap);
-    }
-    reader.entries(0)
+    Reader::new(text).message()
 }
 
 /// The string that a text is; None if it is another value.
@@ -81,6 +83,14 @@ impl<'a> Reader<'a> {
             at: 0,
             entries_left: ENTRIES_MAX,
         }
+    }
+
+    fn message(&mut self) -> Result<Message<'a>, Refusal> {
+        if !self.next_is(b'{') {
+            return Err(Refusal::NotAMap);
+        }
+        self.entries_left = ENTRIES_MAX;
+        self.entries(0)
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
@@ -131,7 +141,7 @@ impl<'a> Reader<'a> {
         self.blank();
         let start = self.at;
         match self.peek() {
-            Some(b'"') => drop(self.literal()?),
+            Some(b'"') => self.pass_string()?,
             Some(b'[') => self.elements(b']', |reader| reader.raw(depth + 1).map(drop))?,
             Some(b'{') => self.members(|_, reader| reader.raw(depth + 1).map(drop))?,
             _ => drop(self.scalar()?),
@@ -175,40 +185,41 @@ impl<'a> Reader<'a> {
     }
 
     fn string(&mut self) -> Result<Cow<'a, str>, Refusal> {
-        let literal = self.literal()?;
-        if literal.contains('\\') {
-            // Half a character of UTF-16 is in Python's strings and in no text.
-            let text: Result<String, _> = serde_json::from_str(literal);
-            return text.map(Cow::Owned).map_err(|_| Refusal::BadText);
+        if let Some(text) = self.plain_string() {
+            return Ok(Cow::Borrowed(text));
         }
-        Ok(Cow::Borrowed(literal.trim_matches('"')))
+        if let Some(text) = self.escaped_string() {
+            return Ok(Cow::Owned(text));
+        }
+        // Half a character of UTF-16 is in Python's strings and in no text.
+        self.pass_string().and(Err(Refusal::BadText))
     }
 
-    /// The string that begins here, as it is written, between its quotes.
-    fn literal(&mut self) -> Result<&'a str, Refusal> {
-        let start = self.at;
-        self.expect(b'"')?;
-        let mut has_escapes = false;
-        while !self.pass(b'"') {
-            let bytes = self.text.as_bytes().get(self.at..).unwrap_or_default();
-            let special = |byte: &u8| matches!(byte, b'"' | b'\\' | 0..=0x1f);
-            self.at += bytes.iter().position(special).ok_or(Refusal::NotJson)?;
-            if self.pass(b'\\') {
-                has_escapes = true;
-                self.at += 1;
-            } else if self.peek() != Some(b'"') {
-                return Err(Refusal::NotJson);
-            }
-        }
-        let literal = self.text.get(start..self.at).ok_or(Refusal::NotJson)?;
-        if has_escapes {
-            check(literal)?;
-        }
-        Ok(literal)
+    fn pass_string(&mut self) -> Result<(), Refusal> {
+        let is_one = self.plain_string().is_some() || self.escaped_string::<IgnoredAny>().is_some();
+        is_one.then_some(()).ok_or(Refusal::NotJson)
+    }
+
+    /// The string that begins here, if it has no escapes. Else the reader stays where it is.
+    fn plain_string(&mut self) -> Option<&'a str> {
+        let inside = self.rest().strip_prefix('"')?;
+        let is_special = |byte: u8| matches!(byte, b'"' | b'\\' | 0..=0x1f);
+        let (text, behind) = inside.split_at_checked(inside.bytes().position(is_special)?)?;
+        self.at = self.text.len() - behind.strip_prefix('"')?.len();
+        Some(text)
+    }
+
+    /// The same of any string, in one pass: a notification in an envelope is one, with an escape at each of its quotes.
+    fn escaped_string<T: Deserialize<'a>>(&mut self) -> Option<T> {
+        self.rest().strip_prefix('"')?;
+        let mut values = serde_json::Deserializer::from_str(self.rest()).into_iter();
+        let string = values.next()?.ok()?;
+        self.at += values.byte_offset();
+        Some(string)
     }
 
     fn scalar(&mut self) -> Result<Value, Refusal> {
-        let rest = self.text.get(self.at..).unwrap_or_default();
+        let rest = self.rest();
         let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
         let end = rest.find(|c| !is_part(c)).unwrap_or(rest.len());
         let word = rest.get(..end).unwrap_or_default();
@@ -256,6 +267,10 @@ impl<'a> Reader<'a> {
         }
     }
 
+    fn rest(&self) -> &'a str {
+        self.text.get(self.at..).unwrap_or_default()
+    }
+
     fn peek(&self) -> Option<u8> {
         self.text.as_bytes().get(self.at).copied()
     }
@@ -265,7 +280,7 @@ fn enter(depth: usize, most: usize) -> Result<(), Refusal> {
     (depth < most).then_some(()).ok_or(Refusal::TooDeep)
 }
 
-/// Whether a string or a number is written as JSON has it.
+/// Whether a number is written as JSON has it.
 fn check(text: &str) -> Result<(), Refusal> {
     let read: Result<IgnoredAny, _> = serde_json::from_str(text);
     read.map(drop).map_err(|_| Refusal::NotJson)
