@@ -10,9 +10,9 @@
 //! ```
 //!
 //! `rows`, `plan`, `run`, `seen`, `thinning`, `rounds`, `complete` and `identity` are pure and decide what is written. A table has its
-//! `CREATE` in `sql/`, and its columns with their values in the one function that writes it. `schema` makes the tables,
-//! `view` says what the present is worth, `fleet` reads it and `search` reads history. `retention` deletes what is past
-//! its time, `forget` what an operator ends.
+//! `CREATE` in `sql/`, and its columns with their values in the one function that writes it; `known` reads what the writer goes by.
+//! `schema` makes the tables, `view` says what the present is worth, `fleet` reads it and `search` reads history.
+//! `retention` deletes what is past its time, `forget` what an operator ends.
 
 mod about;
 mod changes;
@@ -26,6 +26,7 @@ mod history;
 mod host_keys;
 mod identity;
 mod json;
+mod known;
 mod link;
 mod listening;
 mod memory;

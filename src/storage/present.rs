@@ -2,28 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use foldhash::HashMap;
-
 use super::about;
 use super::complete::{self, InstanceRound};
 use super::error::StoreError;
 use super::identity::{self, IdentityConflict, ObserverChange, ObserverLife};
 use super::json::{self, NonFinite};
 use super::plan::{
-    self, ByState, HistoryPart, KnownState, MAX_PATHS, RoundPlace, Sorted, StateChange, StateKey,
-    Windows, distinct,
+    self, ByState, HistoryPart, KnownState, MAX_PATHS, Sorted, StateChange, StateKey, Windows,
+    distinct,
 };
 use super::report::StoreReport;
 use super::rounds::{self, InRound, Moved, SharedRound};
-use super::rows::{Ours, ReadingOrder, Row};
+use super::rows::{Ours, Row};
 use super::run::ValueRun;
-use super::session::{Existing, FromRow, SqlColumn, SqlRow, SqlTable, table, values};
-use super::thinning::NewestSample;
+use super::session::{Existing, SqlColumn, SqlTable, table, values};
 use super::transaction::Transaction;
 use crate::model::{Proof, UtcTime, meters};
 
 /// The newest reading of each observer, meter and resource, with the paths by which it was heard.
-const STATES: SqlTable = table(
+pub(super) const STATES: SqlTable = table(
     "ha_state",
     "moving states",
     Existing::ChangesIf(">=", &["observer", "meter", "resource_id"]),
@@ -51,7 +48,7 @@ pub(super) const SAMPLE: (&str, &str) = (
 );
 
 /// When states that come together were last seen.
-const SHARED_ROUNDS: SqlTable = table(
+pub(super) const SHARED_ROUNDS: SqlTable = table(
     "ha_round",
     "moving rounds",
     Existing::Changes(&["observer", "round"]),
@@ -139,7 +136,10 @@ impl Transaction {
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
         by_state.rotate_left(first);
         for (key, readings) in by_state {
-            let held = self.memory.state(key).or_else(|| alone.get(&key));
+            let held = match rounds::may_share(key.meter) {
+                true => self.memory.state(key),
+                false => alone.get(&key),
+            };
             report.late += readings.late(held);
             let change = readings.change(held, self.thinning, &mut changes.history);
             if let Some(change) = change {
@@ -149,71 +149,6 @@ impl Transaction {
         }
         changes.by_state.sort_by_key(|(key, _)| *key);
         Ok(changes)
-    }
-
-    /// Reads those of these states that aren't remembered because they stand alone.
-    async fn read_states_alone<'a>(
-        &mut self,
-        mut keys: Vec<StateKey<'a>>,
-    ) -> Result<HashMap<StateKey<'a>, KnownState>, StoreError> {
-        keys.retain(|key| !rounds::may_share(key.meter));
-        let key = |key: &StateKey<'_>| {
-            vec![
-                ("observer", key.observer.into()),
-                ("meter", key.meter.into()),
-                ("resource_id", key.resource_id.into()),
-            ]
-        };
-        let found = self
-            .session
-            .find(&STATES, KNOWN_COLUMNS, &keys, key)
-            .await?;
-        Ok(found
-            .into_iter()
-            .map(|(key, state)| (*key, state))
-            .collect())
-    }
-
-    /// Reads all rounds of the observers of these states, and the states that may share them, where they aren't remembered.
-    async fn read_states(&mut self, keys: &[StateKey<'_>]) -> Result<(), StoreError> {
-        let is_read = |observer: &&str| {
-            let known = self.memory.observer(observer);
-            known.is_some_and(|known| known.is_read)
-        };
-        let mut unread = distinct(keys.iter().map(|key| key.observer));
-        unread.retain(|observer| !is_read(observer));
-        let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
-        let find = self
-            .session
-            .find(&SHARED_ROUNDS, columns, &unread, of_observer);
-        let found: Vec<(&&str, NumberedRound)> = find.await?;
-        for (observer, NumberedRound(number, round)) in found {
-            let known = self.memory.observer_mut(observer);
-            known.rounds.insert(number, round);
-        }
-        let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
-        let alone = rounds::ALONE.each_ref().map(|meter| &*meter.name);
-        let may_share = format!("meter NOT IN ('{}')", alone.join("', '"));
-        let find = self
-            .session
-            .find_where(&STATES, &columns, &may_share, &unread, of_observer);
-        let found: Vec<(&&str, OwnRow)> = find.await?;
-        for (observer, own) in found {
-            let OwnRow(meter, resource_id, own) = own;
-            let known = self.memory.observer(observer);
-            let round = own.place.and_then(|at| known?.rounds.get(&at.round));
-            let state = round.and_then(|round| round.shows(&own)).unwrap_or(own);
-            let key = StateKey {
-                observer,
-                meter: &meter,
-                resource_id: &resource_id,
-            };
-            self.memory.set_state(key, state);
-        }
-        for observer in unread {
-            self.memory.observer_mut(observer).is_read = true;
-        }
-        Ok(())
     }
 
     /// Moves states to their newest readings, and notes what changed.
@@ -554,7 +489,7 @@ fn looks<'a>(changes: &[(StateKey<'a>, StateChange<'_, '_>)]) -> BTreeMap<Look<'
     looks
 }
 
-fn of_observer(observer: &&str) -> Vec<SqlColumn> {
+pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
     vec![("observer", (*observer).into())]
 }
 
@@ -618,81 +553,6 @@ fn change_row(key: StateKey<'_>, (ours, before): &(Ours<'_>, Option<ValueRun>)) 
     ]
 }
 
-/// A state's meter, resource and what its own row says.
-struct OwnRow(String, String, KnownState);
-
-impl FromRow for OwnRow {
-    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        Ok(OwnRow(row.read()?, row.read()?, KnownState::from_row(row)?))
-    }
-}
-
-/// The columns of a state's own row that the writer goes by.
-const KNOWN_COLUMNS: &str = "epoch, seq, volume, since, since_epoch, since_seq, rounds, received_at, \
-     paths, history_at, history_volume, round, round_place, round_before, tags";
-
-impl FromRow for KnownState {
-    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let run = ValueRun {
-            order: ReadingOrder::from_row(row)?,
-            volume: row.read()?,
-            since: row.read()?,
-            began: ReadingOrder::from_row(row)?,
-            rounds: row.read()?,
-            received_at: row.read()?,
-        };
-        let paths: String = row.read()?;
-        let paths = json::read_texts(&paths);
-        let in_history = match (row.read()?, row.read()?) {
-            (Some(at), Some(volume)) => Some(NewestSample { at, volume }),
-            _ => None,
-        };
-        let place: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
-        let place = match place {
-            [Some(round), Some(place), Some(before)] => Some(RoundPlace {
-                round,
-                place,
-                before,
-                began: run.began,
-            }),
-            _ => None,
-        };
-        let tags: Option<i64> = row.read()?;
-        // A damaged row is written anew, as one is of which the tags aren't known.
-        let tags = tags.filter(|_| paths.is_ok());
-        Ok(KnownState {
-            run,
-            paths: paths.unwrap_or_default().into_iter().collect(),
-            in_history,
-            place,
-            tags: tags.unwrap_or(0).cast_unsigned(),
-        })
-    }
-}
-
-/// A round with its number.
-struct NumberedRound(i64, SharedRound);
-
-impl FromRow for NumberedRound {
-    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let number: i64 = row.read()?;
-        let round = SharedRound {
-            first: ReadingOrder::from_row(row)?,
-            observed_at: row.read()?,
-            received_at: row.read()?,
-            believed_for: row.read()?,
-            count: row.read()?,
-            // What is damaged is written anew with the next round.
-            paths: json::read_texts(&row.read::<String>()?)
-                .unwrap_or_default()
-                .into_iter()
-                .collect(),
-            volumes: serde_json::from_str(&row.read::<String>()?).unwrap_or_default(),
-        };
-        Ok(NumberedRound(number, round))
-    }
-}
-
 fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
     let SharedRound {
         first,
@@ -727,24 +587,4 @@ fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
         ("missing", round.missing.into()),
         ("received_at", round.received_at.into()),
     ]
-}
-
-impl FromRow for ReadingOrder {
-    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        Ok(ReadingOrder {
-            epoch: row.read()?,
-            seq: row.read()?,
-        })
-    }
-}
-
-impl FromRow for InstanceRound {
-    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        Ok(InstanceRound {
-            order: ReadingOrder::from_row(row)?,
-            instances: row.read()?,
-            missing: row.read()?,
-            received_at: row.read()?,
-        })
-    }
 }
