@@ -36,7 +36,7 @@ const PLACEHOLDER_CHARS_MAX: usize = 128;
 pub(super) fn why(secret: &str) -> Option<&'static str> {
     let around = |c: char| c.is_whitespace() || c == '"' || c == '\'';
     let plain = secret.trim_matches(around).to_lowercase();
-    let digest = hex::encode(Sha256::digest(&plain));
+    let digest = base16ct::lower::encode_string(&Sha256::digest(&plain));
     if secret.is_empty() {
         Some(
             "nothing, and this host would sign with a secret of its own as if the option weren't there",

@@ -35,4 +35,4 @@ pub use state::{
 pub(crate) use time::as_text;
 pub use time::{ParseTimeError, UtcTime};
 pub use uuid::uuid;
-pub use value::Value;
+pub use value::{Value, as_count};

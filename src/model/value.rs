@@ -83,3 +83,10 @@ impl From<f64> for Value {
         Value::Float(number)
     }
 }
+
+/// The count that a double is, if it is one of 32 bits. -0.0 is none.
+pub fn as_count(number: f64) -> Option<u32> {
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // it is compared
+    let count = number as u32;
+    f64::from(count).total_cmp(&number).is_eq().then_some(count)
+}

@@ -66,7 +66,7 @@ fn make(path: &Path) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
-    let text = hex::encode(random::<RANDOM_BYTES>()?);
+    let text = base16ct::lower::encode_string(&random::<RANDOM_BYTES>()?);
     let draft = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = OpenOptions::new()
         .write(true)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::plan::{Sorted, Windows};
 use super::rows::{ReadingOrder, Row};
 use super::seen::SeqSet;
-use crate::model::meters;
+use crate::model::{as_count, meters};
 
 /// How many rounds of one observer are kept that readings are missing of. What is missing after four
 /// further rounds was lost on all paths; what is lost beyond is that an instance which is gone since
@@ -110,7 +110,7 @@ fn missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
 /// The round that a row ends; None if it is about another host, or its volume can't be its count.
 fn round_of<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
     let ours = row.ours?;
-    let instances = i64::try_from(whole(ours.volume)?).ok()?;
+    let instances = i64::from(as_count(ours.volume)?);
     let is_own = row.received.resource_id == ours.observer;
     (is_own && instances <= ours.order.seq).then_some((
         ours.observer,
@@ -121,14 +121,6 @@ fn round_of<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
             received_at: ours.received_at,
         },
     ))
-}
-
-/// The count that a volume is, if it is one.
-fn whole(volume: f64) -> Option<u64> {
-    if volume.fract() != 0.0 {
-        return None;
-    }
-    format!("{volume:.0}").parse().ok()
 }
 
 #[cfg(test)]

@@ -92,7 +92,7 @@ impl HostKey {
 
     /// The file that a node is given: its secret in the open.
     pub fn issued(&self) -> String {
-        let secret = hex::encode(self.secret);
+        let secret = base16ct::lower::encode_string(&self.secret);
         format!("{} {} {secret}\n", self.host, self.number)
     }
 
@@ -241,7 +241,10 @@ impl fmt::Debug for KeyRing {
 
 /// The line of a new master.
 pub fn master_line(number: u32, secret: &[u8; 32]) -> String {
-    format!("master {number} {}\n", hex::encode(secret))
+    format!(
+        "master {number} {}\n",
+        base16ct::lower::encode_string(secret)
+    )
 }
 
 /// The line by which a number is retired, of one host or of all.

@@ -11,7 +11,7 @@ use super::pytext::{self, Dialect};
 use super::{Refusal, Verifier, Via, entry, envelope, msgpack, proof, signature};
 use crate::model::{
     Evidence, Identity, Meter, Reading, Received, ReceivedMeter, Sample, Secret, UtcTime, Value,
-    Volume, is_host_name,
+    Volume, as_count, is_host_name,
 };
 
 /// What we write as `ha_v`. A message with a greater one is read all the same, by the keys that
@@ -288,7 +288,7 @@ fn agreed_value(value: &Value) -> Value {
 /// A double as old and current verifiers print it alike: at most six places and twelve digits,
 /// and from 1e11 on, where the one writes `1e+11` and the other `100000000000.0`, an integer.
 fn agreed(number: f64) -> Value {
-    if pytext::small_whole(number).is_some() {
+    if as_count(number).is_some() {
         return Value::Float(number);
     }
     let millionths = (number * 1e6).round() / 1e6;

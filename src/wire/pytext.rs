@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::model::Value;
+use crate::model::{Value, as_count};
 
 /// Which Python made the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,7 +150,8 @@ fn write_shortest_float(out: &mut String, number: f64) {
     if number.is_nan() {
         return out.push_str("nan");
     }
-    if let Some(whole) = small_whole(number) {
+    // Most are counts: intervals, no loss, all lost. Every Python prints these alike, and it takes a fraction of the time.
+    if let Some(whole) = as_count(number) {
         return write(out, format_args!("{whole}.0"));
     }
     let start = out.len();
@@ -161,14 +162,6 @@ fn write_shortest_float(out: &mut String, number: f64) {
     let text = out.split_off(start);
     let (mantissa, exponent) = parts(&text);
     write(out, format_args!("{mantissa}e{exponent:+03}"));
-}
-
-/// The count that a double is, as most are: intervals, no loss, all lost. Every Python prints these alike, and it takes a
-/// fraction of the time.
-pub(super) fn small_whole(number: f64) -> Option<u32> {
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // it is compared
-    let whole = number as u32;
-    f64::from(whole).total_cmp(&number).is_eq().then_some(whole)
 }
 
 /// Mantissa and exponent of Rust's scientific form, such as `1.25e-7`.

@@ -187,7 +187,10 @@ impl Domain {
         if let Some(nova) = &self.nova {
             // Nova's `hostId`: the same for all of a project's instances on a host, and telling it nothing else.
             let digest = Sha224::digest(format!("{}{host}", nova.project_id));
-            metadata.insert("host".to_owned(), hex::encode(digest).into());
+            metadata.insert(
+                "host".to_owned(),
+                base16ct::lower::encode_string(&digest).into(),
+            );
         }
         metadata
     }

@@ -33,7 +33,7 @@ pub fn folder_of(state_path: &Path, publisher: &str) -> PathBuf {
         .collect::<Vec<_>>()
         .join("-");
     let readable: String = readable.chars().take(NAME_CHARS_MAX).collect();
-    let mut digest = hex::encode(Sha256::digest(publisher.as_bytes()));
+    let mut digest = base16ct::lower::encode_string(&Sha256::digest(publisher.as_bytes()));
     digest.truncate(16);
     state_path
         .join("spool")

@@ -135,7 +135,8 @@ fn unsealed(line: &[u8], position: Position) -> Option<&str> {
 
 /// The checksum of a text at this position: 16 digits of its SHA-256.
 fn checksum(Position { segment, offset }: Position, text: &str) -> String {
-    let mut digits = hex::encode(Sha256::digest(format!("{segment} {offset} {text}")));
+    let mut digits =
+        base16ct::lower::encode_string(&Sha256::digest(format!("{segment} {offset} {text}")));
     digits.truncate(16);
     digits
 }
