@@ -289,7 +289,11 @@ impl Waiting {
             messages.push(arrived.message);
             receipts.extend(arrived.receipt);
         }
-        self.batches_first = self.batches_first.saturating_sub(messages.len());
+        self.batches_first = match self.queued.load().count {
+            // No state grows old in a backlog.
+            0 => 0,
+            _ => self.batches_first.saturating_sub(messages.len()),
+        };
         Some(Batch {
             messages,
             receipts,
@@ -820,6 +824,26 @@ mod tests {
             waiting.take(2).unwrap();
         }
         assert_eq!(waiting.due(thinned, false, late), Due::States);
+    }
+
+    #[test]
+    fn states_from_a_broker_wait_for_one_batch_of_its_backlog_and_no_more() {
+        let thinned = Limits {
+            states_first: false,
+            ..LIMITS
+        };
+        let (start, (tickets, _told)) = (clock::now(), receipts());
+        let mut waiting = Waiting::default();
+        let of = |observer| message(0, Some((observer, 0, 1)), 0);
+        for observer in 0..12 {
+            assert!(waiting.keep_state(arrived(of(observer), start)));
+            waiting.queue(kept(of(observer), start, &tickets)).unwrap();
+        }
+        assert_eq!(waiting.states(thinned).alone.len(), 12);
+        assert!(waiting.keep_state(arrived(of(12), start)));
+        assert_eq!(waiting.due(thinned, false, start), Due::Batch);
+        waiting.take(4).unwrap();
+        assert_eq!(waiting.due(thinned, false, start), Due::States);
     }
 
     #[test]

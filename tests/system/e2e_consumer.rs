@@ -128,17 +128,9 @@ fn what_real_senders_published_is_stored_and_what_is_bad_is_put_aside() {
     wait_until_acknowledged(&server);
     site.wait_for_samples("ours", 40);
     wait_until_answered(&site);
-    // A reading whose history overtook its live copy moves no state; the host's next one does.
+    // Whichever came first, its history or its live copy.
     let state = "SELECT coalesce(max(seq), 0) FROM ha_observer WHERE observer = 'ours'";
-    let mut seq = 40;
-    wait_for("the state", || {
-        if site.number(state) >= 40 {
-            return Some(());
-        }
-        seq += 1;
-        client.publish(&[body(&[reading("ours", seq)])]);
-        None
-    });
+    wait_for("the state", || (site.number(state) == 40).then_some(()));
 }
 
 /// Over both ways at once: today's Ceilometer is a sender like any other, of history.
