@@ -187,7 +187,8 @@ enum Role {
     New,
     /// Tell of a further path.
     Duplicate,
-    /// Be its history: it waited somewhere, and the state came before, by a way of its own.
+    /// Be its history: it waited somewhere, and the state came before, by a way of its own. Like any late reading it may show
+    /// that a value hasn't held for as long as was thought.
     Backlog,
 }
 
@@ -322,6 +323,7 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
                 None => Ordering::Greater,
             };
             match (order, &mut state) {
+                (Ordering::Less, Some(state)) => state.run = state.run.despite(ours),
                 _ if role == Role::Backlog => {}
                 (Ordering::Greater, before) if role == Role::New => {
                     let was = before.as_ref().map(|before| before.run);
@@ -346,7 +348,6 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
                         shown = Some((row, ours));
                     }
                 }
-                (Ordering::Less, Some(state)) => state.run = state.run.despite(ours),
                 _ => {}
             }
             let mut unlimited = usize::MAX;

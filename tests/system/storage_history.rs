@@ -146,6 +146,26 @@ on_each_engine! {
 }
 
 on_each_engine! {
+    /// Of states that wait only the newest is stored, so the present may miss a moment that history brings later.
+    async fn a_loss_has_not_lasted_where_history_from_a_broker_says_otherwise(scratch: Scratch) {
+        let db = open(&scratch).await;
+        let said = |seq| reading(seq, 6, if [1, 4].contains(&seq) { 1.0 } else { 0.0 });
+        for seq in [2, 3, 5, 6] {
+            db.store_states(&[Arc::new(said(seq))]).await.unwrap();
+        }
+        let after = async |seq| {
+            let mut waited = said(seq);
+            waited.evidence.standing = Standing::Backlog;
+            db.store(&[waited]).await.unwrap();
+            scratch.look("SELECT value, seq, rounds FROM ha_present").await
+        };
+        assert_eq!(after(1).await, ["0.0|6|4"], "from before the loss");
+        assert_eq!(after(3).await, ["0.0|6|4"], "it says the same");
+        assert_eq!(after(4).await, ["0.0|6|1"], "only the newest is certain");
+    }
+}
+
+on_each_engine! {
     async fn what_comes_by_a_broker_is_as_much_history(scratch: Scratch) {
         let by_broker = |mut one: Received| {
             one.evidence.standing = Standing::Backlog;
