@@ -133,6 +133,11 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let mut lines = format!("[database]\nhistory_interval = 30\nconnection = {connection}\n");
     let mut to = site.url();
     if let Way::Rabbitmq(server) = &way {
+        // As docs/sizing.md advises.
+        lines += &format!(
+            "[collector]\nprefetch = {}\n",
+            (2 * hosts).clamp(500, 10_000)
+        );
         lines += &format!("[DEFAULT]\ntransport_url = {}", server.url());
         to = "notifier://".to_owned();
     }
