@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lapin::options::{BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions};
+use lapin::options::{
+    BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions, QueuePurgeOptions,
+};
 use lapin::types::FieldTable;
 use lapin::uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo};
 use lapin::{Channel, Connection, ConnectionProperties, Consumer};
@@ -219,6 +221,15 @@ impl Link {
         let doing = format!("consuming from queue {queue}");
         let deliveries = in_time(doing, REPLY_LIMIT, consuming).await?;
         Ok((channel, deliveries))
+    }
+
+    /// Throws away what waits in a queue.
+    pub async fn purge(&self, queue: &str) -> Result<(), BrokerError> {
+        let channel = self.channel().await?;
+        let purging = channel.queue_purge(queue.into(), QueuePurgeOptions::default());
+        in_time(format!("purging queue {queue}"), REPLY_LIMIT, purging)
+            .await
+            .map(drop)
     }
 
     /// Says goodbye, for as long as a reply may take.

@@ -368,7 +368,8 @@ options! {
         /// docs/operations.md.
         notification_topics: Vec<String>, reload: Restart;
         /// Deliveries that the broker may hand out before the first of them is stored and acknowledged, 1 to 10000.
-        /// More of them fill larger transactions, and come twice if the collector dies.
+        /// More of them fill larger transactions, and come twice if the collector dies. Where more than 500 hosts report
+        /// each second by the broker, give it two for each.
         prefetch: u16 = "500", range: 1.0..=PREFETCH_MAX as f64, reload: Restart;
         /// Where the collector serves /metrics, /healthz and /readyz; empty switches it off. On loopback by default,
         /// because it asks for no password.

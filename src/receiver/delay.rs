@@ -55,6 +55,11 @@ struct Clock {
 }
 
 impl Delays {
+    /// Whether no sender's clock is known yet. Then whatever comes counts from its arrival.
+    pub fn is_empty(&self) -> bool {
+        self.lives.is_empty()
+    }
+
     /// Lets a message that was just read have arrived as much earlier as it had waited before. `wall` is our clock,
     /// looked at right before `now`.
     pub fn date(&mut self, message: &mut Received, now: Instant, wall: UtcTime) {

@@ -466,6 +466,27 @@ fn a_backlog_does_not_stand_before_the_present() {
     site.assert_nothing_twice();
 }
 
+#[test]
+fn what_waited_for_a_collector_to_start_is_history_and_not_the_present() {
+    let (server, site) = (Server::start(), Site::new());
+    let client = Client::of(&server);
+    let first = collector(&site, &server, "");
+    wait_until_consuming(&site);
+    assert!(first.terminate().success());
+    client.publish(&[body(&[reading("node-dead", 1)])]);
+    let _second = collector(&site, &server, "");
+    wait_until_consuming(&site);
+    client.publish(&[body(&[reading("node-alive", 1)])]);
+    wait_until_stored(&site, 2);
+    let states = |host: &str| {
+        site.number(&format!(
+            "SELECT count(*) FROM ha_present WHERE host = '{host}'"
+        ))
+    };
+    wait_for("the present", || (states("node-alive") == 1).then_some(()));
+    assert_eq!(states("node-dead"), 0, "nobody knows how old that is");
+}
+
 /// What Nova published while an instance lived on three hosts, as src/wire/nova.rs says.
 #[test]
 fn what_nova_tells_is_shown_among_events_and_other_listeners_miss_nothing() {

@@ -116,7 +116,7 @@ impl Session<'_> {
         let (mut history, mut live) = tokio::select! {
             biased;
             () = stopped(stop) => return Ok(()),
-            begun = self.begin() => begun?,
+            begun = self.begin(delays) => begun?,
         };
         events.connected(self.link.member());
         backoff.worked();
@@ -146,7 +146,7 @@ impl Session<'_> {
         result
     }
 
-    async fn begin(&self) -> Result<(Subscription, Subscription), BrokerError> {
+    async fn begin(&self, delays: &Delays) -> Result<(Subscription, Subscription), BrokerError> {
         let Consumer {
             topic,
             settings,
@@ -156,6 +156,10 @@ impl Session<'_> {
         let queues = [Queue::of_topic(topic), queues::live(topic)];
         self.link.declare(&settings.declared, &queues).await?;
         let [history, live] = queues;
+        if delays.is_empty() {
+            // Nothing tells how long these have waited, and a dead host would look alive. History has them all.
+            self.link.purge(&live.name).await?;
+        }
         // The present first, so that nothing comes as history alone.
         let live = Subscription::begin(self.link, &live.name, LIVE_PREFETCH).await?;
         let history = Subscription::begin(self.link, &history.name, *prefetch).await?;
