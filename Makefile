@@ -50,8 +50,9 @@ lint: ## Check format and lints
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 	cargo clippy --all-targets -- -D warnings
-	@# The fuzzer has a lock of its own, which a changed dependency of ours makes stale.
-	cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
+	@# The fuzzer has dependencies and a lock of its own, which a change of ours makes stale.
+	@scripts/install-packages g++
+	cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir target
 	@# Each package links only what it needs, so each must build alone.
 	for part in agent collector decider; do \
 		cargo clippy --no-default-features --features $$part --lib --bins -- -D warnings; \
