@@ -114,6 +114,8 @@ fn completed(message: Entries) -> Entries {
 }
 
 fn sign(mut message: Entries) -> Entries {
+    // No sender has one before it signs. The entries of a map there would be covered, and then written over.
+    message.retain(|(key, _)| key != signature::KEY);
     wire::Signing::new("openstack", Secret::new(SECRET)).sign(&mut message);
     message
 }
@@ -135,7 +137,8 @@ fn accept(signed: &Entries) -> Option<Received> {
     assert!(
         !outcome
             .as_ref()
-            .is_err_and(|refusal| wrong.contains(refusal))
+            .is_err_and(|refusal| wrong.contains(refusal)),
+        "{outcome:?} of {signed:?}"
     );
     *signature = altered(signature.as_str().unwrap()).into();
     assert_eq!(
