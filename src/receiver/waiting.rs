@@ -441,6 +441,10 @@ mod tests {
         timeout: Duration::from_millis(50),
         states_first: true,
     };
+    const THINNED: Limits = Limits {
+        states_first: false,
+        ..LIMITS
+    };
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     /// A message with a number of its own: of observer, resource, sequence number, if it has one.
@@ -781,22 +785,18 @@ mod tests {
 
     #[test]
     fn where_history_gets_little_batches_do_for_states_and_a_sign_waits_for_each_turn() {
-        let thinned = Limits {
-            states_first: false,
-            ..LIMITS
-        };
         let start = clock::now();
         let late = start + STATE_AFTER;
         let mut waiting = filled(6, start);
         waiting.sign(1);
-        assert_eq!(waiting.due(thinned, false, late), Due::Batch);
+        assert_eq!(waiting.due(THINNED, false, late), Due::Batch);
         assert_eq!(waiting.take(4).unwrap().sign, None, "two wait before it");
         // Who comes after it doesn't hold it up.
         let more = message(6, Some((9, 0, 2)), 0);
         waiting.queue(arrived(more, start)).unwrap();
         assert!(waiting.keep_state(arrived(message(7, Some((8, 0, 1)), 0), start)));
-        assert_eq!(waiting.due(thinned, false, late), Due::States);
-        let states = waiting.states(thinned);
+        assert_eq!(waiting.due(THINNED, false, late), Due::States);
+        let states = waiting.states(THINNED);
         assert_eq!((states.waiting.len(), states.alone.len()), (0, 1));
         assert_eq!(states.sign, None);
         assert_eq!(waiting.take(2).unwrap().sign, Some(1));
@@ -805,10 +805,6 @@ mod tests {
 
     #[test]
     fn where_a_batch_costs_no_more_it_gets_as_much_as_states_had() {
-        let thinned = Limits {
-            states_first: false,
-            ..LIMITS
-        };
         let start = clock::now();
         let late = start + STATE_AFTER;
         let mut waiting = filled(8, start);
@@ -816,22 +812,18 @@ mod tests {
         for observer in 10..13 {
             assert!(waiting.keep_state(alone(observer)));
         }
-        assert_eq!(waiting.due(thinned, false, late), Due::States);
-        assert_eq!(waiting.states(thinned).alone.len(), 3);
+        assert_eq!(waiting.due(THINNED, false, late), Due::States);
+        assert_eq!(waiting.states(THINNED).alone.len(), 3);
         assert!(waiting.keep_state(alone(13)));
         for _ in 0..2 {
-            assert_eq!(waiting.due(thinned, false, late), Due::Batch);
+            assert_eq!(waiting.due(THINNED, false, late), Due::Batch);
             waiting.take(2).unwrap();
         }
-        assert_eq!(waiting.due(thinned, false, late), Due::States);
+        assert_eq!(waiting.due(THINNED, false, late), Due::States);
     }
 
     #[test]
     fn states_from_a_broker_wait_for_one_batch_of_its_backlog_and_no_more() {
-        let thinned = Limits {
-            states_first: false,
-            ..LIMITS
-        };
         let (start, (tickets, _told)) = (clock::now(), receipts());
         let mut waiting = Waiting::default();
         let of = |observer| message(0, Some((observer, 0, 1)), 0);
@@ -839,11 +831,11 @@ mod tests {
             assert!(waiting.keep_state(arrived(of(observer), start)));
             waiting.queue(kept(of(observer), start, &tickets)).unwrap();
         }
-        assert_eq!(waiting.states(thinned).alone.len(), 12);
+        assert_eq!(waiting.states(THINNED).alone.len(), 12);
         assert!(waiting.keep_state(arrived(of(12), start)));
-        assert_eq!(waiting.due(thinned, false, start), Due::Batch);
+        assert_eq!(waiting.due(THINNED, false, start), Due::Batch);
         waiting.take(4).unwrap();
-        assert_eq!(waiting.due(thinned, false, start), Due::States);
+        assert_eq!(waiting.due(THINNED, false, start), Due::States);
     }
 
     #[test]

@@ -6,13 +6,12 @@ use std::iter;
 use std::sync::Arc;
 
 use lapin::message::Delivery;
-use lapin::options::BasicAckOptions;
 use tokio::sync::watch;
 
 use super::consumer::{PAUSE_LIMIT, stopped};
 use super::queues;
 use super::session::Subscription;
-use crate::broker::{Backoff, Broker, Link, REPLY_LIMIT, in_time};
+use crate::broker::{Backoff, Broker, Link};
 use crate::clock;
 use crate::config::BrokerSettings;
 use crate::log::{Chain, now_and_then};
@@ -114,9 +113,7 @@ impl NotificationListener {
                 store(kept).await?;
                 NOTIFICATIONS.add(&["stored"], count);
             }
-            let options = BasicAckOptions { multiple: true };
-            let acknowledging = from.channel.basic_ack(last, options);
-            in_time("acknowledging", REPLY_LIMIT, acknowledging).await?;
+            from.acknowledge_up_to(last).await?;
             backoff.worked();
         }
     }

@@ -47,7 +47,7 @@ pub(super) struct Session<'a> {
 /// What is consumed from one queue.
 pub(super) struct Subscription {
     queue: String,
-    pub(super) channel: Channel,
+    channel: Channel,
     /// lapin says only once that they have ended, and [`Self::ready`] may be who hears it.
     deliveries: Fuse<Deliveries>,
 }
@@ -89,6 +89,11 @@ impl Subscription {
     /// The next delivery, if it is there already.
     pub(super) fn ready(&mut self) -> Option<Delivery> {
         self.deliveries.next().now_or_never()??.ok()
+    }
+
+    /// Says that this delivery and all before it are done with.
+    pub(super) async fn acknowledge_up_to(&self, delivery: u64) -> Result<(), BrokerError> {
+        give(&self.channel, Answer::AcknowledgeUpTo(delivery)).await
     }
 
     fn cancelled(&self, link: &Link) -> Ended {
@@ -261,8 +266,7 @@ impl Session<'_> {
                 self.show(&delivery, delays, inlet);
                 bytes += delivery.data.len();
             }
-            let all = Answer::AcknowledgeUpTo(delivery.delivery_tag);
-            if let Err(error) = give(&from.channel, all).await {
+            if let Err(error) = from.acknowledge_up_to(delivery.delivery_tag).await {
                 return error.into();
             }
             tokio::task::yield_now().await;
