@@ -1,4 +1,4 @@
-"""Looks at the dashboard with a real browser, for tests/system/e2e_dashboard.rs.
+"""Looks at the dashboard with a real browser, for tests/system/operator/dashboard.rs.
 
 Opens an address and says `ready` when the words of the first argument after it are there. Then it waits, without loading the page again,
 until the words of the second are; at first it has the cursor in a field, which holds the page but not its title. Ends with an error if the browser complains of anything, or axe-core of any page.

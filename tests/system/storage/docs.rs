@@ -10,7 +10,7 @@ type Schema = BTreeMap<String, Vec<(String, String)>>;
 
 /// What the page says of the engine whose types stand in this place of each row.
 fn documented(place: usize) -> Schema {
-    let page = include_str!("../../docs/storage.md");
+    let page = include_str!("../../../docs/storage.md");
     let mut schema = Schema::new();
     let mut table = None;
     for line in page.lines() {

@@ -635,7 +635,7 @@ fn a_collector_without_keys_takes_what_the_fleet_s_secret_proves_alone() {
 /// is asked of hosts.
 #[test]
 fn senders_of_ceilometer_are_taken_where_proofs_are_required() {
-    let lines = include_str!("../fixtures/udp.jsonl").lines();
+    let lines = include_str!("../../fixtures/udp.jsonl").lines();
     let field = |line: &str, name: &str| {
         let (_, rest) = line.split_once(&format!("\"{name}\": \"")).unwrap();
         rest.split_once('"').unwrap().0.to_owned()

@@ -11,7 +11,7 @@ mod golden {
     use serde_json::{Value as Json, json};
     use std::collections::{BTreeMap, BTreeSet};
 
-    const MESSAGES: &str = include_str!("../fixtures/udp.jsonl");
+    const MESSAGES: &str = include_str!("../../fixtures/udp.jsonl");
 
     /// The secret of the collector that made the rows; cases signed with another never got in.
     const SECRET: &str = "nmWpu7Pu8DDWhQ3oPaBpVQjn";
@@ -29,7 +29,7 @@ mod golden {
     }
 
     const SQLITE: Golden = Golden {
-        rows: include_str!("../fixtures/rows-sqlite.jsonl"),
+        rows: include_str!("../../fixtures/rows-sqlite.jsonl"),
         only_ours: &[],
         refused: &[
             ("md_ints", RowRefusal::MetadataOutOfRange),
@@ -38,7 +38,7 @@ mod golden {
     };
 
     const MYSQL: Golden = Golden {
-        rows: include_str!("../fixtures/rows-mysql.jsonl"),
+        rows: include_str!("../../fixtures/rows-mysql.jsonl"),
         // Text of four bytes in UTF-8, for which its tables have no room.
         only_ours: &["md_list_unicode", "md_unicode_values"],
         refused: &[
@@ -320,8 +320,8 @@ mod dbsync {
     use std::os::unix::fs::PermissionsExt;
     use std::sync::Mutex;
 
-    const SQLITE_DDL: &str = include_str!("../fixtures/sqlite-ddl.sql");
-    const MYSQL_DDL: &str = include_str!("../fixtures/mysql-ddl.sql");
+    const SQLITE_DDL: &str = include_str!("../../fixtures/sqlite-ddl.sql");
+    const MYSQL_DDL: &str = include_str!("../../fixtures/mysql-ddl.sql");
 
     /// Every table, column, index and constraint; of Ceilometer's tables alone if ours are left out.
     async fn tables(scratch: &Scratch, with_ours: bool) -> Vec<String> {

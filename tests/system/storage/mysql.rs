@@ -587,8 +587,8 @@ async fn no_question_of_a_batch_reads_a_whole_table() {
 #[tokio::test]
 async fn a_dbsync_that_was_ended_midway_is_completed_by_the_next_one() {
     const TEXTS: [&str; 2] = [
-        include_str!("../../src/storage/sql/ceilometer_mysql.sql"),
-        include_str!("../../src/storage/sql/ha_mysql.sql"),
+        include_str!("../../../src/storage/sql/ceilometer_mysql.sql"),
+        include_str!("../../../src/storage/sql/ha_mysql.sql"),
     ];
     // Which tables are made, in order; an administrator allows some of them.
     let mut made = vec!["ha_schema"];

@@ -156,7 +156,7 @@ fn hex(bytes: &[u8]) -> String {
 /// The frames of current Ceilometer's session that we send as well, of our topic.
 fn golden_frames() -> (BTreeMap<String, String>, Json) {
     let (mut frames, mut body) = (BTreeMap::new(), Json::Null);
-    for line in include_str!("../fixtures/amqp-frames-current.jsonl").lines() {
+    for line in include_str!("../../fixtures/amqp-frames-current.jsonl").lines() {
         let frame: Json = serde_json::from_str(line).unwrap();
         if let Some(raw) = frame["raw"].as_str() {
             let name = frame["method"].as_str().unwrap_or("header").to_owned();

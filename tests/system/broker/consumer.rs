@@ -81,7 +81,7 @@ fn bodies(observer: &str, count: u64, size: usize) -> Vec<Vec<u8>> {
 /// is refused all the same.
 fn goldens() -> (Vec<Vec<u8>>, BTreeSet<String>) {
     let (mut all, mut bad) = (Vec::new(), BTreeSet::new());
-    for line in include_str!("../fixtures/amqp.jsonl").lines() {
+    for line in include_str!("../../fixtures/amqp.jsonl").lines() {
         let case: serde_json::Value = serde_json::from_str(line).unwrap();
         let name = case["name"].as_str().unwrap();
         let is_ours = case["secret"] == SECRET;
@@ -500,7 +500,7 @@ fn what_nova_tells_is_shown_among_events_and_other_listeners_miss_nothing() {
     let garbage = [b"\xff\0".to_vec(), b"{}".to_vec(), vec![b'['; 100_000]];
     client.publish_at("nova", "notifications.error", &garbage);
     let mut info = 0;
-    for line in include_str!("../fixtures/nova-notifications.jsonl").lines() {
+    for line in include_str!("../../fixtures/nova-notifications.jsonl").lines() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
         let [key, body] = ["key", "body"].map(|name| line[name].as_str().unwrap());
         info += u64::from(key == ceilometers);

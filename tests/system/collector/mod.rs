@@ -1,0 +1,9 @@
+//! The collector on loopback, from datagram to database and Gnocchi.
+
+mod current_state;
+mod end_to_end;
+mod gnocchi;
+mod history;
+mod keys;
+mod listening;
+mod overload;

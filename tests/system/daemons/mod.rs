@@ -1,0 +1,5 @@
+//! Behaviour that all daemons share: startup, logging, metrics, reload and shutdown.
+
+mod lifecycle;
+mod metrics;
+mod reload;

@@ -1,0 +1,5 @@
+//! The operator's commands and the dashboard.
+
+mod dashboard;
+mod doctor;
+mod tools;

@@ -1,0 +1,15 @@
+//! The database layer on each engine.
+
+mod authentication;
+mod batches;
+mod current_state;
+mod docs;
+mod galera;
+mod gnocchi;
+mod history;
+mod mysql;
+mod outages;
+mod quarantine;
+mod queries;
+mod retention;
+mod rounds;
