@@ -31,6 +31,9 @@ const TIERS: &[(&str, u8)] = &[
     ("standalone", 8),
 ];
 
+/// The line of a module header that declares the module pure.
+const PURE_MARKER: &str = "\n//! Pure: no I/O and no clock.";
+
 /// What a file that calls itself pure may not touch. `std::net` has addresses as well as sockets,
 /// so sockets are named one by one.
 const IMPURE: &[&str] = &[
@@ -192,7 +195,7 @@ fn pure_files_are_pure() {
     let mut pure = 0;
     for (_, _, file) in modules() {
         let text = fs::read_to_string(&file).unwrap();
-        if !text.starts_with("//! Pure.") {
+        if !text.starts_with("//! Pure.") && !text.contains(PURE_MARKER) {
             continue;
         }
         pure += 1;
