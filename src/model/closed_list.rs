@@ -1,4 +1,6 @@
-//! Pure. Closed lists: enums whose members have names that programs go by, such as the labels of metrics.
+//! Declares enums whose variants have stable string names, such as metric label values.
+//!
+//! Pure: no I/O and no clock.
 
 /// Declares one: an enum, all its members in their order, each one's name and, if they have any, words for people.
 macro_rules! closed_list {

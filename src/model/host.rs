@@ -1,4 +1,6 @@
-//! Pure. Which names one host can have.
+//! Validates host names.
+//!
+//! Pure: no I/O and no clock.
 
 /// The longest, in characters: what the database's columns hold.
 const CHARS_MAX: usize = 255;

@@ -1,5 +1,6 @@
-//! Pure. The states of an instance, by the numbers and names that libvirt gives them: the volume of
-//! `instance.state` and `power.state`.
+//! Maps libvirt's domain state numbers, the values of `instance.state` and `power.state`, to names.
+//!
+//! Pure: no I/O and no clock.
 
 /// The names by `virDomainState` (libvirt-domain.h).
 pub const INSTANCE_STATES: [&str; 8] = [

@@ -1,5 +1,6 @@
-//! Pure. For how long a reading says something about now: three of the intervals that it declares,
-//! within limits.
+//! Computes how long a reading stays fresh: three polling intervals, from 3 s to 3 min.
+//!
+//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Pure. The words everything else is written in: samples, readings, who saw them and in which
-//! order, what a probe can say, secrets that can't be printed, and values that a reload replaces.
+//! Defines the shared data types: samples, readings, reason codes, current state, time and secrets.
+//!
+//! Pure: no I/O and no clock.
 
 mod closed_list;
 mod host;

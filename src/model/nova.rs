@@ -1,4 +1,6 @@
-//! Pure. What Nova tells by its notifications of hosts and instances, as far as it is kept.
+//! Defines the Nova notifications about hosts and instances that the collector stores.
+//!
+//! Pure: no I/O and no clock.
 
 use super::{UtcTime, closed_list};
 

@@ -1,4 +1,6 @@
-//! Pure. What was kept aside of messages that no table can hold.
+//! Defines the records of quarantined messages: authentic ones that the database could not store.
+//!
+//! Pure: no I/O and no clock.
 
 use serde::{Serialize, Serializer};
 

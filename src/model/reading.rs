@@ -1,4 +1,6 @@
-//! Pure. A sample that has an observer and a place in that observer's order.
+//! Defines readings: samples with the reporting host, its epoch and a sequence number.
+//!
+//! Pure: no I/O and no clock.
 
 use std::sync::Arc;
 

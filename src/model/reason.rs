@@ -1,6 +1,9 @@
-//! Pure. The closed lists of what a probe can say: what became of a gateway's probes, and why a
-//! pollster has no reading. Codes go over the wire as volumes, names are metric labels and
-//! metadata, words are for people; all three are a contract and are never given a new meaning.
+//! Defines gateway statuses and pollster failure reasons, each with a description and advice.
+//!
+//! Codes are sent as sample volumes, and names appear in metric labels and metadata. Both are
+//! stable interfaces and never change their meaning.
+//!
+//! Pure: no I/O and no clock.
 
 use super::closed_list;
 
@@ -33,38 +36,37 @@ reasons! {
     GatewayStatus {
         /// Enough echo replies came back.
         Answered = 0, "answered", "answers",
-            "nothing";
+            "no action is needed";
         /// Nothing came back in time.
         Silent = 1, "silent", "silent",
-            "ping it as the agent does, `ping -I INTERFACE GATEWAY`. If other gateways answer, \
-             look at this one; if none does, at this node's cable, switch port, VLAN and address";
+            "test it with `ping -I INTERFACE GATEWAY`. If other gateways answer, check this \
+             gateway; if none does, check this node's cable, switch port, VLAN and address";
         /// A router, or our own stack, said that the host or network can't be reached.
-        Unreachable = 2, "unreachable", "unreachable, says the network",
-            "nobody has its address on this network, or a router has no way to it: look at the \
-             gateway, its VLAN, `ip neigh show GATEWAY`";
+        Unreachable = 2, "unreachable", "destination unreachable",
+            "no host answers ARP or NDP for the address, or a router has no route to it: check \
+             the gateway, its VLAN and `ip neigh show GATEWAY`";
         /// A filter on the path refused.
-        Prohibited = 3, "prohibited", "refused by a filter on the path",
-            "a firewall on the way, or the gateway's own, refuses ICMP echo requests: let them in \
-             from this node";
+        Prohibited = 3, "prohibited", "rejected by a firewall",
+            "allow ICMP echo requests from this node in the firewalls on the path and on the \
+             gateway";
         /// It answered before, and now our own link, address or route to it is gone.
-        LocalPathLost = 4, "local_path_lost", "own link, address or route to it is gone",
-            "look at this node's link, address and route to it: `ip route get GATEWAY`";
+        LocalPathLost = 4, "local_path_lost", "local link, address or route is missing",
+            "check this node's link, address and route to the gateway with `ip route get GATEWAY`";
         /// The path loops or is too long.
-        TimeExceeded = 5, "time_exceeded", "probes expire on the path",
-            "packets to it go round in circles: `traceroute GATEWAY` shows between which routers";
+        TimeExceeded = 5, "time_exceeded", "TTL exceeded in transit",
+            "look for a routing loop with `traceroute GATEWAY`";
         /// Any other error from the path.
-        PathError = 6, "path_error", "the path reports an error",
-            "a router on the way refuses the packets as they are: `ping -v GATEWAY` shows who and \
-             why";
+        PathError = 6, "path_error", "ICMP error on the path",
+            "run `ping -v GATEWAY` to see which router rejects the packets and why";
         /// It was reached more directly until now: answers come, but around another network.
-        CameAround = 7, "came_around", "answers only around another network",
-            "this node's own link to its storage is gone, and packets go around another network: \
-             look at that link, its address and its route, `ip route get GATEWAY`. If the storage \
-             was moved on purpose, delete `agent.json` in `state_path` and restart the agent";
+        CameAround = 7, "came_around", "answers only through another network",
+            "the direct route to the storage is gone: check the storage link, its address and `ip \
+             route get GATEWAY`. If the storage was moved on purpose, delete `agent.json` in \
+             `state_path` and restart the agent";
         /// Answers came, but after the timeout.
         TooLate = 8, "too_late", "answers after the timeout",
-            "it answers after `ping_timeout`: look at the load of the gateway and of the network; \
-             raise `ping_timeout` only if that is how it has to be";
+            "check the load on the gateway and the network; raise `ping_timeout` only if this \
+             latency is expected";
     }
 }
 
@@ -74,130 +76,119 @@ reasons! {
     FailReason {
         /// The kernel refuses an ICMP socket (EPERM, EACCES).
         NoPermission = 1, "no_permission", "no permission for ICMP: grant CAP_NET_RAW or widen net.ipv4.ping_group_range",
-            "widen `net.ipv4.ping_group_range` to one of the agent's groups, or grant CAP_NET_RAW \
-             and restart it: it may have given that up";
+            "widen `net.ipv4.ping_group_range` to include one of the agent's groups, or grant \
+             CAP_NET_RAW and restart the agent";
         /// A filter on our own output refuses the probes (EPERM from send).
-        OutputBlocked = 2, "output_blocked", "our own firewall blocks the probes",
-            "let ICMP echo requests out: look for DROP or REJECT in the node's OUTPUT chain, or a \
-             cgroup or LSM rule";
+        OutputBlocked = 2, "output_blocked", "the local firewall blocks the probes",
+            "allow outgoing ICMP echo requests: look for DROP or REJECT in the node's OUTPUT \
+             chain, or a cgroup or LSM rule";
         /// No gateway is configured.
         NotConfigured = 3, "not_configured", "storage_server_address is empty",
             "set `[compute] storage_server_address`";
         /// The name doesn't resolve and no address of it is known.
         NameUnresolved = 4, "name_unresolved", "the gateway's name does not resolve",
-            "look at the resolver and the name; better, configure an address";
+            "check the name and the resolver, or preferably configure an IP address";
         /// Out of file descriptors (EMFILE, ENFILE).
         DescriptorLimit = 5, "descriptor_limit", "out of file descriptors",
-            "raise `LimitNOFILE` or `ulimit -n`; a round needs up to two more. Find out who has \
-             the others";
+            "raise `LimitNOFILE` or `ulimit -n`, and check what holds the open files; a poll \
+             needs up to two more";
         /// Out of socket memory (ENOBUFS, ENOMEM).
         NoBuffers = 6, "no_buffers", "out of socket buffers",
-            "the node is out of socket memory or its transmit queue is full: look at \
-             `net.ipv4.udp_mem`, `ip -s link`, memory pressure";
+            "socket memory or the transmit queue is exhausted: check `net.ipv4.udp_mem`, `ip -s \
+             link` and memory pressure";
         /// Our own link, address or route is missing, and the gateway never answered this node by these settings.
-        PathNeverSeen = 7, "path_never_seen", "no path to a gateway that never answered: check addresses, storage_interface and routes",
-            "the gateway never answered this node and there is no path to it: check its address, \
-             `storage_interface`, `storage_source_address`, `ip route get GATEWAY`";
+        PathNeverSeen = 7, "path_never_seen", "no route to a gateway that never answered: check addresses, storage_interface and routes",
+            "check the gateway's address, `storage_interface`, `storage_source_address` and `ip \
+             route get GATEWAY`";
         /// Fewer than `ping_count` probes really left.
         ProbesNotSent = 8, "probes_not_sent", "not all probes could be sent",
-            "not all probes left. Of a `host_network`: the observer has no link, address or route \
-             to it, `ip route get ADDRESS` says which. Else look at the agent's log beside it; if \
-             it stays, report it";
+            "for `host_network`, check the probing host's link, address and `ip route get \
+             ADDRESS`. Otherwise check the agent's log, and report a bug if it persists";
         /// Our own socket dropped packets.
-        ReceiveOverflow = 9, "receive_overflow", "our own socket dropped replies",
-            "grant CAP_NET_ADMIN, or raise `net.core.rmem_max`: our own socket dropped replies. It \
-             is only known when a further reply comes after the dropped ones";
+        ReceiveOverflow = 9, "receive_overflow", "the local socket buffer overflowed and dropped replies",
+            "grant CAP_NET_ADMIN or raise `net.core.rmem_max` to allow a larger receive buffer";
         /// We ran late: stopped, paused or starved of CPU.
         TimersLate = 10, "timers_late", "the agent was stopped or starved of CPU",
-            "the agent was stopped, or got no CPU for a tenth of a second: look at the node's \
-             load, at CPU limits of the service, at steal time, and whether its log says that it \
-             may not go first. Now and then is harmless";
+            "the agent's timers were over 100 ms late: check the node's load, steal time, the \
+             service's CPU limits and whether real-time scheduling is permitted. An occasional \
+             occurrence is harmless";
         /// Too many gateways without a reading for the quorum to say yes or no.
-        NoQuorum = 11, "no_quorum", "too few gateways could be probed to judge",
-            "some gateways have no reading: their own lines say why";
+        NoQuorum = 11, "no_quorum", "too few gateways could be probed to evaluate storage_quorum",
+            "fix the failures reported for the individual gateways";
         /// Another error from our own operating system.
-        SystemError = 12, "system_error", "an error of our own operating system: see the agent's log",
-            "an error of the kernel's that has no reason of its own here: the log line \"an error \
-             of our own operating system\" has the call and the error with its number, once in ten \
-             seconds";
+        SystemError = 12, "system_error", "unexpected operating system error: see the agent's log",
+            "check the agent's log for the failed system call and its error number";
         /// libvirt refuses us.
-        HypervisorDenied = 13, "hypervisor_denied", "no permission for libvirt: let the agent's user open its read-only socket",
-            "let the agent's user open libvirt's read-only socket: its group, \
-             `unix_sock_ro_perms`, polkit";
+        HypervisorDenied = 13, "hypervisor_denied", "no permission for libvirt: check socket permissions and credentials",
+            "give the agent's user access to libvirt's read-only socket: check its group, \
+             `unix_sock_ro_perms`, polkit and SASL credentials";
         /// No driver serves the configured URI, or it can't be understood.
-        HypervisorUnusable = 14, "hypervisor_unusable", "libvirt can't be used by this URI: see libvirt_uri",
-            "correct `[compute] libvirt_uri`; libvirt's own words are in the log, and `--check` \
-             shows them";
+        HypervisorUnusable = 14, "hypervisor_unusable", "invalid or unsupported libvirt URI: check libvirt_uri",
+            "correct `[compute] libvirt_uri`; the log and `--check` show libvirt's error";
         /// No libvirt is there, and none ever answered this node.
-        HypervisorNeverSeen = 15, "hypervisor_never_seen", "libvirt isn't there and never answered this node: is it installed? see libvirt_uri",
-            "install and start libvirtd, or correct `libvirt_uri`; on a node without instances \
-             take the `instance` meters out of the pipeline";
+        HypervisorNeverSeen = 15, "hypervisor_never_seen", "libvirt not found and never seen on this node: check that it is installed, and libvirt_uri",
+            "install and start libvirtd, or correct `libvirt_uri`; on a node without instances, \
+             remove the `instance` meters from the pipeline";
         /// libvirt hangs or is dead, so what it would have said is unknown; `hypervisor.connectivity`
         /// is the reading about that.
-        HypervisorSilent = 16, "hypervisor_silent", "libvirt hangs or is dead",
-            "libvirtd hangs or is dead: `systemctl status libvirtd`, then restart it; guests \
-             survive that. The agent reconnects by itself";
+        HypervisorSilent = 16, "hypervisor_silent", "libvirt is not responding",
+            "check `systemctl status libvirtd` and restart libvirtd; guests keep running and the \
+             agent reconnects automatically";
         /// libvirt lives and answered with an error.
-        HypervisorError = 17, "hypervisor_error", "libvirt answered with an error: see the agent's log",
-            "libvirt answered with an error; the agent's log has its words";
+        HypervisorError = 17, "hypervisor_error", "libvirt returned an error: see the agent's log",
+            "check the agent's log for libvirt's error message";
         /// The QEMU of one guest doesn't answer libvirt.
-        InstanceSilent = 18, "instance_silent", "the guest's QEMU doesn't answer libvirt",
-            "that guest's QEMU doesn't answer: look at its storage and at `virsh \
-             qemu-monitor-command`; its statistics are left out, its state is still known";
+        InstanceSilent = 18, "instance_silent", "the guest's QEMU is not responding to libvirt",
+            "check the guest's storage and try `virsh qemu-monitor-command`; its state is still \
+             reported, but not its statistics";
         /// An external pollster took longer than it may.
-        PluginTimeout = 19, "plugin_timeout", "took longer than its timeout and was killed",
-            "make the plug-in faster, raise `[plugins] timeout`, or the interval of its source \
-             where that is shorter";
+        PluginTimeout = 19, "plugin_timeout", "the command timed out and was killed",
+            "speed up the plug-in, or raise `[plugins] timeout` or its source's interval, \
+             whichever is shorter";
         /// An external pollster said more than it may.
-        PluginOutput = 20, "plugin_output", "printed more than it may and was killed",
-            "make the plug-in say less or raise `[plugins] output_max`";
+        PluginOutput = 20, "plugin_output", "the command exceeded its output limit and was killed",
+            "reduce the plug-in's output or raise `[plugins] output_max`";
         /// An external pollster died by a signal, its memory limit among the causes.
-        PluginCrashed = 21, "plugin_crashed", "died by a signal, or ran out of the memory it may have",
-            "run the plug-in by hand, as its user; raise `[plugins] memory_max` if it is short of \
-             memory. A plug-in in JSON also fails so by an exit status other than 0; ipmitool, by a \
-             signal";
+        PluginCrashed = 21, "plugin_crashed", "the command crashed or exceeded its memory limit",
+            "run the command by hand as the plug-in user, and raise `[plugins] memory_max` if it \
+             runs out of memory. A JSON plug-in must exit with status 0";
         /// What an external pollster said can't be read.
-        PluginGarbage = 22, "plugin_garbage", "printed what can't be read in its format",
-            "run the plug-in by hand and compare with its declared format (docs/plugins.md); the \
-             log, at level debug, says what was wrong. A plug-in for Nagios that prints nothing has \
-             fallen over: the log has its last words";
+        PluginGarbage = 22, "plugin_garbage", "the command's output could not be parsed",
+            "run the plug-in by hand and compare its output with the declared format \
+             (docs/guide/plugins.md); the debug log shows the parse error. A Nagios plug-in must \
+             print a status line";
         /// An external pollster can't be started.
-        PluginMissing = 23, "plugin_missing", "can't be started: is it installed and executable?",
-            "install the command, make it and the folders above it accessible for the plug-ins' \
-             user, or correct its path; for `hardware.ipmi` install ipmitool. `setsid`, `setpriv` \
-             and `prlimit` of util-linux must be there, `[plugins] user` must exist, and a root \
-             agent must be allowed to change users. The log has the words of whoever failed";
+        PluginMissing = 23, "plugin_missing", "the command failed to start: check that it is installed and executable",
+            "check the command's path and permissions (`hardware.ipmi` needs ipmitool). `setsid`, \
+             `setpriv`, `prlimit` and `[plugins] user` must exist, and a root agent must be \
+             allowed to change user. The log shows the error";
         /// Not one host of a network answers: the fault may be the observer's own.
-        NoWitness = 24, "no_witness", "no host of this network answers: the fault may be our own",
-            "nobody on that network can witness a loss: not one of its hosts answers this \
-             observer, or most of them lose probes, or their answers come in by another interface, \
-             or it has one host alone, or the observer has seen it clearly for less than 3 s. Look \
-             at the observer's own link, switch port and cable first. A network of few hosts: add \
-             its router or the other controllers to `hosts_file`";
+        NoWitness = 24, "no_witness", "too few hosts on this network answer to rule out a local fault",
+            "a host counts as unreachable only after other hosts on its network have answered \
+             reliably for 3 s. Check the probing host's link, switch port and cable. On a small \
+             network, add the router or the other controllers to `hosts_file`";
         /// No host to be looked at is configured.
-        NoHosts = 25, "no_hosts", "no hosts to look at are configured",
-            "name the hosts to look at in `[central] hosts_file` or under `resources` of the \
-             source, or take `host.connectivity` out of the pipeline. A list that holds the \
-             observer's own addresses alone counts as none";
+        NoHosts = 25, "no_hosts", "no hosts are configured for external probes",
+            "list hosts other than this one in `[central] hosts_file` or in the source's \
+             `resources`, or remove `host.connectivity` from the pipeline";
         /// The BMC, or the way to it, doesn't answer.
-        BmcSilent = 26, "bmc_silent", "the BMC doesn't answer",
-            "`ipmitool mc info` on the node, with the words of `[ipmi] command`: a BMC that hangs \
-             needs a reset, a slow one a greater `[ipmi] timeout`, a remote one the right address \
-             and password; a device that is there must be open to the agent's user. The log has \
-             ipmitool's words";
+        BmcSilent = 26, "bmc_silent", "the BMC is not responding",
+            "run `[ipmi] command` with the arguments `mc info` on the node. Reset a hung BMC, \
+             raise `[ipmi] timeout` for a slow one, and check the address, password or device \
+             permissions. The log shows ipmitool's error";
         /// The gateway doesn't answer, and never answered this node by these settings.
-        NeverAnswered = 27, "never_answered", "a gateway that never answered this node: check its address or name",
-            "it may be mistyped, or a name that leads elsewhere: check `storage_server_address`, \
-             and `ping GATEWAY`. It counts from its first answer on";
+        NeverAnswered = 27, "never_answered", "the gateway has never answered this node: check its address or name",
+            "check `storage_server_address` for a mistyped address or name, and try `ping \
+             GATEWAY`. A gateway counts only after its first reply";
         /// The gateway answers, but from another subnet of ours than before.
-        PathChanged = 28, "path_changed", "the gateway answers by another network of this node than before",
-            "nobody can say whether this is the storage network or a way around it: look at `ip \
-             route get GATEWAY`. If it was moved on purpose, delete `agent.json` in `state_path` \
-             and restart the agent";
+        PathChanged = 28, "path_changed", "the route to the gateway has moved to another network",
+            "check `ip route get GATEWAY`: the new route may bypass the storage network. If the \
+             storage was moved on purpose, delete `agent.json` in `state_path` and restart the \
+             agent";
         /// The gateway's address is this node's own, and no loopback address.
-        OwnAddress = 29, "own_address", "the gateway's address is this node's own: its answer says nothing about the storage",
-            "give `storage_server_address` an address that another machine has; one that moves \
-             from machine to machine says nothing while it is here";
+        OwnAddress = 29, "own_address", "the gateway's address belongs to this node, so pinging it does not test the storage",
+            "set `storage_server_address` to an address of another machine; a virtual IP cannot \
+             be probed while this node holds it";
     }
 }
 

@@ -1,4 +1,6 @@
-//! Pure. What a pollster yields: one sample of one meter about one resource.
+//! Defines meters and samples, the output of pollsters.
+//!
+//! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,11 +13,11 @@ closed_list! {
     /// Ceilometer's three types of meter.
     #[derive(Serialize, Deserialize, clap::ValueEnum)]
     pub MeterType {
-        /// A value that stands alone.
+        /// An instantaneous value.
         Gauge = "gauge";
         /// A change since the last sample.
         Delta = "delta";
-        /// A count that only grows until its source restarts.
+        /// A counter that increases until its source restarts.
         Cumulative = "cumulative";
     }
 }
@@ -49,7 +51,7 @@ impl Meter {
     }
 }
 
-/// The meters of ours that this build emits. Names, types and units are a contract.
+/// The built-in meters. Their names, types and units are stable.
 pub mod meters {
     use super::{Meter, MeterType};
 
@@ -57,15 +59,15 @@ pub mod meters {
         Meter::new(name, MeterType::Gauge, unit)
     }
 
-    /// 1 the node reaches its storage, 0 it does not. Resource: the host.
+    /// 1 if the node reaches its storage, 0 if not. Resource: the host.
     pub const STORAGE_CONNECTIVITY: Meter = gauge("storage_connectivity", "");
-    /// Lost probes over sent ones, 0 to 1. Resource: host/gateway.
+    /// The fraction of probes lost, 0 to 1. Resource: host/gateway.
     pub const GATEWAY_LOSS_RATIO: Meter = gauge("storage_gateway.loss_ratio", "ratio");
     /// Median round-trip time of the answered probes. Resource: host/gateway.
     pub const GATEWAY_RTT: Meter = gauge("storage_gateway.rtt", "us");
     /// The code of a [`GatewayStatus`](crate::model::GatewayStatus). Resource: host/gateway.
     pub const GATEWAY_STATUS: Meter = gauge("storage_gateway.status", "");
-    /// Always 1: the instance is there. Resource: the instance's UUID. Ceilometer's.
+    /// Always 1: the instance exists. Resource: the instance's UUID. Ceilometer's.
     pub const INSTANCE: Meter = gauge("instance", "instance");
     /// libvirt's state of the domain (`virDomainState`). Resource: the instance's UUID. Ceilometer's.
     pub const POWER_STATE: Meter = gauge("power.state", "");
@@ -75,29 +77,29 @@ pub mod meters {
     /// How many instances a complete round saw; that many `instance.state` are numbered right
     /// before it. Resource: the host.
     pub const INSTANCE_ROUND: Meter = gauge("instance.round", "instance");
-    /// 1 libvirt answered, 0 it hung or is dead. Resource: the host.
+    /// 1 if libvirt responds, 0 if not. Resource: the host.
     pub const HYPERVISOR_CONNECTIVITY: Meter = gauge("hypervisor.connectivity", "");
-    /// 1 at least one network of the host answers, 0 none does. Seen from outside. Resource: the
-    /// host looked at.
+    /// 1 if the host answers external probes on any network, 0 if on none. Resource: the
+    /// probed host.
     pub const HOST_CONNECTIVITY: Meter = gauge("host.connectivity", "");
-    /// 1 the host answers on this network, 0 it does not. Resource: host/network.
+    /// 1 if the host answers on this network, 0 if not. Resource: host/network.
     pub const HOST_NETWORK_CONNECTIVITY: Meter = gauge("host_network.connectivity", "");
     /// The code of a [`GatewayStatus`](crate::model::GatewayStatus). Resource: host/network.
     pub const HOST_NETWORK_STATUS: Meter = gauge("host_network.status", "");
-    /// 1 the BMC says that the chassis has power, 0 that it hasn't. Resource: the host.
+    /// 1 if the BMC reports that the chassis is powered on, 0 if off. Resource: the host.
     pub const IPMI_CHASSIS_POWER: Meter = gauge("hardware.ipmi.chassis.power", "");
-    /// What a sensor of the chassis measures. Resource: host-sensor. Ceilometer's, like the next.
+    /// A temperature sensor, as in Ceilometer. Resource: host-sensor.
     pub const IPMI_TEMPERATURE: Meter = gauge("hardware.ipmi.temperature", "C");
-    /// Likewise.
+    /// A voltage sensor.
     pub const IPMI_VOLTAGE: Meter = gauge("hardware.ipmi.voltage", "V");
-    /// Likewise.
+    /// A current sensor.
     pub const IPMI_CURRENT: Meter = gauge("hardware.ipmi.current", "A");
-    /// Likewise.
+    /// A fan sensor.
     pub const IPMI_FAN: Meter = gauge("hardware.ipmi.fan", "RPM");
-    /// Likewise.
+    /// A power sensor.
     pub const IPMI_POWER: Meter = gauge("hardware.ipmi.power", "W");
 
-    /// The agent's own `ha_seq`: it lives and counts. Resource: the host.
+    /// The agent's heartbeat; the value is its `ha_seq`. Resource: the host.
     pub const HEARTBEAT: Meter = Meter::new("compute.heartbeat", MeterType::Cumulative, "");
     /// The code of a [`FailReason`](crate::model::FailReason). Resource: host/pollster.
     pub const POLLSTER_FAILED: Meter = gauge("pollster.failed", "");

@@ -1,4 +1,6 @@
-//! Pure. A secret that can be used but not printed.
+//! Wraps secrets so that they cannot be printed by accident.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 

@@ -1,4 +1,6 @@
-//! Pure. A value that one thread replaces while others go on reading it.
+//! Shares a value that a reload replaces atomically while other threads read it.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Pure. The present as the view `ha_present` gives it: one row for each (observer, meter, resource), with
-//! its age and what may be made of it. Whoever shows or judges the present starts from here.
+//! Defines the rows that describe the fleet's current state, as read from the database.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -82,18 +83,18 @@ impl Verdict {
     }
 }
 
-/// Where an instance is, as one host says.
+/// Whether an instance is on the host that reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
     /// On this host.
     There,
-    /// It may be: readings of the newest round are missing, and none is about it.
+    /// Possibly on this host: part of the latest instance list has not arrived.
     Unconfirmed,
-    /// No longer on this host: a complete round lacks it.
+    /// No longer on this host: it is absent from a complete instance list.
     Gone,
-    /// The host says nothing about now.
+    /// The host has no current instance list.
     Unknown,
 }
 
@@ -104,28 +105,28 @@ impl Place {
     }
 }
 
-/// Why nothing can be said.
+/// Why a state is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum UnknownReason {
-    /// The host's heartbeat is overdue, although its collector listens.
+    /// The host's heartbeat is overdue, although its collector is receiving.
     Silent,
-    /// The collector that last heard the host gives no sign of life.
+    /// The heartbeat of the host's collector is overdue.
     CollectorSilent,
-    /// That collector lives, but hears nobody, or has listened for too short a time to call the host silent.
+    /// The host's collector receives nothing from any host, or has only just resumed receiving.
     CollectorDeaf,
     /// Two agents use the host's name.
     IdentityConflict,
-    /// It sends, and the time of its readings is too far from the collector's.
+    /// The host's clock differs from the collector's by more than `clock_tolerance`.
     ClockOff,
     /// The reading was seen in the future: the database's clock went back.
     ClockWentBack,
     /// The host never sent a reading of its storage.
     NoReading,
-    /// Nothing at all has come from it: it is only seen from outside.
+    /// The host has never reported; it is known only from external probes.
     NeverReported,
-    /// The newest probe failed on the host's own side.
+    /// The latest probe failed because of a local error on the host.
     ProbeFailed,
     /// The reading is from before the agent's last start.
     EarlierLife,

@@ -1,4 +1,6 @@
-//! Pure. Points in time as the wire and the tables hold them: UTC, whole microseconds.
+//! Parses and formats UTC timestamps with microsecond resolution.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 use std::time::Duration;

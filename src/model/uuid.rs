@@ -1,4 +1,6 @@
-//! Pure. Ids in the form of a UUID (RFC 9562).
+//! Formats 128-bit identifiers as UUIDs (RFC 9562).
+//!
+//! Pure: no I/O and no clock.
 
 /// 128 bits as a UUID of this version, by whose bits and the variant's six of them are replaced.
 pub fn uuid(bits: u128, version: u8) -> String {

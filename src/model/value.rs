@@ -1,4 +1,6 @@
-//! Pure. A value as a metering message can hold it, whichever encoding brought it.
+//! Defines the dynamically typed values of metering messages, independent of their encoding.
+//!
+//! Pure: no I/O and no clock.
 
 use serde::{Deserialize, Serialize};
 
