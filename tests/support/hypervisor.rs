@@ -45,6 +45,12 @@ ip link set lo up
 touch "$1/ready"
 sleep infinity & wait
 "#;
+/// Configures SASL for libvirtd and adds the user `$1` with the password `$2`.
+const ADD_SASL_USER: &str = r#"
+mkdir -p /etc/sasl2
+printf 'mech_list: DIGEST-MD5\nsasldb_path: /etc/libvirt/passwd.db\n' >/etc/sasl2/libvirt.conf
+echo "$2" | saslpasswd2 -c -p -a libvirt "$1"
+"#;
 /// Folders that have another content inside; a test's own must be the same on both sides.
 const LAYERED: [&str; 5] = ["/etc", "/run", "/var/lib", "/var/log", "/var/cache"];
 /// What a guest may use of a small disk until it is given space, and then.
@@ -61,6 +67,8 @@ static HYPERVISORS: AtomicU32 = AtomicU32::new(1);
 /// One libvirtd and its guests; everything ends with it.
 pub struct Hypervisor {
     libvirtd: Option<Process>,
+    /// Whether libvirtd also listens on TCP.
+    listens: bool,
     namespaces: Child,
     /// Process 1 of the namespaces, as it is called outside.
     first: Pid,
@@ -76,6 +84,26 @@ impl Default for Hypervisor {
 impl Hypervisor {
     /// Starts a libvirtd and waits until it answers.
     pub fn new() -> Self {
+        let mut hypervisor = Hypervisor::prepare();
+        hypervisor.start_libvirtd();
+        hypervisor
+    }
+
+    /// Starts a libvirtd with kolla-ansible's authentication: SASL on TCP, and polkit on the read-only socket.
+    pub fn like_kolla(user: &str, password: &str) -> Self {
+        let mut hypervisor = Hypervisor::prepare();
+        let path = hypervisor.path("libvirtd.conf");
+        let tcp =
+            "listen_tcp = 1\nlisten_tls = 0\nauth_tcp = \"sasl\"\nlisten_addr = \"127.0.0.1\"";
+        let settings = fs::read_to_string(&path).expect("read a file");
+        fs::write(path, settings.replace("auth_unix_ro = \"none\"", tcp)).expect("write a file");
+        hypervisor.inside(&["sh", "-euc", ADD_SASL_USER, "sh", user, password]);
+        hypervisor.listens = true;
+        hypervisor.start_libvirtd();
+        hypervisor
+    }
+
+    fn prepare() -> Self {
         assert!(
             nix::unistd::geteuid().is_root(),
             "these tests make namespaces and need root"
@@ -97,14 +125,13 @@ impl Hypervisor {
                 .ok_or_else(|| said().unwrap_or_default())
         });
         let first = only_child(pid_of(&namespaces));
-        let mut hypervisor = Hypervisor {
+        Hypervisor {
             libvirtd: None,
+            listens: false,
             namespaces,
             first,
             folder,
-        };
-        hypervisor.start_libvirtd();
-        hypervisor
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -304,7 +331,14 @@ impl Hypervisor {
 
     /// kill -9 of a guest's QEMU.
     pub fn kill_qemu(&self, name: &str) {
-        signal(self.qemu(name), Signal::SIGKILL);
+        self.end_qemu(name, Signal::SIGKILL);
+    }
+
+    /// Sends a fatal signal to a guest's QEMU and waits until it has exited.
+    pub fn end_qemu(&self, name: &str, fatal: Signal) {
+        let pid = self.qemu(name);
+        signal(pid, fatal);
+        wait_for("QEMU to exit", || (!is_there(pid)).then_some(()));
     }
 
     /// Stops a guest's QEMU by SIGSTOP; libvirt isn't told.
@@ -400,16 +434,22 @@ impl Hypervisor {
         command.args(["libvirtd", "--config"]);
         command.arg(self.path("libvirtd.conf"));
         command.arg("--pid-file").arg(self.path("libvirtd.pid"));
+        command.args(self.listens.then_some("--listen"));
         self.libvirtd = Some(Process::start(&mut command, &self.path("libvirtd.log")));
     }
 
-    /// Waits until libvirtd answers.
+    /// Waits until libvirtd answers and has reconnected to the guests that outlived its predecessor.
     pub fn wait_for_libvirtd(&self) {
         wait_until("libvirtd to answer", || {
             let output = run_unchecked(&mut self.virsh_command(&["list"]));
             let error = String::from_utf8_lossy(&output.stderr).into_owned();
             output.status.success().then_some(()).ok_or(error)
         });
+        // libvirtd reconnects to each QEMU in the background and reports the saved state meanwhile. This query waits
+        // for that job to end; it fails for a guest that turns out to be dead.
+        for name in self.virsh(&["list", "--name"]).split_whitespace() {
+            self.virsh_unless(&["domjobinfo", name], &["not running"]);
+        }
     }
 
     /// How many clients the kernel has connected that libvirtd hasn't fetched yet.
@@ -462,7 +502,8 @@ impl Hypervisor {
         run(self.enter().args(line))
     }
 
-    fn enter(&self) -> Command {
+    /// A command that runs its arguments inside the namespaces.
+    pub fn enter(&self) -> Command {
         let mut command = Command::new("setpriv");
         let first = self.first.to_string();
         command.args(["--pdeathsig", "KILL", "nsenter"]);

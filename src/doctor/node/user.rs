@@ -37,6 +37,7 @@ pub(super) struct AgentUser {
     /// The agent's process.
     pub(super) pid: Option<u32>,
     uid: u32,
+    gid: u32,
     name: String,
     groups: Vec<u32>,
     capabilities: u64,
@@ -64,15 +65,37 @@ impl AgentUser {
         let effective = |name| numbers(name).get(1).copied().ok_or(ErrorKind::InvalidData);
         let uid = effective("Uid:")?;
         let mut groups = numbers("Groups:");
-        groups.push(effective("Gid:")?);
+        let gid = effective("Gid:")?;
+        groups.push(gid);
         let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
         Ok(AgentUser {
             pid,
             uid,
+            gid,
             name: user.map_or_else(|| uid.to_string(), |user| user.name),
             groups,
             capabilities: process::effective_capabilities(&status),
         })
+    }
+
+    /// Runs `task` with this user's identity. Only root can do so for another user.
+    pub(super) fn run_as<T: Send>(&self, task: impl FnOnce() -> T + Send) -> io::Result<T> {
+        use rustix::thread::{self, Gid};
+
+        if Uid::effective().as_raw() == self.uid {
+            return Ok(task());
+        }
+        // These calls affect only the new thread and those it starts; the other checks keep their privileges.
+        let switched = || {
+            let (uid, gid) = (thread::Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+            let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
+            thread::set_thread_groups(&groups)?;
+            thread::set_thread_res_gid(gid, gid, gid)?;
+            thread::set_thread_res_uid(uid, uid, uid)?;
+            Ok(task())
+        };
+        let joined = std::thread::scope(|scope| scope.spawn(switched).join());
+        joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// Whether it may do this with a file or a directory, as the kernel goes by owner, group and mode; lists of

@@ -8,6 +8,7 @@
 //! Pure parts: [`report`] (what it says), [`state`] (its codes), [`domain`] (its XML), [`inventory`] (what
 //! is worth a reading), [`figures`] (statistics). IO: [`sys`], [`link`] and the three pollsters.
 
+pub(crate) mod access;
 pub mod domain;
 pub mod figures;
 pub mod hypervisor;

@@ -4,4 +4,5 @@ mod ceilometer;
 mod faults;
 mod hypervisor;
 mod instances;
+mod kolla;
 mod test_driver;

@@ -10,7 +10,7 @@ mod events;
 mod failure;
 mod statistics;
 
-use std::ffi::{c_int, c_void};
+use std::ffi::{CString, c_int, c_void};
 use std::mem::ManuallyDrop;
 use std::ptr;
 use std::sync::Weak;
@@ -22,6 +22,7 @@ use virt_sys as sys;
 use self::events::{closed, event_callbacks, release, start_event_loop};
 use self::failure::{last_failure, text_of};
 use self::statistics::take_records;
+use super::access::AccessProblem;
 use super::report::{Counters, DomainState, Event};
 use crate::model::FailReason;
 
@@ -57,11 +58,7 @@ impl LibvirtConnection {
     /// Opens one. May block for ever: a libvirtd that is stopped accepts and never answers.
     pub fn open(uri: &str) -> Result<Self, LibvirtFailure> {
         start_event_loop()?;
-        if uri.contains('\0') {
-            let text = "the URI holds a zero byte";
-            return Err(LibvirtFailure::new(FailReason::HypervisorUnusable, text));
-        }
-        let connect = Connect::open_read_only(Some(uri)).map_err(|_| last_failure())?;
+        let connect = open_read_only(uri)?;
         // The test driver has no keepalive and needs none.
         let _ = connect.set_keep_alive(KEEPALIVE_SECONDS, KEEPALIVE_COUNT);
         Ok(LibvirtConnection {
@@ -215,6 +212,40 @@ impl Drop for LibvirtConnection {
             sys::virConnectClose(self.ptr());
         }
     }
+}
+
+/// Connects read-only. If libvirtd requires SASL, libvirt takes the credentials from its auth file.
+fn open_read_only(uri: &str) -> Result<Connect, LibvirtFailure> {
+    let name = CString::new(uri).map_err(|_| {
+        LibvirtFailure::new(
+            FailReason::HypervisorUnusable,
+            "the libvirt URI contains a NUL byte",
+        )
+    })?;
+    // SASL considers password mechanisms only if these credential types are declared. Without a callback, missing
+    // credentials are an error instead of a prompt.
+    let mut types = [sys::VIR_CRED_AUTHNAME, sys::VIR_CRED_PASSPHRASE];
+    let mut auth = sys::virConnectAuth {
+        credtype: types.as_mut_ptr().cast(),
+        ncredtype: 2,
+        cb: None,
+        cbdata: ptr::null_mut(),
+    };
+    // SAFETY: `name`, `auth` and `types` outlive the call, and libvirt uses them only during it.
+    let connection =
+        unsafe { sys::virConnectOpenAuth(name.as_ptr(), &raw mut auth, sys::VIR_CONNECT_RO) };
+    if !connection.is_null() {
+        // SAFETY: the pointer is a new reference, which `Connect` takes over.
+        return Ok(unsafe { Connect::from_ptr(connection) });
+    }
+    let failure = last_failure();
+    Err(match AccessProblem::diagnose(uri, &failure.text) {
+        Some(problem) => LibvirtFailure::new(
+            FailReason::HypervisorDenied,
+            format!("{problem} (libvirt: {failure})"),
+        ),
+        None => failure,
+    })
 }
 
 /// Registers a callback that finds the listener behind its last argument.
