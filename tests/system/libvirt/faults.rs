@@ -107,8 +107,7 @@ fn a_killed_libvirtd_is_silent_and_what_happened_meanwhile_is_found() {
     // The agent looks away while libvirtd comes back, so that no event tells it what others do.
     agent.signal(Signal::SIGSTOP);
     hypervisor.start_libvirtd();
-    // libvirtd takes its guests over in turn, and a pause waits until it has taken this one.
-    hypervisor.pause("destroyed");
+    hypervisor.wait_for_state("killed", "shut off (crashed)");
     hypervisor.destroy("destroyed");
     hypervisor.undefine("undefined");
     hypervisor.start("started");

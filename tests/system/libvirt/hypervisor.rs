@@ -336,7 +336,7 @@ fn guests_outlive_libvirtd_and_keep_their_reasons() {
         "a killed libvirtd answers"
     );
     node.kill_qemu("killed");
-    kill(node.qemu("off"), Signal::SIGTERM).unwrap();
+    node.end_qemu("off", Signal::SIGTERM);
     node.start_libvirtd();
     let expected = [
         ("runs", "running (booted)"),
@@ -347,7 +347,7 @@ fn guests_outlive_libvirtd_and_keep_their_reasons() {
         ("off", "shut off (crashed)"),
     ];
     for (name, state) in expected {
-        assert_eq!(node.state(name), state, "{name}");
+        node.wait_for_state(name, state);
     }
 }
 
