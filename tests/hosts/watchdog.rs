@@ -22,6 +22,10 @@ sinks:
 
 /// A machine with an agent that doesn't run yet.
 fn machine() -> Machine {
+    boot(Machine::boot)
+}
+
+fn boot(hardware: impl FnOnce(&[(&str, &str)]) -> Machine) -> Machine {
     let config = format!(
         "[DEFAULT]\nhost = node-1\nstate_path = /state\n[compute]\nstorage_server_address = {STORAGE}\n[publisher]\ntelemetry_secret = a-secret-of-no-value\n[self_fencing]\nwatchdog_device = /dev/watchdog\nreset_after = {RESET_AFTER}\n"
     );
@@ -30,7 +34,7 @@ fn machine() -> Machine {
         ("agent.conf", config.as_str()),
         ("pipeline_ha.yaml", pipeline.as_str()),
     ];
-    Machine::boot(&files)
+    hardware(&files)
 }
 
 /// The same, whose agent knows its storage and its way to report.
@@ -165,4 +169,31 @@ fn a_watchdog_that_cannot_be_stopped_is_named_and_bites_all_the_same() {
     machine.wait_inside("cat /agent.log", "the watchdog doesn't stop");
     let reset = machine.reset_within(COUNTDOWN, clock::now());
     assert!(reset.is_some(), "the watchdog was stopped");
+}
+
+#[test]
+fn ipmi_watchdog_is_recognised_can_be_cancelled_and_resets_the_node() {
+    let mut machine = boot(Machine::boot_with_bmc);
+    machine.wait_inside("test -c /dev/watchdog && echo found", "found");
+    machine.inside("test ! -e /sys/class/watchdog/watchdog0");
+    let check = "agent --config-file /agent.conf --check-config";
+    let plan = machine.inside(check);
+    assert!(
+        plan.contains("resets this node 15s after") && plan.contains("(IPMI)"),
+        "{plan}"
+    );
+    let plan = machine.inside(&format!("(exec 3>/dev/watchdog; {check}; echo V >&3)"));
+    assert!(plan.contains("/dev/watchdog is in use"), "{plan}");
+
+    start_agent(&mut machine);
+    pull_all(&mut machine);
+    wait_for_metric(&mut machine, "self_fencing_stage 2");
+    machine.plug("management", true);
+    wait_for_metric(&mut machine, "self_fencing_stage 0");
+    assert_lives(&mut machine, COUNTDOWN);
+
+    machine.plug("management", false);
+    wait_for_metric(&mut machine, "self_fencing_stage 2");
+    let reset = machine.reset_within(crate::support::LIMIT, clock::now());
+    assert!(reset.is_some(), "the BMC's timer was not started");
 }

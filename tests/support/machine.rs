@@ -32,6 +32,7 @@ mount -t devtmpfs dev /dev
 for module in $(cat /modules/modules); do
     options=
     [ $module = i6300esb ] && options=heartbeat=WATCHDOG_SECONDS
+    [ $module = ipmi_watchdog ] && options=timeout=WATCHDOG_SECONDS
     insmod /modules/$module.ko $options
 done
 ip link set lo up
@@ -51,12 +52,33 @@ pub struct Machine {
     qemu: Process,
     orders: BufReader<UnixStream>,
     monitor: BufReader<UnixStream>,
+    /// The QMP event that shows that the watchdog fired.
+    reset_event: &'static str,
     folder: TempDir,
 }
 
 impl Machine {
     /// Boots one with these files beside the agent.
     pub fn boot(files: &[(&str, &str)]) -> Self {
+        Machine::boot_with(
+            files,
+            &["-device", "i6300esb", "-action", "watchdog=pause"],
+            "\"WATCHDOG\"",
+        )
+    }
+
+    /// Boots one whose only watchdog is that of a BMC, driven by `ipmi_watchdog`.
+    pub fn boot_with_bmc(files: &[(&str, &str)]) -> Self {
+        let bmc = [
+            "-device",
+            "ipmi-bmc-sim,id=bmc",
+            "-device",
+            "isa-ipmi-kcs,bmc=bmc",
+        ];
+        Machine::boot_with(files, &bmc, "\"RESET\"")
+    }
+
+    fn boot_with(files: &[(&str, &str)], watchdog: &[&str], reset_event: &'static str) -> Self {
         run(&mut Command::new(root().join("scripts/fetch-guest-kernel")));
         let folder = tempfile::tempdir().expect("make a folder");
         let memory = folder.path().join("memory");
@@ -74,7 +96,7 @@ impl Machine {
                 "-display",
                 "none",
             ])
-            .args(["-device", "i6300esb", "-action", "watchdog=pause"])
+            .args(watchdog)
             .arg("-kernel")
             .arg(kernel)
             .arg("-initrd")
@@ -112,6 +134,7 @@ impl Machine {
             qemu,
             orders,
             monitor,
+            reset_event,
             folder,
         };
         // What it says by itself, and the one command without which it takes no other.
@@ -167,7 +190,7 @@ impl Machine {
                 return None;
             }
             assert!(!line.is_empty(), "the machine is gone: {}", self.qemu.log());
-            if line.contains("\"WATCHDOG\"") {
+            if line.contains(self.reset_event) {
                 return Some(clock::now() - since);
             }
         }
@@ -195,7 +218,7 @@ impl Machine {
         self.monitor.read_line(&mut line).expect("hear the monitor");
         let answer: Value = serde_json::from_str(&line).expect("JSON");
         assert!(answer.get("error").is_none(), "{answer}");
-        assert!(answer["event"] != "WATCHDOG", "reset unseen: {answer}");
+        assert!(!line.contains(self.reset_event), "reset unseen: {answer}");
         answer
     }
 

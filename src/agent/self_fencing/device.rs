@@ -1,75 +1,176 @@
-//! What the kernel says of a watchdog, and whether it can be used.
+//! Inspects, starts and stops the watchdog device.
+//!
+//! Opening a watchdog can start it, so its properties are read from sysfs. Drivers built on the kernel's watchdog
+//! core describe themselves in `/sys/class/watchdog`. `ipmi_watchdog` is not one of them: it registers only
+//! `/dev/watchdog` and is described by its module parameters.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::sys::stat::{major, minor};
 use nix::unistd::{AccessFlags, faccessat};
 
-/// `/dev/watchdog`, the older name of the first one: a device of its own, of which the kernel says nothing.
-const FIRST: (u64, u64) = (10, 130);
+/// The device number of `/dev/watchdog`, which belongs to the first driver that claims it.
+const LEGACY_DEVICE: (u64, u64) = (10, 130);
 
-/// What the kernel says of a watchdog without its being opened.
+/// The properties of a watchdog that are known without opening it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct WatchdogInfo {
-    /// From the moment it is opened to the reset.
+    /// From its start to the reset.
     pub(super) timeout: Duration,
-    /// Whether it can be stopped once it was opened.
+    /// Whether it can be stopped once started.
     pub(super) can_be_stopped: bool,
-    /// Whether it counts down: somebody has opened it.
+    /// Whether a program has started it.
     pub(super) is_running: bool,
     /// The name of its driver.
     pub(super) driver: String,
-    /// Whether it is what reset the machine last; not every driver knows.
+    /// Whether it caused the last reset; not every driver knows.
     pub(super) has_reset: bool,
 }
 
-/// Looks at a watchdog that is to be used later, or says in words why it can't be.
+/// Inspects a watchdog for later use, or explains why it cannot be used.
 pub(super) fn usable(device: &Path) -> Result<WatchdogInfo, String> {
     let shown = device.display();
     if !device.try_exists().unwrap_or(true) {
-        return Err(format!("there is no {shown}: load its driver, or softdog"));
+        return Err(format!(
+            "{shown} does not exist; load a watchdog driver or softdog (ipmi_watchdog provides only /dev/watchdog)"
+        ));
     }
-    let info = about(device).ok_or_else(|| format!("the kernel knows no watchdog {shown}"))?;
+    let info = inspect(device).map_err(|why| format!("{shown} {why}"))?;
     if faccessat(AT_FDCWD, device, AccessFlags::W_OK, AtFlags::AT_EACCESS).is_err() {
-        return Err(format!("this user may not write to {shown}"));
+        return Err(format!("{shown} is not writable by this user"));
     }
     if info.is_running {
         return Err(format!(
-            "{shown} is in use: another program, such as systemd or sbd, feeds it"
+            "{shown} is in use by another program, such as systemd or sbd"
         ));
     }
     Ok(info)
 }
 
-/// What the kernel says of a watchdog.
-pub(super) fn about(device: &Path) -> Option<WatchdogInfo> {
-    /// `WDIOF_CARDRESET`
-    const HAS_RESET: u32 = 0x20;
-    let folder = folder_of(device)?;
-    let read = |name: &str| fs::read_to_string(folder.join(name)).ok();
-    let number = |name: &str| read(name)?.trim().parse::<u32>().ok();
+/// Starts the countdown. It continues if the file is closed without [`stop`].
+pub(super) fn start(device: &Path) -> io::Result<File> {
+    let mut file = File::options().write(true).open(device)?;
+    // `ipmi_watchdog` starts its timer on the first keepalive, not on open.
+    if let Err(error) = file.write_all(b"\0") {
+        stop(file, device);
+        return Err(error);
+    }
+    Ok(file)
+}
+
+/// Stops the countdown with the "magic close" character. Returns whether it stopped.
+pub(super) fn stop(mut file: File, device: &Path) -> bool {
+    let is_written = file.write_all(b"V").is_ok();
+    drop(file);
+    is_written && !inspect(device).is_ok_and(|info| info.is_running || !info.can_be_stopped)
+}
+
+fn inspect(device: &Path) -> Result<WatchdogInfo, &'static str> {
+    let file = fs::metadata(device).map_err(|_| "is not accessible")?;
+    if !file.file_type().is_char_device() {
+        return Err("is not a watchdog device");
+    }
+    describe(Path::new("/sys"), (major(file.rdev()), minor(file.rdev())))
+}
+
+fn describe(sysfs: &Path, number: (u64, u64)) -> Result<WatchdogInfo, &'static str> {
+    let first = sysfs.join("class/watchdog/watchdog0");
+    let ipmi = sysfs.join("module/ipmi_watchdog");
+    let info = if number != LEGACY_DEVICE {
+        describe_core(&sysfs.join(format!("dev/char/{}:{}", number.0, number.1)))
+    } else if first.exists() {
+        // The core creates `watchdog0` only if it could also claim `/dev/watchdog`.
+        describe_core(&first)
+    } else if attribute(&ipmi, "parameters/action").as_deref() == Some("none") {
+        return Err("would not reset the node: ipmi_watchdog has action=none; set action=reset");
+    } else {
+        describe_ipmi(&ipmi)
+    };
+    info.ok_or("is not a watchdog, or its driver reports no timeout in sysfs")
+}
+
+fn describe_core(folder: &Path) -> Option<WatchdogInfo> {
+    const WDIOF_CARDRESET: u32 = 0x20;
     Some(WatchdogInfo {
-        timeout: Duration::from_secs(number("timeout")?.into()),
-        can_be_stopped: number("nowayout") == Some(0),
-        is_running: read("state")?.trim() == "active",
-        driver: read("identity").unwrap_or_default().trim().to_owned(),
-        has_reset: number("bootstatus").is_some_and(|status| status & HAS_RESET != 0),
+        timeout: Duration::from_secs(number(folder, "timeout")?.into()),
+        can_be_stopped: number(folder, "nowayout") == Some(0),
+        is_running: attribute(folder, "state")? == "active",
+        driver: attribute(folder, "identity").unwrap_or_default(),
+        has_reset: number(folder, "bootstatus").is_some_and(|status| status & WDIOF_CARDRESET != 0),
     })
 }
 
-/// Where the kernel tells of it.
-fn folder_of(device: &Path) -> Option<PathBuf> {
-    let file = fs::metadata(device).ok()?;
-    let number = (major(file.rdev()), minor(file.rdev()));
-    if !file.file_type().is_char_device() {
-        None
-    } else if number == FIRST {
-        Some("/sys/class/watchdog/watchdog0".into())
-    } else {
-        Some(format!("/sys/dev/char/{}:{}", number.0, number.1).into())
+fn describe_ipmi(module: &Path) -> Option<WatchdogInfo> {
+    Some(WatchdogInfo {
+        timeout: Duration::from_secs(number(module, "parameters/timeout")?.into()),
+        can_be_stopped: attribute(module, "parameters/nowayout")? == "N",
+        // An open device holds a reference to the module.
+        is_running: number(module, "refcnt").is_some_and(|count| count > 0),
+        driver: "IPMI".to_owned(),
+        has_reset: false,
+    })
+}
+
+fn attribute(folder: &Path, name: &str) -> Option<String> {
+    Some(
+        fs::read_to_string(folder.join(name))
+            .ok()?
+            .trim()
+            .to_owned(),
+    )
+}
+
+fn number(folder: &Path, name: &str) -> Option<u32> {
+    attribute(folder, name)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_legacy_device_is_described_by_the_driver_that_owns_it() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let set = |path: &str, value: &str| {
+            let path = sysfs.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{value}\n")).unwrap();
+        };
+        let described = || {
+            let info = describe(sysfs.path(), LEGACY_DEVICE);
+            info.map(|info| (info.timeout.as_secs(), info.can_be_stopped, info.is_running))
+        };
+        set("class/watchdog/watchdog1/timeout", "30");
+        assert!(described().is_err());
+
+        set("module/ipmi_watchdog/parameters/timeout", "10");
+        set("module/ipmi_watchdog/parameters/nowayout", "N");
+        set("module/ipmi_watchdog/parameters/action", "reset");
+        set("module/ipmi_watchdog/refcnt", "0");
+        assert_eq!(described(), Ok((10, true, false)));
+        set("module/ipmi_watchdog/parameters/nowayout", "Y");
+        set("module/ipmi_watchdog/refcnt", "1");
+        assert_eq!(described(), Ok((10, false, true)));
+        set("module/ipmi_watchdog/parameters/action", "none");
+        assert!(described().unwrap_err().contains("action=none"));
+
+        set("class/watchdog/watchdog0/timeout", "60");
+        set("class/watchdog/watchdog0/nowayout", "0");
+        set("class/watchdog/watchdog0/state", "inactive");
+        assert_eq!(described(), Ok((60, true, false)));
+    }
+
+    #[test]
+    fn starting_sends_one_keepalive_and_stopping_the_magic_character() {
+        let device = tempfile::NamedTempFile::new().unwrap();
+        let file = start(device.path()).unwrap();
+        assert_eq!(fs::read(&device).unwrap(), b"\0");
+        assert!(stop(file, device.path()));
+        assert_eq!(fs::read(&device).unwrap(), b"\0V");
     }
 }

@@ -12,7 +12,6 @@ mod judge;
 mod reach;
 
 use std::fs::File;
-use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -241,7 +240,7 @@ impl SelfFencing {
         if !matches!(*watchdog, Watchdog::Closed) {
             return;
         }
-        match File::options().write(true).open(&self.device) {
+        match device::start(&self.device) {
             Ok(device) => {
                 *watchdog = Watchdog::Open(device);
                 STAGE.set(&[], 2_u32);
@@ -267,13 +266,10 @@ impl SelfFencing {
         if let Watchdog::Done = *watchdog {
             return;
         }
-        let Watchdog::Open(mut device) = std::mem::replace(&mut *watchdog, next) else {
+        let Watchdog::Open(file) = std::mem::replace(&mut *watchdog, next) else {
             return;
         };
-        let is_told = device.write_all(b"V").is_ok();
-        drop(device);
-        let goes_on = device::about(&self.device).is_some_and(|about| about.is_running);
-        if !is_told || goes_on {
+        if !device::stop(file, &self.device) {
             tracing::error!("the watchdog doesn't stop: this node resets itself all the same");
         }
     }
