@@ -7,13 +7,15 @@ use crate::model::{Metadata, MeterType, Volume};
 
 /// The most samples of one round. The output's own limit allows more of the shortest ones; what is
 /// beyond is refused, and counted.
-const ITEMS_MAX: usize = 1000;
+pub(super) const ITEMS_MAX: usize = 1000;
 /// The longest name of a meter, as the database keeps it; an item with a longer one is refused.
 pub(super) const METER_CHARS_MAX: usize = 255;
 /// The longest unit; an item with a longer one is refused.
 pub(super) const UNIT_CHARS_MAX: usize = 32;
 /// How many of the refused are told with their reasons; the others are counted.
-const TOLD_MAX: usize = 8;
+pub(super) const TOLD_MAX: usize = 8;
+/// The longest logged reason for a rejection, which may quote the plug-in's output; the rest is cut off.
+pub(super) const REASON_CHARS_MAX: usize = 255;
 
 /// What becomes one sample.
 #[derive(Debug, Clone, PartialEq)]
@@ -68,6 +70,7 @@ impl PluginItems {
         self.refused += 1;
         if self.told.len() < TOLD_MAX {
             let name: String = name.chars().take(METER_CHARS_MAX).collect();
+            let why: String = why.chars().take(REASON_CHARS_MAX).collect();
             self.told.push(format!("{name}: {why}"));
         }
     }

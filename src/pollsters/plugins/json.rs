@@ -132,6 +132,7 @@ fn plain_value(value: &Json) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::item::{ITEMS_MAX, REASON_CHARS_MAX, TOLD_MAX};
     use super::*;
     use proptest::prelude::*;
 
@@ -227,15 +228,61 @@ mod tests {
         assert!(read("p", b"\xff", &[]).is_garbage());
     }
 
+    fn assert_bounded(found: &PluginItems) {
+        let chars = |text: &str| text.chars().count();
+        assert!(found.items.len() <= ITEMS_MAX);
+        assert!(found.told.len() <= TOLD_MAX);
+        for reason in &found.told {
+            assert!(chars(reason) <= METER_CHARS_MAX + ": ".len() + REASON_CHARS_MAX);
+        }
+        for item in &found.items {
+            assert!(chars(&item.meter) <= METER_CHARS_MAX);
+            assert!(chars(&item.unit) <= UNIT_CHARS_MAX);
+            assert!(item.resource.as_deref().map_or(0, chars) <= RESOURCE_CHARS_MAX);
+            assert!(item.metadata.len() <= METADATA_MAX);
+            for (key, value) in &item.metadata {
+                assert!(chars(key) <= KEY_CHARS_MAX);
+                assert!(value.as_str().map_or(0, chars) <= TEXT_CHARS_MAX);
+            }
+        }
+    }
+
+    /// A valid sample in which one part has a random length, often beyond its limit.
+    fn stretched_sample() -> impl Strategy<Value = String> {
+        let parts = vec!["wear", "%", "sda", "model", "X25", "volume"];
+        (
+            prop::sample::select(parts),
+            prop_oneof![0..80usize, 0..800usize],
+        )
+            .prop_map(|(part, length)| GOOD.replace(part, &"x".repeat(length)))
+    }
+
+    #[test]
+    fn samples_beyond_the_limit_are_counted_as_rejected() {
+        let lines: Vec<String> = (0..ITEMS_MAX + 20)
+            .map(|n| GOOD.replace("sda", &n.to_string()))
+            .collect();
+        let found = read_one(&lines.join("\n"));
+        assert_eq!((found.items.len(), found.refused), (ITEMS_MAX, 20));
+        assert_bounded(&found);
+    }
+
     proptest! {
         #[test]
         fn no_bytes_are_too_strange(output in any::<Vec<u8>>()) {
-            read("p", &output, &[]);
+            assert_bounded(&read("p", &output, &[]));
         }
 
         #[test]
-        fn whatever_is_read_is_bounded(text in "[\\[\\]{}:,\"a-z0-9.e\\\\ \n-]{0,200}") {
-            read("p", text.as_bytes(), &[]);
+        fn whatever_is_read_is_bounded(
+            noise in "[\\[\\]{}:,\"a-z0-9.e\\\\ \n-]{0,200}",
+            samples in prop::collection::vec(stretched_sample(), 0..20),
+        ) {
+            assert_bounded(&read_one(&noise));
+            let found = read_one(&samples.join("\n"));
+            assert_bounded(&found);
+            let rejected = usize::try_from(found.refused).unwrap();
+            prop_assert_eq!(found.items.len() + rejected, samples.len());
         }
 
         #[test]
