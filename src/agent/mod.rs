@@ -15,6 +15,7 @@ pub(crate) mod realtime;
 mod rounds;
 pub(crate) mod self_fencing;
 pub(crate) mod state;
+mod state_format;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};

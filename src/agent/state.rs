@@ -7,13 +7,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
+use super::state_format::Saved;
 use crate::clock;
 use crate::log::now_and_then;
 use crate::metrics::metrics;
 use crate::model::UtcTime;
-use crate::pollsters::storage::{AgentMemory, SharedMemory};
+use crate::pollsters::storage::SharedMemory;
 use crate::program::Stop;
 use crate::program::workers::within;
 
@@ -34,14 +33,6 @@ const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 const DISK_LIMIT: Duration = Duration::from_secs(2);
 /// How often what changed is saved: a gateway that first answered is news worth keeping at once.
 const SAVE_PERIOD: Duration = Duration::from_millis(250);
-
-/// What the file holds.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Saved {
-    epoch: u64,
-    #[serde(default)]
-    gateways: AgentMemory,
-}
 
 /// What an agent starts with.
 pub(super) struct Start {
@@ -66,7 +57,7 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
     match loaded.flatten() {
         Ok(Saved { epoch, gateways }) => Start {
             epoch,
-            memory: SharedMemory::new(gateways),
+            memory: SharedMemory::restore(gateways),
             file: Ok(path),
         },
         Err(error) => {
@@ -91,7 +82,7 @@ pub(crate) fn peek(state_path: &Path) -> SharedMemory {
     let path = state_path.join(FILE);
     let found = within("state-peek", DISK_LIMIT, move || read(&path));
     let saved = found.flatten().ok().flatten();
-    SharedMemory::new(saved.unwrap_or_default().gateways)
+    SharedMemory::restore(saved.unwrap_or_default().gateways)
 }
 
 /// Where the file is, and what it holds in words or what is wrong with it. Blocks as long as the disk does.
@@ -100,7 +91,8 @@ pub(crate) fn check(state_path: &Path) -> (PathBuf, io::Result<String>) {
     let said = read(&path).map(|saved| match saved {
         None => format!("no {FILE} yet: the agent makes it when it starts"),
         Some(Saved { gateways, .. }) => {
-            format!("{FILE} remembers {} gateways", gateways.routes.len())
+            let count = gateways.memory.routes.len() + gateways.legacy_interfaces.len();
+            format!("{FILE} remembers {count} gateways")
         }
     });
     (path, said)
@@ -124,7 +116,7 @@ pub(super) fn save_changes(
             // No version has this number: all of it is written anew.
             (known, seen) = (epoch, u64::MAX);
         }
-        let Some((version, gateways)) = memory.changed_since(seen) else {
+        let Some((version, gateways)) = memory.snapshot_since(seen) else {
             continue;
         };
         let saved = save(path, &Saved { epoch, gateways });
@@ -180,10 +172,7 @@ fn read(path: &Path) -> io::Result<Option<Saved>> {
         Err(error) => return Err(error),
     };
     let text = io::read_to_string(io::Read::take(file, FILE_BYTES_MAX))?;
-    serde_json::from_str(&text).map(Some).map_err(|error| {
-        let words = format!("{FILE} is damaged: {error}");
-        io::Error::new(io::ErrorKind::InvalidData, words)
-    })
+    Saved::decode(&text).map(Some)
 }
 
 /// The same; one that is damaged is set aside.
@@ -208,7 +197,7 @@ fn save(path: &Path, saved: &Saved) -> io::Result<()> {
         .truncate(true)
         .mode(0o640)
         .open(&draft)?;
-    file.write_all(serde_json::to_string_pretty(saved)?.as_bytes())?;
+    file.write_all(saved.encode()?.as_bytes())?;
     file.sync_all()?;
     fs::rename(&draft, path)?;
     match path.parent() {
@@ -275,5 +264,68 @@ mod tests {
         let second = start(folder.path(), TOLERANCE);
         assert!(second.epoch > first.epoch);
         assert!(second.memory.hypervisor_answered("qemu:///system"));
+    }
+
+    /// The state file after an agent has started on `text` twice, with its clock at zero.
+    fn upgraded(text: &str) -> serde_json::Value {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(FILE);
+        fs::write(&path, text).unwrap();
+        for _ in 0..2 {
+            load_and_mark(&path, UtcTime::from_unix_micros(0), None).unwrap();
+        }
+        serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn released_state_files_keep_their_epoch_and_gateways() {
+        /// What release f54a2a6 deserializes.
+        #[derive(serde::Deserialize)]
+        struct Released {
+            epoch: u64,
+            gateways: crate::pollsters::storage::AgentMemory,
+        }
+        for (text, key) in [
+            (
+                include_str!("../../tests/fixtures/releases/3bc7489/agent.json"),
+                "answered",
+            ),
+            (
+                include_str!("../../tests/fixtures/releases/f54a2a6/agent.json"),
+                "routes",
+            ),
+        ] {
+            let old: serde_json::Value = serde_json::from_str(text).unwrap();
+            let new = upgraded(text);
+            assert_eq!(new["version"], 2);
+            assert_eq!(new["gateways"][key], old["gateways"][key]);
+            let [old, new] =
+                [old, new].map(|json| serde_json::from_value::<Released>(json).unwrap());
+            assert_eq!((new.epoch, new.gateways), (old.epoch + 2, old.gateways));
+        }
+    }
+
+    #[test]
+    fn version_1_keeps_resolved_names_and_hypervisors() {
+        let new = upgraded(
+            r#"{"epoch": 1, "gateways": {"names": {"gw": "192.0.2.1"}, "hypervisors": ["qemu:///system"]}}"#,
+        );
+        assert_eq!(new["gateways"]["addresses"]["gw"][0], "192.0.2.1");
+        assert_eq!(new["gateways"]["hypervisors"][0], "qemu:///system");
+    }
+
+    #[test]
+    fn a_newer_state_file_is_refused_and_left_unchanged() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(FILE);
+        for text in [
+            r#"{"version": 3, "epoch": 7}"#,
+            r#"{"version": 3, "epoch": []}"#,
+        ] {
+            fs::write(&path, text).unwrap();
+            let error = start(folder.path(), TOLERANCE).file.unwrap_err();
+            assert!(error.contains("format version 3"), "{error}");
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        }
     }
 }

@@ -118,12 +118,14 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
     let found = storage::check_route(gateway, &node.settings().compute, &node.memory);
     let (path, best) = found.ok()?;
     let now = interface_name(path).unwrap_or("none".to_owned());
+    let is_legacy = node.memory.legacy_interface(gateway).is_some();
     let before = match best {
         Some(best) => format!(
             "it has answered {}, from {}",
             best.directness.words(),
             best.subnet
         ),
+        None if is_legacy => "it answered before the upgrade".to_owned(),
         None => "it never answered by these settings".to_owned(),
     };
     let how = path.route.map_or("", |route| route.directness.words());
@@ -143,8 +145,8 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
     let advice = match (compared, best) {
         (Some(Compared::Changed), _) => FailReason::PathChanged.advice(),
         (Some(Compared::Around), _) => GatewayStatus::CameAround.advice(),
-        (_, Some(_)) => GatewayStatus::LocalPathLost.advice(),
-        (_, None) => FailReason::PathNeverSeen.advice(),
+        (_, None) if !is_legacy => FailReason::PathNeverSeen.advice(),
+        _ => GatewayStatus::LocalPathLost.advice(),
     };
     let advice = advice.replace("GATEWAY", &gateway.to_string());
     Some(about.fail(format!("{wrong}; {before}"), advice))

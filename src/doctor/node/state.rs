@@ -96,6 +96,10 @@ fn file(about: About<'_>, folder: &Path, user: Option<&AgentUser>) -> Finding {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             about.unseen(error.to_string(), "run the check as root")
         }
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => about.fail(
+            error.to_string(),
+            "install the release that wrote it; or, while storage is healthy, move the file away and restart the agent",
+        ),
         Err(error) => about.fail(
             error.to_string(),
             "restart the agent, which sets a damaged `agent.json` aside; gateways that answer are \

@@ -32,6 +32,20 @@ pub struct AgentMemory {
     pub hypervisors: BTreeSet<String>,
 }
 
+/// Everything that is persisted, including entries of an older state file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemorySnapshot {
+    #[serde(flatten)]
+    pub(crate) memory: AgentMemory,
+    /// Format 1 recorded only the interface on which a gateway answered. An entry stays until its route is known.
+    #[serde(
+        default,
+        rename = "answered",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub(crate) legacy_interfaces: BTreeMap<IpAddr, String>,
+}
+
 /// A gateway's address with the settings under which it is probed: what it did under others proves nothing.
 pub fn gateway_key(gateway: IpAddr, settings: &ComputeSettings) -> String {
     let interface = settings.storage_interface.as_deref();
@@ -85,14 +99,44 @@ pub struct SharedMemory {
 #[derive(Debug, Default)]
 struct VersionedMemory {
     memory: AgentMemory,
+    legacy_interfaces: BTreeMap<IpAddr, String>,
     version: u64,
 }
 
 impl SharedMemory {
     /// Starts from what was saved.
     pub fn new(memory: AgentMemory) -> Self {
+        Self::restore(MemorySnapshot {
+            memory,
+            legacy_interfaces: BTreeMap::new(),
+        })
+    }
+
+    /// Starts from the contents of a state file.
+    pub(crate) fn restore(snapshot: MemorySnapshot) -> Self {
+        let MemorySnapshot {
+            memory,
+            legacy_interfaces,
+        } = snapshot;
         SharedMemory {
-            inner: Arc::new(Mutex::new(VersionedMemory { memory, version: 0 })),
+            inner: Arc::new(Mutex::new(VersionedMemory {
+                memory,
+                legacy_interfaces,
+                version: 0,
+            })),
+        }
+    }
+
+    /// The interface on which a gateway answered according to a format 1 state file.
+    pub(crate) fn legacy_interface(&self, gateway: IpAddr) -> Option<String> {
+        self.inner.lock().legacy_interfaces.get(&gateway).cloned()
+    }
+
+    /// Drops a format 1 entry that a route has replaced.
+    pub(super) fn remove_legacy_interface(&self, gateway: IpAddr) {
+        let mut inner = self.inner.lock();
+        if inner.legacy_interfaces.remove(&gateway).is_some() {
+            inner.version += 1;
         }
     }
 
@@ -138,8 +182,18 @@ impl SharedMemory {
 
     /// What to save, if anything changed since `seen`, and the version to compare with next time.
     pub fn changed_since(&self, seen: u64) -> Option<(u64, AgentMemory)> {
+        let (version, snapshot) = self.snapshot_since(seen)?;
+        Some((version, snapshot.memory))
+    }
+
+    /// Like [`Self::changed_since`], with the format 1 entries.
+    pub(crate) fn snapshot_since(&self, seen: u64) -> Option<(u64, MemorySnapshot)> {
         let inner = self.inner.lock();
-        (inner.version != seen).then(|| (inner.version, inner.memory.clone()))
+        let snapshot = || MemorySnapshot {
+            memory: inner.memory.clone(),
+            legacy_interfaces: inner.legacy_interfaces.clone(),
+        };
+        (inner.version != seen).then(|| (inner.version, snapshot()))
     }
 
     /// Makes a change, which says whether it changed anything.

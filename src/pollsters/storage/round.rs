@@ -2,10 +2,10 @@
 //! argument ([`Network`]), so that its tests play through years of a node in a second.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
-use super::super::ping::path::{LocalPath, Subnet};
+use super::super::ping::path::{Directness, LocalPath, PathState, Subnet};
 use super::super::ping::prober::Findings;
 use super::super::ping::round::Aim;
 use super::super::ping::weigh::PingVerdict;
@@ -128,6 +128,28 @@ impl Rounds {
         self.memory.best_route(&key)
     }
 
+    /// Infers the best route of a gateway for which a format 1 state file names only the interface. It is used until
+    /// the gateway next answers, so that an outage during the upgrade is still reported.
+    fn legacy_route(&self, address: IpAddr, network: &mut impl Network) -> Option<BestRoute> {
+        let interface = self.memory.legacy_interface(address)?;
+        let configured = self.settings.storage_interface.as_ref();
+        if configured.is_some_and(|name| *name != interface) {
+            return None;
+        }
+        let path = network.path(address, Some(&interface)).ok()?;
+        let no_subnet = Subnet::of(Ipv4Addr::UNSPECIFIED.into(), 32);
+        let (directness, subnet) = match (path.route, path.state) {
+            (Some(route), _) => (route.directness, network.subnet_of(route.from)),
+            // The pinned interface may have been renamed, and its subnet is not known.
+            (None, PathState::NoInterface) if configured.is_some() => return None,
+            // Renamed or removed: a reply over a default route is inconclusive.
+            (None, PathState::NoInterface) => (Directness::DefaultRoute, no_subnet),
+            // Down: a reply over a default route is a detour.
+            (None, _) => (Directness::OwnRoute, no_subnet),
+        };
+        Some(BestRoute { directness, subnet })
+    }
+
     /// Judges a gateway by the address that speaks for it.
     fn gateway(
         &self,
@@ -163,12 +185,13 @@ impl Rounds {
         network: &mut impl Network,
     ) -> Judged {
         let address = by_settings.address;
-        let best = self.best_route(address);
+        let recorded = self.best_route(address);
+        let best = recorded.or_else(|| self.legacy_route(address, network));
         let mut verdict = self.verdict(by_settings, best.as_ref());
         let route = by_settings.path.ok().and_then(|path| path.route);
         if let (Ok(result), Some(route)) = (verdict, route)
             && result.is_up()
-            && best.is_none_or(|best| best.compare(&route) == Compared::Better)
+            && recorded.is_none_or(|best| best.compare(&route) == Compared::Better)
         {
             let route = BestRoute {
                 directness: route.directness,
@@ -176,6 +199,7 @@ impl Rounds {
             };
             let key = gateway_key(address, &self.settings);
             self.memory.answered(key, route);
+            self.memory.remove_legacy_interface(address);
         }
         if let Some(without) = without {
             verdict = judge::without_interface(verdict, self.verdict(without, best.as_ref()));

@@ -10,6 +10,7 @@ use super::super::ping::path::{Directness, LocalPath, PathState, Route, Subnet};
 use super::super::ping::prober::Findings;
 use super::super::ping::round::{Aim, ProbeTally};
 use super::SharedMemory;
+use super::memory::MemorySnapshot;
 use super::round::{Network, Rounds};
 use crate::config::ComputeSettings;
 use crate::model::FailReason;
@@ -288,6 +289,51 @@ pub(super) fn settings(interface: Option<&str>) -> ComputeSettings {
         storage_server_address: GATEWAYS.map(|(address, _)| address.to_owned()).into(),
         storage_interface: interface.map(str::to_owned),
         ..ComputeSettings::default()
+    }
+}
+
+#[test]
+fn gateways_of_a_format_1_state_file_count_as_having_answered() {
+    let off = Step::SetLink(STORAGE, Link::Off);
+    for (steps, interface, expected) in [
+        (&[Step::Nothing][..], None, Some(true)),
+        (&[Step::Switch(false)], None, Some(false)),
+        (&[Step::Switch(false)], Some("st0"), Some(false)),
+        (&[off], None, Some(false)),
+        (&[off, Step::Detour(true)], None, Some(false)),
+        (&[Step::Rename(STORAGE, 2)], None, Some(true)),
+        (
+            &[Step::Rename(STORAGE, 1), Step::Detour(true)],
+            None,
+            Some(true),
+        ),
+        (&[Step::Rename(STORAGE, 2)], Some("st0"), None),
+        (&[Step::Nothing], Some("mg0"), None),
+    ] {
+        let (mut node, mut agent) = (Node::new(), Agent::new());
+        let memory = SharedMemory::restore(MemorySnapshot {
+            legacy_interfaces: GATEWAYS
+                .map(|(address, _)| (ip(address), "st0".to_owned()))
+                .into(),
+            ..MemorySnapshot::default()
+        });
+        agent.rounds = Rounds::new(settings(interface), memory.clone());
+        for step in steps {
+            node.take(*step);
+        }
+        assert_eq!(
+            agent.round(&mut node),
+            [expected; 2],
+            "{steps:?} {interface:?}"
+        );
+        let (_, saved) = memory.snapshot_since(u64::MAX).unwrap();
+        let entries = (saved.memory.routes.len(), saved.legacy_interfaces.len());
+        let is_converted = expected == Some(true);
+        assert_eq!(
+            entries,
+            if is_converted { (2, 0) } else { (0, 2) },
+            "{steps:?}"
+        );
     }
 }
 

@@ -379,13 +379,13 @@ fn what_the_agent_may_not_is_named_although_root_looks() {
     told.expect(
         ("state", ""),
         "fail",
-        "agent.json is damaged",
+        "agent.json is corrupt",
         "restart the agent",
     );
     told.expect(
         ("self_fencing", ""),
         "fail",
-        "there is no /dev/nothing",
+        "/dev/nothing does not exist",
         "A node that resets itself",
     );
     told.expect(("spool", ""), "warn", "1 of 1 MiB wait", "mend the broker");

@@ -445,3 +445,27 @@ fn an_answer_counts_by_whichever_interface_it_comes() {
         fs::remove_file(lab.path("agent/agent.json")).unwrap();
     }
 }
+
+#[test]
+fn an_outage_during_an_upgrade_is_reported_from_each_release_s_state_file() {
+    let lab = Lab::new();
+    let wanted = AgentConfig::new(&[FIRST]).compute("ping_interval = 0.02\nping_timeout = 0.2\n");
+    fs::create_dir_all(lab.path("agent")).unwrap();
+    for state in [
+        include_str!("../../fixtures/releases/3bc7489/agent.json"),
+        include_str!("../../fixtures/releases/f54a2a6/agent.json"),
+    ] {
+        fs::write(
+            lab.path("agent/agent.json"),
+            state.replace("198.51.100.", "10.77.1."),
+        )
+        .unwrap();
+        lab.inside("node", "ip link set st0 down");
+        assert_eq!(one_round(&lab, &wanted), "0 local_path_lost");
+        lab.inside("node", MEND);
+        wait_until("storage to recover", || {
+            let round = one_round(&lab, &wanted);
+            (round == "1 answered").then_some(()).ok_or(round)
+        });
+    }
+}

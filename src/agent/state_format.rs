@@ -1,0 +1,95 @@
+//! Encodes and decodes `agent.json` in every released format.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! | version | gateways that have answered | resolved names |
+//! |---|---|---|
+//! | 1 | `answered`: the interface name | `names`: one address |
+//! | 2 | `routes`: route type and subnet | `addresses`: several |
+//!
+//! Early files of both formats have no `version` field. Their keys don't collide, so one reader handles both.
+//! Readers ignore unknown keys: raise the version only for a change that older agents would misread.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::pollsters::storage::memory::MemorySnapshot;
+
+const VERSION: u64 = 2;
+
+/// The contents of the state file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Saved {
+    pub(super) epoch: u64,
+    pub(super) gateways: MemorySnapshot,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Document {
+    version: Option<u64>,
+    epoch: u64,
+    #[serde(default)]
+    gateways: Gateways,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Gateways {
+    #[serde(flatten)]
+    snapshot: MemorySnapshot,
+    #[serde(default, skip_serializing)]
+    names: BTreeMap<String, IpAddr>,
+}
+
+impl Saved {
+    /// Fails with `Unsupported` for a newer format and with `InvalidData` for a corrupt file.
+    pub(super) fn decode(text: &str) -> io::Result<Self> {
+        let corrupt = |error| {
+            io::Error::new(
+                ErrorKind::InvalidData,
+                format!("agent.json is corrupt: {error}"),
+            )
+        };
+        let json: serde_json::Value = serde_json::from_str(text).map_err(corrupt)?;
+        let version = json.get("version").and_then(serde_json::Value::as_u64);
+        if let Some(version) = version.filter(|version| *version > VERSION) {
+            let message = format!(
+                "agent.json has format version {version}, but this release supports up to {VERSION}; upgrade the agent"
+            );
+            return Err(io::Error::new(ErrorKind::Unsupported, message));
+        }
+        let Document {
+            epoch, gateways, ..
+        } = serde_json::from_value(json).map_err(corrupt)?;
+        let Gateways {
+            mut snapshot,
+            names,
+        } = gateways;
+        for (name, address) in names {
+            snapshot
+                .memory
+                .addresses
+                .entry(name)
+                .or_default()
+                .insert(address);
+        }
+        Ok(Saved {
+            epoch,
+            gateways: snapshot,
+        })
+    }
+
+    /// The file in the current format.
+    pub(super) fn encode(&self) -> serde_json::Result<String> {
+        serde_json::to_string_pretty(&Document {
+            version: Some(VERSION),
+            epoch: self.epoch,
+            gateways: Gateways {
+                snapshot: self.gateways.clone(),
+                names: BTreeMap::new(),
+            },
+        })
+    }
+}
