@@ -102,6 +102,9 @@ impl StoragePollster {
             }
         };
         let mut metadata = metadata([("node", (&*self.host).into()), ("gateway", name.into())]);
+        // The dashboard plots it. Text, like `interval`.
+        let threshold = self.settings.accepted_loss().to_string();
+        metadata.insert("loss_threshold".to_owned(), threshold.into());
         // Of a name it says which of its addresses this is about.
         if let (Some(address), Err(_)) = (gateway.address, name.parse::<IpAddr>()) {
             metadata.insert("address".to_owned(), address.to_string().into());
