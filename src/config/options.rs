@@ -1,7 +1,12 @@
-//! Pure. Every option that is known here, by section. An option is one entry: its help, its name, its type, its
-//! default as it is written in a file, and what else [`OptionSpec`] has.
+//! Declares every configuration option: help, name, type, default and other [`OptionSpec`] fields.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! [`Settings`] and the structs in it are released with all fields public, so a new field would break
+//! struct literals in other crates. Put new options in a `#[non_exhaustive]` struct beside the others
+//! of their section, and read it with its `from_draft` function.
 
-// The help is for people who read docs/options.md, not for rustdoc.
+// The help is plain text for the reference and the manual page, which add type, range and default.
 #![allow(rustdoc::all)]
 
 use std::net::{IpAddr, SocketAddr};
@@ -32,7 +37,7 @@ const BATCH_SIZE_MAX: i64 = 10_000;
 /// memory and read before anything of it is believed; a greater `output_max` is refused.
 const PLUGIN_OUTPUT_KIB_MAX: i64 = 1024;
 
-/// The most deliveries that wait for an acknowledgement: each holds a body of 1 MB at most.
+/// The most deliveries that wait for an acknowledgement: each holds a body of up to 4 MiB.
 const PREFETCH_MAX: i64 = 10_000;
 
 /// The largest spool of a publisher, in MiB. It has no more segments than are looked at in a moment when an
@@ -42,12 +47,12 @@ const SPOOL_MB_MAX: i64 = 1024;
 words! {
     /// A set of pollsters.
     Namespace {
-        /// What a compute node sees of itself.
+        /// Checks that a compute node runs on itself.
         #[default]
         Compute = "compute",
-        /// What a controller sees of the nodes.
+        /// Probes of the nodes from a controller.
         Central = "central",
-        /// What the node's BMC says.
+        /// Sensors of the node's BMC.
         Ipmi = "ipmi",
     }
 
@@ -99,30 +104,27 @@ words! {
 }
 
 options! {
-    /// What the files and the environment say, checked.
+    /// The validated configuration.
     Settings in "DEFAULT" {
-        /// The name of this node in every reading. Default: what the kernel calls it. Deciders look a node up by this
-        /// name, so it should be Nova's name of the host. An agent doesn't start under localhost and the like: many
-        /// machines have that name, and collectors refuse it.
+        /// This node's name in every reading; use Nova's host name, which fencing tools look up. Default: the
+        /// kernel's host name. Agents and collectors reject generic names such as localhost.
         host: String, reload: Restart;
-        /// The `source` of every sample. Change it only if a consumer expects another.
+        /// The `source` field of every sample.
         sample_source: String = "openstack", deprecated: &[(DEFAULT, "counter_source")];
-        /// Which sets of pollsters the agent runs: compute, what a node sees of itself; central, what a controller sees
-        /// of the nodes from outside; ipmi, what the node's BMC says. Plug-ins run in any.
+        /// Pollsters to run: compute checks this node, central probes other nodes, ipmi reads the BMC. Plug-ins
+        /// always run.
         polling_namespaces: Vec<Namespace> = "compute";
-        /// Where the collector puts samples. gnocchi: from the database on to Gnocchi as well. The database holds the present
-        /// and what Gnocchi hasn't taken yet, so it is written to whether it is named or not.
+        /// Where the collector sends samples. The database is always written: it holds current state and Gnocchi's
+        /// backlog.
         meter_dispatchers: Vec<Dispatcher> = "database", form: Multi, reload: Restart,
             deprecated: &[(DEFAULT, "dispatcher"), ("collector", "dispatcher")];
-        /// The file that says which meters are polled how often and published where.
+        /// Pipeline file: meters, polling intervals and publishers.
         pipeline_cfg_file: PathBuf = "pipeline_ha.yaml";
-        /// Look at pipeline_cfg_file again and again, and reload the configuration when it has changed. SIGHUP reloads
-        /// in any case.
+        /// Reload the configuration when pipeline_cfg_file changes. SIGHUP always reloads.
         refresh_pipeline_cfg: bool = "false";
-        /// Seconds between two such looks, 1 to 86400. A change by hand isn't urgent, and a look reads the whole file.
+        /// Seconds between checks of pipeline_cfg_file for changes.
         pipeline_polling_interval: Duration = "20", range: 1.0..=86_400.0;
-        /// The directory for what must outlive a restart: the agent's epoch, the gateways that have answered, a
-        /// generated secret, the default database.
+        /// Directory for the agent's epoch, known gateways, generated secret and default database.
         state_path: PathBuf = "/var/lib/ceilometer-ha", reload: Restart;
         and {
             /// How much is logged, and where to.
@@ -135,23 +137,23 @@ options! {
             compute: ComputeSettings = ComputeSettings::read;
             /// Which libvirt is asked.
             libvirt: LibvirtSettings = LibvirtSettings::read;
-            /// What is looked at from outside.
+            /// External probes.
             central: CentralSettings = CentralSettings::read;
             /// What else concerns the agent alone.
             agent: AgentSettings = AgentSettings::read;
-            /// Pollsters of the operator's own.
+            /// Custom pollsters.
             plugins: PluginSettings = PluginSettings::read;
-            /// The way to the BMC.
+            /// BMC access.
             ipmi: IpmiSettings = IpmiSettings::read;
             /// Whether this node resets itself.
             self_fencing: SelfFencingSettings = SelfFencingSettings::read;
             /// Receiving and batching.
             collector: CollectorSettings = CollectorSettings::read;
-            /// Storing and forgetting.
+            /// Database connection and retention.
             database: DatabaseSettings = DatabaseSettings::read;
             /// Where Gnocchi is, and what it gets.
             gnocchi: GnocchiSettings = GnocchiSettings::read;
-            /// How Keystone is logged in at.
+            /// Keystone credentials.
             credentials: CredentialSettings = CredentialSettings::read;
             /// The pages and the API.
             dashboard: DashboardSettings = DashboardSettings::read;
@@ -166,28 +168,23 @@ options! {
 
     /// How much is logged, and where to.
     LogSettings in "DEFAULT" {
-        /// Log at level debug. It shows every round and every batch; too much for every day.
+        /// Log at debug level, including every polling round and batch.
         debug: bool = "false";
-        /// Log at level info; false logs warnings and errors only.
+        /// Log at info level; false logs only warnings and errors.
         verbose: bool = "true";
-        /// Log to standard error, which under systemd is the journal.
+        /// Log to standard error (the journal under systemd).
         use_stderr: bool = "true", reload: Restart;
-        /// Log to this file as well; a relative path starts at log_dir. Default: no file, or one in log_dir where that
-        /// is set.
+        /// Also log to this file, relative to log_dir or else to the configuration file.
         log_file: Option<String>, reload: Restart, deprecated: &[(DEFAULT, "logfile")];
-        /// The directory where a relative log_file starts. Without log_file each program logs to a file there that has
-        /// its name, such as ceilometer-polling-ha.log. Default: the directory of the configuration file that holds
-        /// log_file.
+        /// Log directory. Without log_file, each program writes PROGRAM.log there.
         log_dir: Option<String>, reload: Restart, deprecated: &[(DEFAULT, "logdir")];
-        /// Log to the syslog daemon at /dev/log as well.
+        /// Also log to syslog at /dev/log.
         use_syslog: bool = "false", reload: Restart;
-        /// The facility of lines to syslog: user, daemon, local0 or another of syslog(3), in any case, with or without
-        /// LOG_ before it.
+        /// syslog(3) facility, such as daemon or local0. Case and the LOG_ prefix are ignored.
         syslog_log_facility: String = "LOG_USER", reload: Restart;
-        /// Log to systemd's journal by its own protocol, with fields to filter by, instead of as text by standard
-        /// error.
+        /// Send structured entries to the systemd journal instead of standard error.
         use_journal: bool = "false", reload: Restart;
-        /// Lines to standard error and to log_file are JSON objects.
+        /// Write JSON lines to standard error and log_file.
         use_json: bool = "false", reload: Restart;
         and {
             /// The file that log_file and log_dir lead to.
@@ -199,309 +196,268 @@ options! {
 
     /// What a process asks of the system for itself.
     ProcessSettings in "DEFAULT" {
-        /// Keep the agent out of swap, where the system allows it (CAP_IPC_LOCK, or an unlimited RLIMIT_MEMLOCK): a
-        /// node that swaps should still be told from a dead one.
+        /// Lock the agent's memory so that a swapping node still reports. Needs CAP_IPC_LOCK or unlimited
+        /// RLIMIT_MEMLOCK to take effect.
         lock_memory: bool = "true", reload: Restart;
-        /// Let the agent's probes, heartbeat and publishers go before all ordinary processes (SCHED_RR at priority 1),
-        /// where the system allows it (an RLIMIT_RTPRIO of 1, or CAP_SYS_NICE): a node whose cores are taken should
-        /// still be told from a dead one. Plug-ins, libvirt, logs and disks never have it.
+        /// Run probes, heartbeat and publishers (never plug-ins, libvirt, logging or disk I/O) at SCHED_RR priority
+        /// 1 so that a busy node still reports. Needs CAP_SYS_NICE or RLIMIT_RTPRIO 1 to take effect.
         realtime_scheduling: bool = "true", reload: Restart;
-        /// Let this process dump core and be attached to by a debugger of its user's. Its memory holds secrets, so it
-        /// may not unless a fault is being looked for.
+        /// Allow core dumps and same-user debuggers, which expose secrets in memory.
         core_dumps: bool = "false", reload: Restart;
     }
 
-    /// Which message broker is spoken with.
+    /// Message broker location.
     TransportSettings in "DEFAULT" {
-        /// The message broker that notifier:// publishes to and the collector consumes from, as
-        /// rabbit://USER:PASSWORD@HOST:PORT[,USER:PASSWORD@HOST:PORT]/VIRTUAL_HOST; what stands behind a ?, such as
-        /// ssl=1&ssl_ca_file=/etc/ssl/ca.pem, takes the place of the options of [oslo_messaging_rabbit]. Unset: these
-        /// name it. One of [oslo_messaging_notifications] comes before it, as in Ceilometer.
+        /// Broker for notifier:// publishers and the collector: rabbit://USER:PASSWORD@HOST:PORT[,...]/VHOST.
+        /// Overrides [oslo_messaging_rabbit], as do query parameters such as ?ssl=1. [oslo_messaging_notifications]
+        /// transport_url takes precedence.
         transport_url: Secret, reload: Restart;
-        /// A file that holds the value of transport_url, which then must not be set as well. Default: no file.
+        /// File containing transport_url; set only one of the two.
         transport_url_file: Option<PathBuf>, reload: Restart;
-        /// The broker's topic exchange. The default is the one that Ceilometer's senders use.
+        /// Topic exchange; the default matches Ceilometer's.
         control_exchange: String = "ceilometer", reload: Restart;
     }
 
     /// Which of the metadata that users give their instances goes into readings, as `user_metadata`.
     Reserved in "DEFAULT" {
-        /// Prefixes of keys of the metadata that users give their instances: such entries go into readings as
-        /// user_metadata, without the prefix and with dots made underscores. libvirt knows no user metadata, so this
-        /// version finds none; host_tags are there anyway.
+        /// Key prefixes of instance metadata to copy to user_metadata, with the prefix removed and dots as
+        /// underscores. No effect at present: libvirt exposes no user metadata.
         reserved_metadata_namespace: Vec<String> = "metering.";
-        /// Whole keys of the metadata that users give their instances that go into readings beside those by prefix. To
-        /// tag a node, say [compute] cluster or host_tags instead.
+        /// Additional instance metadata keys to copy. To tag a node, use [compute] cluster or host_tags.
         reserved_metadata_keys: Vec<String>;
-        /// Texts of user metadata are cut to so many characters, because they travel with every reading of their
-        /// instance.
+        /// Truncate user metadata values to this many characters.
         reserved_metadata_length: usize = "256", range: 0.0..=i32::MAX as f64;
     }
 
     /// What the storage probes do.
     ComputeSettings in "compute" {
-        /// The storage gateways this node must reach, separated by commas: addresses or host names. No default: nobody
-        /// can guess it. Addresses need no resolver in an outage.
-        storage_server_address: Vec<String>, takes: "a comma list of addresses or host names",
+        /// Storage gateways to ping. Prefer IP addresses: DNS may fail in an outage.
+        storage_server_address: Vec<String>, takes: "list of addresses or host names",
             rule: gateways;
-        /// Probes sent to each gateway in a round, 1 to 100. Four tell one lost packet from a lost gateway and still
-        /// end within a second. While none is lost, one is sent.
+        /// Pings per gateway per round; only one is sent while there is no loss. Four tell packet loss from an
+        /// outage within a second.
         ping_count: u16 = "4", range: 1.0..=PING_COUNT_MAX as f64;
-        /// The share of lost probes, 0 to 1, up to which a gateway still counts as reachable. Any other value than 0.5
-        /// needs ping_ratio_meaning.
+        /// Highest loss ratio at which a gateway is reachable. If not 0.5, also set ping_ratio_meaning.
         ping_loss_ratio: f64 = "0.5", range: 0.0..=1.0;
-        /// What ping_loss_ratio counts. loss: reachable when lost/sent <= ratio, as its name says. success: reachable
-        /// when answered/sent >= ratio, what older systems really did. The two agree only at 0.5.
+        /// How ping_loss_ratio applies. loss: reachable if lost/sent <= ratio. success (legacy): if answered/sent
+        /// >= ratio. They agree only at 0.5.
         ping_ratio_meaning: Option<RatioMeaning>;
-        /// Seconds between two probes to the same gateway, 0.01 to 10. A tenth spreads four probes over more than a
-        /// burst of loss and leaves most of a second to wait.
+        /// Seconds between pings to one gateway. The default outlasts a short burst of loss.
         ping_interval: Duration = "0.1", range: 0.01..=10.0;
-        /// Seconds to wait for the answer to a probe, 0.2 to 60. What does not fit into the source's interval is cut,
-        /// down to 0.2. Half a second is a thousand times the round trip of a healthy storage network.
+        /// Seconds to wait for a reply. Shortened to fit the polling interval, but not below 0.2.
         ping_timeout: Duration = "0.5", range: 0.2..=60.0;
-        /// How many gateways must answer for the storage to be reachable: any, majority, all, or a number. any is what
-        /// the original did, and the one that fences least.
+        /// Gateways that must reply for storage to be reachable. any is the legacy behaviour and the least likely
+        /// to cause fencing.
         storage_quorum: Quorum = "any";
-        /// The network interface by which probes must leave. Default: the route that the kernel takes; an answer around
-        /// another network than before is a loss in any case.
-        storage_interface: Option<String>, takes: "an interface's name", rule: interface;
-        /// The address from which probes leave; one IPv4 and one IPv6 at most, separated by a comma. Default: what the
-        /// route says.
-        storage_source_address: Vec<IpAddr>, takes: "one IPv4 and one IPv6 address at most",
+        /// Interface to ping from. Default: chosen by routing. A reply over a different network than before always
+        /// counts as lost.
+        storage_interface: Option<String>, takes: "interface name", rule: interface;
+        /// Source addresses for pings. Default: chosen by routing.
+        storage_source_address: Vec<IpAddr>, takes: "at most one IPv4 and one IPv6 address",
             rule: sources;
-        /// The name of the cluster this node belongs to, for the metadata `cluster` and `user_metadata.cluster`.
-        /// Default: none.
+        /// This node's cluster, published as metadata `cluster` and `user_metadata.cluster`.
         cluster: Option<String>;
-        /// More metadata about this node, as `key:value, key:value`. What changes often does not belong here: every new
-        /// value makes a row in the table `resource`.
-        host_tags: Vec<(String, String)>, takes: "a comma list of key:value";
+        /// Extra node metadata. Use stable values: each change adds a row to the `resource` table.
+        host_tags: Vec<(String, String)>, takes: "list of key:value";
     }
 
     /// Which libvirt is asked, and for how long.
     LibvirtSettings in "compute" {
-        /// The hypervisor, which chooses the URI where libvirt_uri is not set: kvm and qemu stand for qemu:///system.
+        /// Selects the default libvirt_uri; kvm and qemu mean qemu:///system.
         libvirt_type: Hypervisor = "kvm", deprecated: &[(DEFAULT, "libvirt_type")];
-        /// The libvirt to ask, read-only. Default: what libvirt_type stands for. A remote one would be asked over the
-        /// network that an outage takes away.
+        /// libvirt URI, opened read-only. Avoid remote URIs, which fail in a network outage.
         libvirt_uri: Option<String>, deprecated: &[(DEFAULT, "libvirt_uri")];
-        /// Seconds that libvirt may take for an answer, opening a connection included. A libvirt that takes longer
-        /// counts as hung: hypervisor.connectivity is 0. A busy one answers within some hundredths, one that has just
-        /// started may take a second.
+        /// Seconds to wait for libvirt, including connecting, before hypervisor.connectivity becomes 0. A newly
+        /// started libvirt may need a second.
         libvirt_timeout: Duration = "3", range: 1.0..=60.0;
     }
 
-    /// What namespace central looks at.
+    /// Targets of the central namespace.
     CentralSettings in "central" {
-        /// The hosts that namespace central looks at from outside, one `HOST NETWORK ADDRESS` a line. Addresses, no
-        /// names: there is no resolver in an outage. Unset: only those that pipeline_ha.yaml names under resources.
-        /// Read at start.
+        /// Hosts for the central namespace to probe besides the pipeline's resources, one `HOST NETWORK ADDRESS`
+        /// per line. ADDRESS must be an IP address.
         hosts_file: Option<PathBuf>;
     }
 
     /// What concerns the agent alone.
     AgentSettings in "agent" {
-        /// Where the agent serves /metrics, /healthz and /readyz; empty switches it off. On loopback by default,
-        /// because it asks for no password.
+        /// Address of the agent's unauthenticated /metrics, /healthz and /readyz; empty disables them.
         http_listen: Option<SocketAddr> = "127.0.0.1:9180", reload: Restart;
     }
 
-    /// Pollsters of the operator's own, and what they may.
+    /// Custom pollsters and their limits.
     PluginSettings in "plugins" {
-        /// A pollster of your own, as NAME FORMAT COMMAND [ARGUMENTS]: a name of lower-case letters, digits and '_'
-        /// that begins its meters' names; nagios or json; an absolute path. Words are split at blanks, double quotes
-        /// keep them together. Arguments show in the process list, so keep passwords in files.
+        /// A custom pollster. NAME (a-z, 0-9, _) prefixes its meters, FORMAT is nagios or json, COMMAND an absolute
+        /// path. Double-quote arguments with spaces. Keep passwords out of arguments, which ps shows.
         pollster: Vec<PluginSpec>, form: Multi, takes: "NAME FORMAT COMMAND [ARGUMENTS]";
-        /// Seconds after which a plug-in is killed with everything it started, 0.1 to 3600. Where its source's interval
-        /// is shorter, that holds.
+        /// Seconds until a plug-in and its children are killed; capped at the polling interval.
         timeout: Duration = "10", range: 0.1..=3600.0;
-        /// MiB of address space that each process of a plug-in may have, 16 to 65536. Enough for a Python script; a
-        /// Java program needs some thousands.
+        /// Address space per plug-in process, in MiB. The default suits Python; Java needs thousands.
         memory_max: u64 = "256", range: 16.0..=65_536.0;
-        /// KiB that a plug-in may print in one round, 1 to 1024; with more it is killed. 64 KiB are some five hundred
-        /// samples.
+        /// KiB of output per run above which a plug-in is killed; 64 is about 500 samples.
         output_max: usize = "64", range: 1.0..=PLUGIN_OUTPUT_KIB_MAX as f64;
-        /// The user as whom plug-ins run if the agent is root; one of their own is better than a shared one. An agent
-        /// that isn't root runs them as itself.
+        /// User that runs plug-ins, ideally a dedicated one. Applies only if the agent is root.
         user: String = "nobody";
     }
 
-    /// The way to the BMC.
+    /// BMC access.
     IpmiSettings in "ipmi" {
-        /// How to talk to this node's BMC: ipmitool, and what its own words stand behind, such as `ipmitool -I lanplus
-        /// -H 10.0.0.9 -U monitor -f /etc/ceilometer/bmc-password`. It keeps the agent's privileges.
+        /// Run with the agent's privileges to query the BMC, e.g. `ipmitool -I lanplus -H HOST -U USER -f
+        /// PASSWORD_FILE`.
         command: CommandLine = "ipmitool";
-        /// Seconds that a round with the BMC may take, 0.5 to 600. BMCs are slow: dozens of sensors take seconds. Where
-        /// the source's interval is shorter, that holds.
+        /// Seconds allowed per BMC poll; capped at the polling interval.
         timeout: Duration = "10", range: 0.5..=600.0;
     }
 
-    /// Whether a node resets itself that has lost its storage and every way to report.
+    /// Watchdog reset of a node that can reach neither its storage nor a collector.
     SelfFencingSettings in "self_fencing" {
-        /// The watchdog, such as /dev/watchdog0, by which this node resets itself when it has lost its storage and
-        /// every way to report. The agent opens it then and not before. Default: nothing, so that it never does. Read
-        /// docs/operations.md first.
+        /// Watchdog, such as /dev/watchdog0, armed to reset this node only once storage and all publishers are
+        /// unreachable. Unset disables self-fencing. Read docs/guide/self-fencing.md first.
         watchdog_device: Option<PathBuf>, reload: Restart;
-        /// Seconds without storage and without any way to report, 10 to 86400, after which the watchdog is opened; its
-        /// own timeout comes on top. By default a switch has the time to start anew.
+        /// Seconds of isolation until the watchdog is armed; its own timeout follows. The default outlasts a switch
+        /// reboot.
         reset_after: Duration = "300", range: 10.0..=86_400.0, reload: Restart;
     }
 
     /// Receiving and batching.
     CollectorSettings in "collector" {
-        /// The address to receive samples at; empty switches UDP off, :: takes IPv6 as well.
+        /// UDP listen address; :: includes IPv6, empty disables UDP.
         udp_address: Option<IpAddr> = "0.0.0.0", reload: Restart;
-        /// The port to receive samples at. Ceilometer's own collector has 4952; this pipeline is kept apart from it.
+        /// UDP listen port, distinct from Ceilometer's 4952.
         udp_port: u16 = "4953", reload: Restart;
-        /// Samples written in one transaction at the most, 1 to 10000. Many together cost a database less than half of what few
-        /// cost.
+        /// Maximum samples per transaction. Large batches cost less than half as much per sample.
         batch_size: usize = "5000", range: 1.0..=BATCH_SIZE_MAX as f64;
-        /// Seconds a sample may wait for its batch to fill, 0.001 to 3600. Its state doesn't wait for longer than 0.5
-        /// s, whatever is set here; what waits is lost if the collector dies.
+        /// Seconds to wait for a batch to fill; a crash loses waiting samples. Current state never waits over 0.5
+        /// s.
         batch_timeout: Duration = "0.05", range: 0.001..=3600.0;
-        /// Whether to consume what notifier:// publishers send, beside UDP. auto: if transport_url, rabbit_host or
-        /// rabbit_hosts is set.
+        /// Also consume samples from the broker. auto: if transport_url, rabbit_host or rabbit_hosts is set.
         notifier: ConsumeNotifier = "auto", reload: Restart;
-        /// The topics to consume from the message broker: the queues TOPIC.sample.
+        /// Topics to consume, from the queues TOPIC.sample.
         topics: Vec<String> = "$publisher_notifier.metering_topic", reload: Restart;
-        /// The topics of Nova's notifications to listen to, such as `notifications, versioned_notifications`: what became
-        /// of instances, and which hosts were disabled, is shown among events then. Default: none. See
-        /// docs/operations.md.
+        /// Nova topics, such as `notifications, versioned_notifications`, from which instance changes and disabled
+        /// hosts are recorded as events.
         notification_topics: Vec<String>, reload: Restart;
-        /// Deliveries that the broker may hand out before the first of them is stored and acknowledged, 1 to 10000.
-        /// More of them fill larger transactions, and come twice if the collector dies. Where more than 500 hosts report
-        /// each second by the broker, give it two for each.
+        /// Maximum unacknowledged deliveries. More means larger transactions and more redelivery after a crash.
+        /// Above 500 hosts reporting each second, allow two per host.
         prefetch: u16 = "500", range: 1.0..=PREFETCH_MAX as f64, reload: Restart;
-        /// Where the collector serves /metrics, /healthz and /readyz; empty switches it off. On loopback by default,
-        /// because it asks for no password.
+        /// Address of the collector's unauthenticated /metrics, /healthz and /readyz; empty disables them.
         http_listen: Option<SocketAddr> = "127.0.0.1:9181", reload: Restart;
         and {
-            /// What is asked of messages beside the signature.
+            /// Message authentication beyond the shared signature.
             trust: TrustSettings = TrustSettings::read;
         }
     }
 
-    /// What is asked of messages beside the signature.
+    /// Message authentication beyond the shared signature.
     TrustSettings in "collector" {
-        /// The keys by which hosts prove what they say, as compute-ha key writes them; for its owner alone. As soon as
-        /// it is set, a host speaks for itself alone. See docs/security.md. Default: no file, and whoever knows
-        /// telemetry_secret may say anything about any host.
+        /// Host keys from `compute-ha key`, mode 0600; limits each host to reporting on itself. Unset: anyone with
+        /// telemetry_secret can report on any host.
         host_keys_file: Option<PathBuf>;
-        /// Whether readings without a proof of their host's own key are refused. Set it once every host has a key:
-        /// until then those that have one are held to it anyway.
+        /// Reject readings not authenticated by a host key. Enable once all hosts have keys; those with a key must
+        /// use it regardless.
         require_proof: bool = "false";
-        /// Hosts that may say something about other hosts, where host_keys_file is set: those with polling_namespaces =
-        /// central.
+        /// With host_keys_file, the hosts (central agents) allowed to report on others.
         observers: Vec<String>;
-        /// Further ways by which readings may come: a publisher's URL as pipeline_ha.yaml has it, where its address or
-        /// port is not the one that the collector sees, as behind NAT, a virtual address or a container's published
-        /// port.
+        /// Extra publisher URLs to accept when agents send to another address or port than the collector sees (NAT,
+        /// virtual IP, container).
         accept_paths: Vec<String>;
-        /// Seconds by which a reading's time may differ from the collector's clock and still count as one about now;
-        /// beyond it is stored as history alone, and an agent's life that began so far in the future is refused. 0 to
-        /// 86400, 0 for any time. Agents read it too: set it there as on the collector.
+        /// Maximum clock skew in seconds; 0 disables the check. Readings beyond it become history only; agent
+        /// epochs that far ahead are rejected. Use the same value on agents.
         clock_tolerance: Option<Duration> = "300", range: 0.0..=86_400.0;
     }
 
-    /// Storing and forgetting.
+    /// Database connection and retention.
     DatabaseSettings in "database" {
-        /// The database, as an SQLAlchemy URL: sqlite:////path or mysql+pymysql://user:password@host/database. Several
-        /// hosts, a socket and TLS: see "The database" in docs/options.md. A metering_connection comes before it, as in
-        /// Ceilometer.
+        /// sqlite:////PATH or mysql+pymysql://USER:PASSWORD@HOST/DATABASE; see docs/reference/database.md for
+        /// failover, sockets and TLS. metering_connection takes precedence.
         connection: Secret = "sqlite:///$state_path/ceilometer_ha.sqlite",
-            takes: "an SQLAlchemy URL", rule: database_url, reload: Restart,
+            takes: "SQLAlchemy URL", rule: database_url, reload: Restart,
             deprecated: &[
                 (DEFAULT, "sql_connection"),
                 (DEFAULT, "database_connection"),
                 ("database", "sql_connection"),
                 ("sql", "connection"),
             ];
-        /// A file that holds the value of connection, which then must not be set as well: a file of its own can have
-        /// narrower rights. Default: no file.
+        /// File containing connection; set only one of the two.
         connection_file: Option<PathBuf>, reload: Restart;
-        /// Seconds from one sample in history to the next, of each meter and resource that is read more often. 0 keeps
-        /// every reading. Deciders that count samples were made for 30. Changes of state are noted anyway. Default: 30; 0
-        /// in a database that was taken over from Ceilometer.
+        /// Minimum seconds between stored samples per meter and resource; 0 stores all. State changes are always
+        /// recorded. Default: 30, as fencing tools that count samples expect; 0 in an adopted Ceilometer database.
         history_interval: Option<i64>, range: 0.0..=3600.0;
-        /// Seconds that samples are kept after they were recorded; 0 and less keep them for ever. Should be 480 or
-        /// more: twice the window of 240 s that a decider looks back over. Current state is kept anyway. Default: 604800,
-        /// which is seven days; 0 in a database that was taken over from Ceilometer.
+        /// Seconds to keep samples after recording; 0 or less is forever. Use at least 480, twice the 240 s fencing
+        /// window. Current state never expires. Default: 604800 (7 days); 0 in an adopted Ceilometer database.
         metering_time_to_live: Option<i64>, range: f64::NEG_INFINITY..=i32::MAX as f64,
             deprecated: &[("database", "time_to_live")];
     }
 
     /// Where Gnocchi is, and what it gets.
     GnocchiSettings in "dispatcher_gnocchi" {
-        /// The URL of Gnocchi's API, such as http://controller:8041. Needed with meter_dispatchers = gnocchi.
-        url: String, takes: "a URL of http:// or https://", rule: http_url, reload: Restart;
-        /// The archive policy of new metrics. Where Gnocchi has none of that name, it is made: one point a minute for a week and
-        /// one an hour for a year, as medium has it, which is there from the start.
+        /// Gnocchi endpoint, such as http://controller:8041. Required for the gnocchi dispatcher.
+        url: String, takes: "HTTP(S) URL", rule: http_url, reload: Restart;
+        /// Archive policy for new metrics. If missing, it is created like medium: a point per minute for a week,
+        /// per hour for a year.
         archive_policy: String = "medium", reload: Restart;
-        /// The project whose samples Gnocchi doesn't get: its id, or its name if it is that of [service_credentials].
+        /// Project whose samples are not sent: its ID, or its name if it is the [service_credentials] project.
         filter_project: String = "gnocchi", reload: Restart;
-        /// Whether filter_project is left out.
+        /// Apply filter_project.
         filter_service_activity: bool = "true", reload: Restart;
     }
 
-    /// How Keystone is logged in at, for Gnocchi.
+    /// Keystone credentials, for Gnocchi.
     CredentialSettings in "service_credentials" {
-        /// The URL of Keystone, version 3 of its API. Needed with meter_dispatchers = gnocchi.
-        auth_url: String, takes: "a URL of http:// or https://", rule: http_url, reload: Restart,
+        /// Keystone v3 endpoint. Required for the gnocchi dispatcher.
+        auth_url: String, takes: "HTTP(S) URL", rule: http_url, reload: Restart,
             deprecated: &[("service_credentials", "os_auth_url")];
-        /// The user. One who may make resources and metrics in Gnocchi, such as ceilometer.
+        /// User allowed to create Gnocchi resources and metrics.
         username: String = "ceilometer", reload: Restart,
             deprecated: &[
                 ("service_credentials", "os_username"),
                 ("service_credentials", "user_name"),
             ];
-        /// The user's password.
+        /// User's password.
         password: Secret, reload: Restart, deprecated: &[("service_credentials", "os_password")];
-        /// The id of the user's domain.
+        /// User's domain ID.
         user_domain_id: String = "default", reload: Restart;
-        /// The name of the user's domain, in place of its id.
+        /// Overrides user_domain_id.
         user_domain_name: Option<String>, reload: Restart;
-        /// The project that is logged in to.
+        /// Project to scope to.
         project_name: String = "service", reload: Restart,
             deprecated: &[
                 ("service_credentials", "os_tenant_name"),
                 ("service_credentials", "tenant_name"),
             ];
-        /// The id of the project's domain.
+        /// Project's domain ID.
         project_domain_id: String = "default", reload: Restart;
-        /// The name of the project's domain, in place of its id.
+        /// Overrides project_domain_id.
         project_domain_name: Option<String>, reload: Restart;
-        /// The id of an application credential, in place of user, password and project.
+        /// Application credential to use instead of user, password and project.
         application_credential_id: Option<String>, reload: Restart;
-        /// Its secret.
+        /// Application credential secret.
         application_credential_secret: Secret, reload: Restart;
-        /// A file of certificates (PEM) of which one must have signed those of Keystone and Gnocchi, and no other. Default:
-        /// those that the system trusts.
+        /// PEM CA bundle for Keystone and Gnocchi; replaces the system CAs.
         cafile: Option<PathBuf>, reload: Restart, deprecated: &[("service_credentials", "os_cacert")];
     }
 
     /// The pages and the API of compute-ha serve.
     DashboardSettings in "dashboard" {
-        /// Where compute-ha serve shows the fleet, to browsers and to programs. Beyond loopback it needs a token, and a
-        /// certificate or a proxy that has one. Empty: nowhere.
+        /// Dashboard and API address; empty disables them. Beyond loopback, use a token and TLS, or a proxy.
         http_listen: Option<SocketAddr> = "127.0.0.1:8780", reload: Restart;
-        /// What whoever looks must know: browsers ask for it as a password, with any user; programs send it as
-        /// "Authorization: Bearer TOKEN". Default: none, and everybody on this machine may look.
+        /// Access token: the password (any user name) in browsers, or `Authorization: Bearer TOKEN`. Unset: open to
+        /// all local users.
         token: Option<Secret>, reload: Restart;
-        /// A file that holds the value of token, which then must not be set as well. Default: no file.
+        /// File containing token; set only one of the two.
         token_file: Option<PathBuf>, reload: Restart;
-        /// The certificate with those that vouch for it, in PEM: then only TLS is spoken. A new one holds after a restart.
-        /// Default: none.
+        /// PEM certificate chain; serves HTTPS only. Restart after renewal.
         cert_file: Option<PathBuf>, reload: Restart;
-        /// Its private key, in PEM. Default: in cert_file.
+        /// PEM private key. Default: read from cert_file.
         key_file: Option<PathBuf>, reload: Restart;
-        /// Addresses of proxies that log people in: whoever comes from one of them with a header X-Forwarded-User may look
-        /// without a token.
+        /// Addresses of authenticating proxies, whose requests with X-Forwarded-User need no token.
         proxies: Vec<IpAddr>, reload: Restart;
     }
 
     /// How readings are signed, and where they go.
     PublisherSettings in "publisher" {
-        /// The secret that signs every sample; the same on all hosts. Unset: each host makes one of its own in
-        /// state_path, which serves a single machine only.
+        /// Signs every sample; must match on all hosts. Unset: generated in state_path, for single-machine use
+        /// only.
         telemetry_secret: Option<Secret>,
             deprecated: &[
                 (DEFAULT, "metering_secret"),
@@ -509,93 +465,90 @@ options! {
                 ("publisher_meter", "metering_secret"),
                 ("publisher", "metering_secret"),
             ];
-        /// A file that holds the value of telemetry_secret, which then must not be set as well. Default: no file.
+        /// File containing telemetry_secret; set only one of the two.
         telemetry_secret_file: Option<PathBuf>;
-        /// Whether an empty telemetry_secret, Ceilometer's default or another one that was published is only warned
-        /// about. Everybody can sign with these.
+        /// Only warn about an empty, default or published telemetry_secret, with which anyone can forge samples.
         allow_weak_secret: bool = "false";
-        /// The collectors that a publisher udp:// without a host sends to, as ADDRESS or ADDRESS:PORT, one for each
-        /// network that should carry readings: all of them get every reading. Without a port it is 4953.
+        /// ADDRESS[:PORT] destinations of a bare udp:// publisher, one per network. Each gets every reading.
+        /// Default port: 4953.
         collectors: Vec<String> = "127.0.0.1:4953";
-        /// This host's own key, as compute-ha key issue writes it; for its owner alone. With it readings carry a proof
-        /// that no other host can make. Default: no file, no proof.
+        /// Key from `compute-ha key issue`, mode 0600, that authenticates this host's readings.
         host_key_file: Option<PathBuf>;
     }
 
     /// What notifier:// publishers do.
     NotifierSettings in "publisher_notifier" {
-        /// The topic of notifier:// publishers whose URL names none, and of the collector. The default is the HA
-        /// pipeline's own, so that nothing in normal telemetry delays it; metering is Ceilometer's.
+        /// Default topic of notifier:// publishers and the collector. Separate from Ceilometer's metering, whose
+        /// traffic could delay it.
         metering_topic: String = "metering_ha", reload: Restart,
             deprecated: &[
                 (DEFAULT, "metering_topic"),
                 ("publisher_rpc", "metering_topic"),
                 ("publisher_meter", "metering_topic"),
             ];
-        /// The most that undelivered readings of each notifier:// publisher with policy=queue may take of the disk
-        /// below state_path, in MiB; the oldest go first. They outlive the agent, for 23 hours at most. A reading takes
-        /// some hundred bytes, so the default holds hours of a node. 0: none, only what is in memory is kept.
+        /// MiB under state_path for undelivered readings, per notifier:// publisher with policy=queue; 0 uses
+        /// memory only. Kept across restarts for up to 23 hours, oldest dropped first. The default holds several
+        /// hours.
         spool_max_mb: u64 = "64", range: 0.0..=SPOOL_MB_MAX as f64, reload: Restart;
     }
 
     /// Options of oslo.messaging's RabbitMQ driver.
     RabbitSettings in "oslo_messaging_rabbit" {
-        /// The broker's host.
+        /// Broker host.
         rabbit_host: String = "localhost", reload: Restart, deprecated: &[(DEFAULT, "rabbit_host")];
-        /// The brokers of a cluster, as host:port.
+        /// Cluster members, as host:port.
         rabbit_hosts: Vec<String> = "$rabbit_host:$rabbit_port", reload: Restart,
             deprecated: &[(DEFAULT, "rabbit_hosts")];
-        /// The broker's port.
+        /// Broker port.
         rabbit_port: u16 = "5672", reload: Restart, deprecated: &[(DEFAULT, "rabbit_port")];
-        /// The broker's user.
+        /// Broker user.
         rabbit_userid: String = "guest", reload: Restart, deprecated: &[(DEFAULT, "rabbit_userid")];
-        /// The user's password.
+        /// Broker password.
         rabbit_password: Secret = "guest", reload: Restart,
             deprecated: &[(DEFAULT, "rabbit_password")];
-        /// The broker's virtual host.
+        /// Virtual host.
         rabbit_virtual_host: String = "/", reload: Restart,
             deprecated: &[(DEFAULT, "rabbit_virtual_host")];
-        /// Whether to speak TLS with the broker; its certificate must then be trusted and be of its host.
+        /// Use TLS, verifying the broker's certificate and host name.
         ssl: bool = "false", reload: Restart,
             deprecated: &[
                 ("oslo_messaging_rabbit", "rabbit_use_ssl"),
                 (DEFAULT, "rabbit_use_ssl"),
             ];
-        /// A file of certificates (PEM) of which one must have signed the broker's, and no other. Default: those that
-        /// the system trusts.
+        /// PEM CA bundle; replaces the system CAs.
         ssl_ca_file: Option<PathBuf>, reload: Restart,
             deprecated: &[
                 ("oslo_messaging_rabbit", "kombu_ssl_ca_certs"),
                 (DEFAULT, "kombu_ssl_ca_certs"),
             ];
-        /// A file with our own certificate (PEM), for brokers that ask for one.
+        /// PEM client certificate.
         ssl_cert_file: Option<PathBuf>, reload: Restart,
             deprecated: &[
                 ("oslo_messaging_rabbit", "kombu_ssl_certfile"),
                 (DEFAULT, "kombu_ssl_certfile"),
             ];
-        /// A file with the certificate's key (PEM).
+        /// PEM client key.
         ssl_key_file: Option<PathBuf>, reload: Restart,
             deprecated: &[
                 ("oslo_messaging_rabbit", "kombu_ssl_keyfile"),
                 (DEFAULT, "kombu_ssl_keyfile"),
             ];
-        /// Whether queues ask to be mirrored, as brokers before 3.0 want to be asked.
+        /// Request mirrored queues (RabbitMQ before 3.0).
         rabbit_ha_queues: bool = "false", reload: Restart,
             deprecated: &[(DEFAULT, "rabbit_ha_queues")];
-        /// Whether queues are quorum queues; they are durable then.
+        /// Use quorum queues, which are always durable.
         rabbit_quorum_queue: bool = "false", reload: Restart;
-        /// Whether queues go when nobody uses them any more.
+        /// Delete queues when unused.
         amqp_auto_delete: bool = "false", reload: Restart,
             deprecated: &[(DEFAULT, "amqp_auto_delete")];
-        /// Whether queues outlive the broker.
+        /// Keep queues across broker restarts.
         amqp_durable_queues: bool = "false", reload: Restart,
             deprecated: &[
                 (DEFAULT, "amqp_durable_queues"),
                 ("oslo_messaging_rabbit", "rabbit_durable_queues"),
                 (DEFAULT, "rabbit_durable_queues"),
             ];
-        /// Seconds of silence after which the broker counts as gone; 0 never.
+        /// AMQP heartbeat timeout in seconds; 0 disables it.
         heartbeat_timeout_threshold: u64 = "60", range: 0.0..=i32::MAX as f64, reload: Restart;
     }
 }

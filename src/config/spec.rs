@@ -62,10 +62,8 @@ impl<T> Deref for TypedOption<T> {
 
 /// The type of an option's value.
 pub(super) trait OptionType: Sized {
-    /// What it takes, in the words of docs/options.md.
+    /// The name of the type in the configuration reference.
     const TAKES: &'static str;
-    /// Likewise where the option may also have no value.
-    const TAKES_OR_NOTHING: &'static str = Self::TAKES;
     /// The only words that it takes.
     const WORDS: &'static [&'static str] = &[];
     /// The numbers that it takes.
@@ -214,6 +212,21 @@ impl OptionSpec {
         format!("[{}] {}", self.group, self.name)
     }
 
+    /// Describes the type, range or keywords of the option, for the reference and the manual page.
+    pub fn allowed_values(&self) -> String {
+        let words = self.words.join(", ");
+        let (takes, min, max) = (self.takes, self.range.start(), self.range.end());
+        match self.form {
+            Form::Int | Form::Float if min.is_infinite() => format!("{takes} up to {max}"),
+            Form::Int | Form::Float => format!("{takes}, {min} to {max}"),
+            Form::Multi if words.is_empty() => format!("{takes}; repeatable"),
+            Form::Multi => format!("{words}; repeatable"),
+            _ if words.is_empty() => takes.to_owned(),
+            Form::List => format!("{takes} of {words}"),
+            _ => format!("{takes} {words}"),
+        }
+    }
+
     /// Reads a text in which no `$` is left.
     pub(super) fn read(&self, text: &str, base: &Path) -> Result<Written, Wrong> {
         // A value that begins on the line below its name still has one line.
@@ -262,6 +275,12 @@ macro_rules! options {
                     $($column: $value,)*
                     ..OptionSpec::of::<$type>()
                 });)+
+
+                /// Reads these options from a validated configuration, such as `Loaded::texts`.
+                /// Fields derived from several options are set only in `Loaded::settings`.
+                pub fn from_draft(draft: &$crate::config::Draft) -> Self {
+                    Self::read(&$crate::config::values::Values::read(draft))
+                }
 
                 pub(super) fn read(values: &impl Reader) -> Self {
                     $section {

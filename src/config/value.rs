@@ -62,7 +62,7 @@ pub(super) fn one_of(words: &[&str]) -> String {
 }
 
 impl OptionType for String {
-    const TAKES: &'static str = "text";
+    const TAKES: &'static str = "string";
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
         Ok(text.to_owned())
@@ -74,7 +74,7 @@ impl OptionType for String {
 }
 
 impl OptionType for Secret {
-    const TAKES: &'static str = "text, never shown";
+    const TAKES: &'static str = "secret";
     const FORM: Form = Form::Secret;
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
@@ -91,8 +91,7 @@ impl OptionType for Secret {
 }
 
 impl OptionType for PathBuf {
-    const TAKES: &'static str = "a path";
-    const TAKES_OR_NOTHING: &'static str = "a path, or nothing";
+    const TAKES: &'static str = "path";
     const FORM: Form = Form::Path;
 
     fn parse(text: &str, _: &OptionSpec, base: &Path) -> Result<Self, Wrong> {
@@ -108,7 +107,7 @@ impl OptionType for PathBuf {
 }
 
 impl OptionType for bool {
-    const TAKES: &'static str = "true or false";
+    const TAKES: &'static str = "boolean";
     const FORM: Form = Form::Bool;
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
@@ -130,14 +129,14 @@ pub(super) fn truth(text: &str) -> Option<bool> {
 }
 
 macro_rules! numbers {
-    ($($takes:literal $form:ident: $($type:ident)+;)+) => {$($(
+    ($($takes:literal $expected:literal $form:ident: $($type:ident)+;)+) => {$($(
         impl OptionType for $type {
             const TAKES: &'static str = $takes;
             const RANGE: RangeInclusive<f64> = $type::MIN as f64..=$type::MAX as f64;
             const FORM: Form = Form::$form;
 
             fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
-                number(text, Self::TAKES, &spec.range)
+                number(text, $expected, &spec.range)
             }
 
             fn text(&self) -> String {
@@ -148,8 +147,8 @@ macro_rules! numbers {
 }
 
 numbers! {
-    "a whole number" Int: u16 u64 usize i64;
-    "a number" Float: f64;
+    "integer" "a whole number" Int: u16 u64 usize i64;
+    "number" "a number" Float: f64;
 }
 
 impl OptionType for Duration {
@@ -184,7 +183,7 @@ fn number<T: FromStr>(text: &str, takes: &str, range: &RangeInclusive<f64>) -> R
 }
 
 impl OptionType for IpAddr {
-    const TAKES: &'static str = "an address, or nothing";
+    const TAKES: &'static str = "IP address";
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
         without_brackets(text)
@@ -205,7 +204,7 @@ pub(super) fn without_brackets(text: &str) -> &str {
 }
 
 impl OptionType for SocketAddr {
-    const TAKES: &'static str = "address:port, or nothing";
+    const TAKES: &'static str = "address:port";
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
         text.parse().map_err(|_| {
@@ -239,7 +238,7 @@ impl OptionType for (String, String) {
 }
 
 impl OptionType for Quorum {
-    const TAKES: &'static str = "`any`, `majority`, `all` or a number";
+    const TAKES: &'static str = "any, majority, all or a number";
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
         match text {
@@ -260,7 +259,7 @@ impl OptionType for Quorum {
 
 /// An option that may have no value.
 impl<T: OptionType> OptionType for Option<T> {
-    const TAKES: &'static str = T::TAKES_OR_NOTHING;
+    const TAKES: &'static str = T::TAKES;
     const WORDS: &'static [&'static str] = T::WORDS;
     const RANGE: RangeInclusive<f64> = T::RANGE;
     const FORM: Form = T::FORM;
@@ -284,7 +283,7 @@ impl<T: OptionType> OptionType for Option<T> {
 
 /// A comma list, or what stands on several lines.
 impl<T: OptionType> OptionType for Vec<T> {
-    const TAKES: &'static str = "a comma list";
+    const TAKES: &'static str = "list";
     const WORDS: &'static [&'static str] = T::WORDS;
     const FORM: Form = Form::List;
 
