@@ -1,26 +1,26 @@
 # What the agent polls, how often, and where the readings go.
 #
-# A source names meters and an interval; a sink names receivers. The format is that of
+# A source lists meters and an interval; a sink lists publishers. The format is that of
 # Ceilometer's pipeline.yaml.
 ---
 sources:
-    # Health: what a decider needs within seconds.
+    # Health meters, which fencing decisions need within seconds.
     - name: ha_fast
-      # Seconds; fractions are allowed. A decider that counts samples ("the last six") sees a longer
-      # or shorter stretch of time when this changes: tell it, or leave it alone.
+      # Seconds; fractions are allowed. If a fencing tool counts samples ("the last six"), changing
+      # this changes the time window it covers, so adjust the tool as well.
       interval: 1
       meters:
-          # 1: this node reaches its storage. 0: it does not. No sample: it could not find out.
+          # 1: storage is reachable. 0: unreachable. No sample: unknown.
           - "storage_connectivity"
           # For each gateway: loss_ratio, rtt and status.
           - "storage_gateway.*"
-          # The agent lives, and counts.
+          # Shows that the agent is running.
           - "compute.heartbeat"
-          # 1: libvirt answers. 0: it hangs or is dead.
+          # 1: libvirt responds. 0: it is hung or down.
           - "hypervisor.connectivity"
       sinks:
           - ha_sink
-    # The node's BMC, and pollsters of your own: see [ipmi] and [plugins] in ceilometer_ha.conf.
+    # BMC sensors and custom pollsters: see [ipmi] and [plugins] in ceilometer_ha.conf.
     # - name: ha_bmc
     #   interval: 60
     #   meters:
@@ -30,32 +30,32 @@ sources:
     #   sinks:
     #       - ha_sink
 
-    # Instances: which there are, and in what state. What happens to one between two rounds is told
-    # when it happens, so this interval need not be short.
+    # Instances and their states. State changes are published as they happen, so this interval
+    # can be long.
     - name: ha_slow
       interval: 30
       meters:
           # libvirt's state of each instance, with its reason.
           - "instance.state"
-          # How many instances there are: who has all of a round knows that there are no others.
+          # The instance count, which lets the collector verify that it has the complete list.
           - "instance.round"
-          # Ceilometer's own two, on change and every ten minutes.
+          # Ceilometer's standard meters, sent on change and every ten minutes.
           - "instance"
           - "power.state"
       sinks:
           - ha_sink
 
-    # The nodes, looked at from outside by a controller with polling_namespaces = central and a list
-    # of hosts in [central] hosts_file. 300 hosts on two networks are 1,500 readings a round.
+    # External probes of the nodes, from a controller with polling_namespaces = central and
+    # [central] hosts_file. 300 hosts on two networks produce 1,500 readings per round.
     # - name: ha_outside
     #   interval: 5
     #   meters:
-    #       # 1: the host answers on one of its networks. 0: on none of them. No sample: see
-    #       # pollster.failed, the fault may be the controller's own.
+    #       # 1: the host replies on at least one network. 0: on none. No sample: see
+    #       # pollster.failed; the controller itself may be at fault.
     #       - "host.connectivity"
     #       # For each network of a host: connectivity and status.
     #       - "host_network.*"
-    #   # Hosts that are in no file, or all of them. An IPv6 address stands in brackets.
+    #   # Hosts in addition to, or instead of, hosts_file. Put IPv6 addresses in brackets.
     #   resources:
     #       - icmp://10.0.0.21?host=compute-1&network=management
     #   sinks:
@@ -63,17 +63,17 @@ sources:
 
 sinks:
     - name: ha_sink
-      # Must stay empty: this version has no transformers.
+      # Must be empty: transformers are not supported.
       transformers:
       publishers:
-          # Every collector that [publisher] collectors of ceilometer_ha.conf names. Or one that is named
-          # here, an IPv6 address in brackets.
+          # A bare udp:// sends to all of [publisher] collectors in ceilometer_ha.conf. You can
+          # also give an address here (IPv6 in brackets).
           - udp://
           # - udp://10.20.0.6:4953
           # - udp://[fd00:20::6]:4953
-          # The message broker of [DEFAULT] transport_url, from which a collector takes what it missed.
-          # What the broker doesn't take is kept as the policy says: default tries it max_retry times
-          # (100), queue keeps max_queue_length rounds (1024) until there is a way, drop keeps nothing.
-          # The topic is [publisher_notifier] metering_topic unless ?topic= names one; docs/delivery.md
-          # has the rest.
+          # RabbitMQ at [DEFAULT] transport_url, which queues readings while the collector is down.
+          # If publishing fails, policy=default tries max_retry times (100), policy=queue buffers
+          # max_queue_length rounds (1024) until the broker is back, and policy=drop discards.
+          # ?topic= overrides [publisher_notifier] metering_topic.
+          # See docs/guide/rabbitmq.md.
           # - notifier://?policy=queue&max_queue_length=1024
