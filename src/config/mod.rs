@@ -48,7 +48,7 @@ pub use draft::{Draft, Inputs};
 pub use in_force::{Origin, SetOption};
 pub use options::{
     AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
-    DashboardSettings, DatabaseSettings, Dispatcher, GnocchiSettings, IpmiSettings,
+    DashboardSettings, DatabaseSettings, Dispatcher, GnocchiSettings, IpmiSettings, LegacySettings,
     LibvirtSettings, LogSettings, Namespace, NotifierSettings, PluginSettings, ProcessSettings,
     PublisherSettings, RatioMeaning, Reserved, SelfFencingSettings, Settings, TrustSettings,
 };

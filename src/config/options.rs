@@ -366,6 +366,15 @@ options! {
         clock_tolerance: Option<Duration> = "300", range: 0.0..=86_400.0;
     }
 
+    /// Compatibility with agents of earlier releases.
+    #[non_exhaustive]
+    LegacySettings in "collector" {
+        /// Transitional: accept readings of release 3bc7489 agents, which lack the current MAC, and mark them
+        /// unfit for fencing. Default: only from hosts in a migrated 3bc7489 database, until each first
+        /// authenticates. See docs/guide/upgrade.md.
+        accept_legacy_agents: Option<bool>;
+    }
+
     /// Database connection and retention.
     DatabaseSettings in "database" {
         /// sqlite:////PATH or mysql+pymysql://USER:PASSWORD@HOST/DATABASE; see docs/reference/database.md for
