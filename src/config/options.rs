@@ -214,7 +214,8 @@ options! {
         transport_url: Secret, reload: Restart;
         /// File containing transport_url; set only one of the two.
         transport_url_file: Option<PathBuf>, reload: Restart;
-        /// Topic exchange; the default matches Ceilometer's.
+        /// Topic exchange; the default matches Ceilometer's. With durable, quorum or auto-delete queues,
+        /// ceilometer_ha is used until Ceilometer has created that exchange.
         control_exchange: String = "ceilometer", reload: Restart;
     }
 
@@ -404,6 +405,7 @@ options! {
         url: String, takes: "HTTP(S) URL", rule: http_url, reload: Restart;
         /// Archive policy for new metrics. If missing, it is created like medium: a point per minute for a week,
         /// per hour for a year.
+        /// Meters shared with Ceilometer get its policies if Gnocchi has its resource types.
         archive_policy: String = "medium", reload: Restart;
         /// Project whose samples are not sent: its ID, or its name if it is the [service_credentials] project.
         filter_project: String = "gnocchi", reload: Restart;

@@ -458,13 +458,9 @@ fn every_option_that_can_be_wrong_is_wrong_in_a_fixture() {
         .collect();
     for spec in OPTIONS {
         // Any one line is right for these; a file that is named is tried in tests/quick/config_sources.rs.
-        let takes_all = [
-            "text",
-            "text, never shown",
-            "a comma list",
-            "a path, or nothing",
-        ];
-        if takes_all.contains(&spec.takes) && spec.words.is_empty() {
+        let is_optional_path = spec.form == Form::Path && spec.default.is_empty();
+        let takes_all = ["string", "secret", "list"].contains(&spec.takes) || is_optional_path;
+        if takes_all && spec.words.is_empty() {
             continue;
         }
         let told = all.lines().any(|line| {
