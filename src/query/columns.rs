@@ -1,5 +1,8 @@
-//! Pure. The fields of each kind of answer: their names in Ceilometer's API, which JSON and CSV keep,
-//! and their headings in its client's tables, which have fewer.
+//! The output columns of each history query.
+//!
+//! JSON and CSV use the field names of Ceilometer's API; tables use its client's shorter set.
+//!
+//! Pure: no I/O and no clock.
 
 /// One field of an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

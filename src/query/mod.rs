@@ -1,5 +1,6 @@
-//! Pure. What an operator asks of history, in the words of Ceilometer's own client, and what the
-//! answers look like.
+//! Filters and output formats for history queries, compatible with the `ceilometer` client.
+//!
+//! Pure: no I/O and no clock.
 
 mod columns;
 mod parse;

@@ -1,4 +1,6 @@
-//! Pure. Reads `FIELD OP VALUE; …` as Ceilometer's client does.
+//! Parses the `ceilometer` client's query syntax, `FIELD OP VALUE; …`.
+//!
+//! Pure: no I/O and no clock.
 
 use std::str::FromStr;
 

@@ -1,5 +1,8 @@
-//! Pure. Answers as a table, JSON or CSV, page by page. What comes from the database never controls a
-//! terminal.
+//! Renders query results page by page as a table, JSON or CSV.
+//!
+//! Control characters in stored data never reach the terminal.
+//!
+//! Pure: no I/O and no clock.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! What can go wrong between us and the database, and whether trying again can help.
+//! Storage errors, classified as transient or permanent.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,8 @@
-//! Pure. Metadata as JSON text, character by character as Python's `json.dumps(…, sort_keys=True)`
-//! writes it: the text is hashed, and the hash is compared with that of rows that Ceilometer wrote.
+//! Serializes metadata exactly like Python's `json.dumps(…, sort_keys=True)`.
+//!
+//! The text is hashed, and the hash must match that of rows written by Ceilometer.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

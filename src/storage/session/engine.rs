@@ -1,4 +1,6 @@
-//! Pure. What SQLite on one side, and MySQL and MariaDB on the other, have different words for.
+//! SQL dialect and data format differences between SQLite and MySQL or MariaDB.
+//!
+//! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
 

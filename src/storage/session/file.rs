@@ -1,5 +1,6 @@
-//! Whether a path still leads to the file that was opened by it. Who moves a backup into the place of a database
-//! leaves everybody who has the old one open writing into it, where nobody else reads.
+//! Detects that an open SQLite file has been replaced, for example by a restored backup.
+//!
+//! Without this check a collector would keep writing to the old, unlinked file.
 
 use std::fs;
 use std::io;

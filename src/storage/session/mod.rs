@@ -1,4 +1,4 @@
-//! One connection to a database, whatever its engine: how it is opened, asked, and written to.
+//! A database connection with one interface for SQLite, MySQL and MariaDB.
 
 mod engine;
 mod file;

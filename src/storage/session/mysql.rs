@@ -1,8 +1,8 @@
-//! MySQL and MariaDB: one or several servers, of which one is written to at a time.
+//! MySQL and MariaDB connections, with failover between the configured servers.
 //!
-//! Collectors take turns: whoever writes first locks the one row of `ha_writer`. So two of them never
-//! deadlock, never make a row of `resource` twice, and each learns by that row whether the other has
-//! written since.
+//! Every write transaction first locks the single row of `ha_writer`. This serializes collectors,
+//! which prevents deadlocks and duplicate `resource` rows, and shows each collector whether another
+//! has written since its last transaction.
 
 use std::future::Future;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};

@@ -1,4 +1,4 @@
-//! SQLite: a file, one writer at a time, readers that nobody waits for.
+//! SQLite connections: one writer at a time, with readers that do not block it.
 
 use std::io::ErrorKind;
 use std::path::Path;

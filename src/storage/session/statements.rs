@@ -1,4 +1,6 @@
-//! Pure. Texts of statements about many rows, a bounded number in each.
+//! Builds multi-row SQL statements of bounded size.
+//!
+//! Pure: no I/O and no clock.
 
 use std::iter;
 
@@ -304,7 +306,7 @@ mod tests {
     /// However many there are: the rows of each are looked up, and nothing is gone through for each.
     #[tokio::test]
     async fn what_is_changed_is_found_by_its_key() {
-        use crate::storage::present::{CONFIRM, SAMPLE};
+        use crate::storage::write::state::{CONFIRM, SAMPLE};
         use sqlx::{AssertSqlSafe, Connection, Row, raw_sql};
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await

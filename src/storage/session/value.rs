@@ -1,4 +1,4 @@
-//! Values on their way into a statement, and the columns of the rows that come out.
+//! Converts Rust values to statement parameters, and result columns to Rust values.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -297,7 +297,9 @@ on_each_engine! {
 async fn a_database_that_was_taken_over_loses_nothing_until_somebody_says_so() {
     let scratch = Scratch::sqlite();
     scratch
-        .run(include_str!("../../../src/storage/sql/ceilometer_sqlite.sql"))
+        .run(include_str!(
+            "../../../src/storage/sql/ceilometer_sqlite.sql"
+        ))
         .await;
     scratch
         .run("INSERT INTO migrate_version VALUES ('ceilometer', '', 45)")

@@ -1,0 +1,68 @@
+//! Database maintenance: expires old data, removes hosts and manages quarantined messages.
+
+pub(super) mod hosts;
+mod quarantine;
+pub(super) mod retention;
+
+use self::hosts::{ForgetOptions, Forgetting, Resetting};
+use self::retention::{Expired, Sweep};
+use super::database::{Database, with_reader, with_writer};
+use super::error::StoreError;
+use crate::model::{Quarantined, QuarantinedMessage};
+
+impl Database {
+    /// Runs the next step of a retention pass and returns what it deleted.
+    ///
+    /// Steps are short and atomic, so a failed one can be retried or abandoned. Callers should
+    /// pause between steps to let other writers in.
+    pub async fn sweep(&self, sweep: &mut Sweep) -> Result<Expired, StoreError> {
+        if sweep.is_over() {
+            return Ok(Expired::default());
+        }
+        let step = with_reader!(self, |session| retention::look(session, sweep))?;
+        let next = step.next.clone();
+        let deleted = match sweep.is_dry || step.is_empty() {
+            true => step.found,
+            false => with_writer!(self, false, |transaction| transaction.delete(step))?,
+        };
+        *sweep = next;
+        Ok(deleted)
+    }
+
+    /// Removes a host's current state. Its history and deduplication records are kept.
+    pub async fn forget(
+        &self,
+        host: &str,
+        options: ForgetOptions,
+    ) -> Result<Forgetting, StoreError> {
+        let ForgetOptions { force, dry_run } = options;
+        with_writer!(self, dry_run, |transaction| transaction
+            .forget_host(host, force))
+    }
+
+    /// Makes a host's limit recently seen agent epoch the current one, even if a higher epoch
+    /// exists.
+    pub async fn reset_identity(&self, host: &str, dry_run: bool) -> Result<Resetting, StoreError> {
+        with_writer!(self, dry_run, |transaction| transaction
+            .reset_identity(host))
+    }
+
+    /// Lists quarantined messages, newest first.
+    pub async fn quarantined(&self) -> Result<Vec<Quarantined>, StoreError> {
+        with_reader!(self, |session| quarantine::list(session))
+    }
+
+    /// One quarantined message, or `None` if the ID is unknown.
+    pub async fn quarantined_message(
+        &self,
+        id: i64,
+    ) -> Result<Option<QuarantinedMessage>, StoreError> {
+        with_reader!(self, |session| quarantine::show(session, id))
+    }
+
+    /// Deletes the given quarantined messages, or all of them; returns the IDs deleted.
+    pub async fn purge_quarantine(&self, ids: Option<Vec<i64>>) -> Result<Vec<i64>, StoreError> {
+        let ids = ids.as_deref();
+        with_writer!(self, false, |transaction| transaction.purge_quarantine(ids))
+    }
+}

@@ -1,0 +1,59 @@
+//! Lists, shows and purges quarantined messages.
+
+use crate::model::{Quarantined, QuarantinedMessage, UtcTime};
+use crate::storage::error::StoreError;
+use crate::storage::session::{DbSession, FromRow, SqlRow, values};
+use crate::storage::write::transaction::Transaction;
+
+impl FromRow for Quarantined {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Quarantined {
+            id: row.read()?,
+            at: UtcTime::from_unix_micros(row.read()?),
+            age_seconds: row.read()?,
+            reason: row.read()?,
+            detail: row.read()?,
+            observer: row.read()?,
+            meter: row.read()?,
+            resource_id: row.read()?,
+            message_id: row.read()?,
+        })
+    }
+}
+
+/// Those that are kept aside, the newest first.
+pub(crate) async fn list(session: &mut DbSession) -> Result<Vec<Quarantined>, StoreError> {
+    let text = "SELECT id, quarantined_at, (now - quarantined_at) / 1e6, reason, detail, observer, meter, \
+         resource_id, message_id FROM ha_quarantine CROSS JOIN ha_clock ORDER BY id DESC";
+    session.ask("reading the quarantine", text, vec![]).await
+}
+
+/// One of them with its message; None if there is none of that id.
+pub(crate) async fn show(
+    session: &mut DbSession,
+    id: i64,
+) -> Result<Option<QuarantinedMessage>, StoreError> {
+    let about = list(session).await?.into_iter().find(|row| row.id == id);
+    let text = "SELECT message FROM ha_quarantine WHERE id = ?";
+    let ask = session.ask("reading a quarantined message", text, values![id]);
+    let found: Vec<String> = ask.await?;
+    let message = about.zip(found.into_iter().next());
+    Ok(message.map(|(about, message)| QuarantinedMessage { about, message }))
+}
+
+impl Transaction {
+    /// Forgets these, or all of them; returns the ids that there were.
+    pub(crate) async fn purge_quarantine(
+        &mut self,
+        ids: Option<&[i64]>,
+    ) -> Result<Vec<i64>, StoreError> {
+        let operation = "purging the quarantine";
+        let text = "SELECT id FROM ha_quarantine ORDER BY id";
+        let mut purged: Vec<i64> = self.session.ask(operation, text, vec![]).await?;
+        purged.retain(|id| ids.is_none_or(|ids| ids.contains(id)));
+        let text = "DELETE FROM ha_quarantine WHERE id IN (*)";
+        self.session.run_for(operation, text, &purged).await?;
+        self.memory.knows_quarantine = false;
+        Ok(purged)
+    }
+}

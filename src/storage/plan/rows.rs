@@ -1,0 +1,610 @@
+//! Validates a received message and converts it to table rows.
+//!
+//! `meter`, `resource`, `sample` and `metadata_*` are filled as Ceilometer's collector would.
+//!
+//! Pure: no I/O and no clock.
+
+use std::hash::{BuildHasher as _, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use md5::{Digest, Md5};
+
+use crate::model::{
+    INTERVAL, Received, ReceivedMeter, Standing, UtcTime, Value, believed_for, closed_list,
+    declared_interval,
+};
+use crate::storage::json::{self, NonFinite};
+use crate::storage::session::{Engine, SqlValue};
+
+/// How deep metadata may nest. Real ones are two or three deep; deeper than this is a sender gone
+/// wrong, and its message is refused rather than walked.
+pub(crate) const MAX_METADATA_DEPTH: usize = 32;
+
+/// How many values the metadata of one message may hold, since each becomes a row. A Nova instance
+/// has about fifty. A message with more is refused.
+pub(crate) const MAX_METADATA_VALUES: usize = 4096;
+
+/// How long the metadata of one message may be as JSON, in bytes: what MySQL's TEXT holds. SQLite would
+/// hold more, but what is refused by one engine is refused by all. A longer message is refused.
+const MAX_METADATA_BYTES: usize = 65_535;
+
+/// The width of Ceilometer's VARCHAR columns, in characters. A longer text would be cut, refused
+/// or kept by the engine's mood, so the message is refused.
+pub(crate) const MAX_TEXT: usize = 255;
+/// The width of `sample.message_id`.
+pub(crate) const MAX_MESSAGE_ID: usize = 128;
+/// The width of `sample.message_signature`.
+const MAX_SIGNATURE: usize = 64;
+
+/// 0001-01-01T00:00:00, the first moment that a DATETIME can hold.
+const FIRST_MICROS: i64 = -62_135_596_800_000_000;
+/// 9999-12-31T23:59:59.999999, the last one.
+const LAST_MICROS: i64 = 253_402_300_799_999_999;
+
+closed_list! {
+    /// Why one message could not be stored. It costs itself alone, never its batch.
+    pub RowRefusal {
+        /// An epoch or a sequence number above what a BIGINT holds.
+        OrderOutOfRange = "order_out_of_range", "its epoch or sequence number does not fit a BIGINT";
+        /// A numbered reading without a volume can't be a state.
+        VolumeMissing = "volume_missing", "it is numbered but has no volume";
+        /// A volume that is NaN or infinite can't be a state, and MySQL can't hold it at all.
+        VolumeNotFinite = "volume_not_finite", "its volume is NaN or infinite, which no state and not every engine can hold";
+        /// A numbered reading without a time can't be a state.
+        TimestampMissing = "timestamp_missing", "it is numbered but has no timestamp";
+        /// A time that no calendar of a database has.
+        TimestampOutOfRange = "timestamp_out_of_range", "its timestamp lies outside the years 1 to 9999";
+        /// A name, an id or a signature longer than its column.
+        TextTooLong = "text_too_long", "a name, an id or the signature is longer than its column";
+        /// An integer in the metadata above what a BIGINT holds.
+        MetadataOutOfRange = "metadata_out_of_range", "an integer in its metadata does not fit a BIGINT";
+        /// A number in the metadata that is NaN or infinite, for which MySQL has no room.
+        MetadataNotFinite = "metadata_not_finite", "a number in its metadata is NaN or infinite, which the database can't hold";
+        /// A key of the metadata, with those above it, is longer than its column.
+        MetadataKeyTooLong = "metadata_key_too_long", "a key of its metadata, with those that it lies in, is longer than its column";
+        /// Metadata nested too deep.
+        MetadataTooDeep = "metadata_too_deep", "its metadata nest too deep";
+        /// Metadata with too many values, or too long as text.
+        MetadataTooLarge = "metadata_too_large", "its metadata hold too many values or too much text";
+        /// It belongs to a life of its observer so long ago that what was seen of it is forgotten.
+        EpochForgotten = "epoch_forgotten", "its observer has started too often since to tell it from a duplicate";
+        /// A sample of a plain Ceilometer sender, and a host that has an agent of ours. It enters no table, not even the quarantine.
+        AboutProvenHost = "about_proven_host", "it is a plain sample, and about a host that proves what it says";
+        /// It passed every check of ours, and the database's engine refuses it all the same.
+        DatabaseRefused = "database_refused", "the database refuses what is in it";
+    }
+}
+
+/// One message, ready for the tables.
+#[derive(Debug)]
+pub(crate) struct Row<'a> {
+    /// Its place in the batch.
+    pub(crate) index: usize,
+    /// The message.
+    pub(crate) received: &'a Received,
+    /// What makes it one of ours; None for a plain Ceilometer sender's.
+    pub(crate) ours: Option<AgentReading<'a>>,
+    /// Why it moves no state, if it is one of ours and mayn't.
+    pub(crate) held_back: Option<HeldBack>,
+}
+
+impl<'a> Row<'a> {
+    /// What makes it one of ours, if it may move a state.
+    pub(crate) fn live(&self) -> Option<AgentReading<'a>> {
+        self.ours.filter(|_| self.held_back.is_none())
+    }
+
+    /// The cluster that it says it belongs to, if that fits its column.
+    pub(crate) fn cluster(&self) -> Option<&'a str> {
+        let cluster = entry(&self.received.metadata, "cluster")?.as_str()?;
+        (!cluster.is_empty() && is_within(cluster, MAX_TEXT)).then_some(cluster)
+    }
+}
+
+closed_list! {
+    /// Why a reading is history alone, however new it is.
+    pub HeldBack {
+        /// It waited somewhere for nobody knows how long.
+        Backlog = "backlog";
+        /// Its time is too long ago.
+        Ancient = "ancient";
+        /// Its time is too far ahead.
+        Future = "future";
+        /// It is of a life of its observer that an operator ended.
+        Retired = "retired";
+    }
+}
+
+impl HeldBack {
+    fn of(standing: Standing) -> Option<Self> {
+        match standing {
+            Standing::Live => None,
+            Standing::Backlog => Some(HeldBack::Backlog),
+            Standing::Ancient => Some(HeldBack::Ancient),
+            Standing::Future => Some(HeldBack::Future),
+        }
+    }
+}
+
+/// The rows of messages; by index among these, it is told what can't be one.
+pub(crate) fn rows_of<'a>(
+    messages: &[&'a Received],
+    refused: &mut Vec<(usize, RowRefusal)>,
+) -> Vec<Row<'a>> {
+    let rows = messages.iter().enumerate().filter_map(|(index, received)| {
+        let row = check(received).and_then(|()| row_of(index, received));
+        row.map_err(|refusal| refused.push((index, refusal))).ok()
+    });
+    rows.collect()
+}
+
+/// The rows of readings of which only states are stored. What moves none has no row.
+pub(crate) fn states_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
+    let rows = readings.iter().enumerate().filter_map(|(index, received)| {
+        check(received).ok()?;
+        let row = row_of(index, received).ok()?;
+        row.live().map(|_| row)
+    });
+    rows.collect()
+}
+
+/// The part of a message that state is made of, checked to be storable.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct AgentReading<'a> {
+    /// Who saw it.
+    pub(crate) observer: &'a str,
+    /// Which life of the observer, and which reading of that life.
+    pub(crate) order: ReadingOrder,
+    /// The volume, finite.
+    pub(crate) volume: f64,
+    /// When, by the observer's clock.
+    pub(crate) observed_at: UtcTime,
+    /// When it arrived, by the database's clock, less what it is known to have waited on its way; unix
+    /// microseconds. Known once the database has been asked for the time.
+    pub(crate) received_at: i64,
+    /// How long it is until the next one, if it says so, in microseconds.
+    pub(crate) interval: Option<i64>,
+    /// For how long it is believed, in microseconds.
+    pub(crate) believed_for: i64,
+}
+
+/// A place in an observer's order, as BIGINTs hold it: never negative.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ReadingOrder {
+    /// Which life of the observer.
+    pub(crate) epoch: i64,
+    /// Which reading of that life.
+    pub(crate) seq: i64,
+}
+
+/// What makes a row of `resource` distinct.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ResourceKey {
+    /// `resource_id`, the sender's.
+    pub(crate) resource_id: String,
+    /// `user_id`.
+    pub(crate) user_id: Option<String>,
+    /// `project_id`.
+    pub(crate) project_id: Option<String>,
+    /// `source_id`.
+    pub(crate) source: String,
+    /// MD5 of the metadata's text.
+    pub(crate) metadata_md5: [u8; 16],
+}
+
+impl ResourceKey {
+    /// `resource.metadata_hash`.
+    pub(crate) fn metadata_hash(&self) -> String {
+        format!("{:032x}", u128::from_be_bytes(self.metadata_md5))
+    }
+}
+
+/// The message that a row of `resource` is made of, to be hashed. Two whose metadata come in another order differ here,
+/// and have the same row.
+pub(crate) struct ResourceOf<'a>(pub(crate) &'a Received);
+
+impl Hash for ResourceOf<'_> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Received {
+            source,
+            resource_id,
+            user_id,
+            project_id,
+            metadata,
+            ..
+        } = self.0;
+        (source, resource_id, user_id, project_id).hash(hasher);
+        hash(metadata, hasher);
+    }
+}
+
+/// Takes out what an engine that has no NaN and no infinity can't hold.
+pub(crate) fn retain_finite(rows: &mut Vec<Row<'_>>, refused: &mut Vec<(usize, RowRefusal)>) {
+    rows.retain(|row| {
+        let refusal = if row.received.volume.is_some_and(|it| !it.is_finite()) {
+            RowRefusal::VolumeNotFinite
+        } else if !is_finite(&row.received.metadata) {
+            RowRefusal::MetadataNotFinite
+        } else {
+            return true;
+        };
+        refused.push((row.index, refusal));
+        false
+    });
+}
+
+/// Spreads metadata over the `metadata_*` tables, sorted by key at each level: table, `meta_key`, value. A key is `a.b`
+/// in a map and `c[0]` in a list. Two paths that read the same, as `{"a.b": 1, "a": {"b": 2}}` has them, are both
+/// given; the tables keep the first.
+pub(crate) fn flatten(metadata: &Value, engine: Engine) -> Vec<(&'static str, String, SqlValue)> {
+    let mut rows = Vec::new();
+    // What is no map has no keys: it stands in `resource` alone, as with the original.
+    if metadata.as_map().is_some() {
+        flatten_value("", metadata, engine, &mut rows);
+    }
+    rows
+}
+
+fn row_of(index: usize, received: &Received) -> Result<Row<'_>, RowRefusal> {
+    Ok(Row {
+        index,
+        received,
+        ours: ours_of(received)?,
+        held_back: HeldBack::of(received.evidence.standing),
+    })
+}
+
+/// The row of `resource` that a message needs, and its `resource_metadata`; None where the sender's was Python's None.
+pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>) {
+    let metadata = json::write(&received.metadata, NonFinite::AsPython);
+    let key = ResourceKey {
+        resource_id: received.resource_id.clone(),
+        user_id: received.user_id.clone(),
+        project_id: received.project_id.clone(),
+        source: received.source.clone(),
+        metadata_md5: Md5::digest(&metadata).into(),
+    };
+    (
+        key,
+        (*received.metadata != Value::Null).then(|| metadata.into()),
+    )
+}
+
+fn ours_of(received: &Received) -> Result<Option<AgentReading<'_>>, RowRefusal> {
+    let Some(identity) = &received.identity else {
+        return Ok(None);
+    };
+    let bigint = |number: u64| i64::try_from(number).map_err(|_| RowRefusal::OrderOutOfRange);
+    let volume = received.volume.ok_or(RowRefusal::VolumeMissing)?;
+    if !volume.is_finite() {
+        return Err(RowRefusal::VolumeNotFinite);
+    }
+    let declared = entry(&received.metadata, INTERVAL).and_then(declared_interval);
+    let interval = declared.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
+    Ok(Some(AgentReading {
+        observer: &identity.observer,
+        order: ReadingOrder {
+            epoch: bigint(identity.epoch)?,
+            seq: bigint(identity.seq)?,
+        },
+        volume,
+        observed_at: received.timestamp.ok_or(RowRefusal::TimestampMissing)?,
+        received_at: 0,
+        interval: interval.map(micros),
+        believed_for: micros(believed_for(declared)),
+    }))
+}
+
+/// The value of a key of metadata.
+fn entry<'v>(metadata: &'v Value, key: &str) -> Option<&'v Value> {
+    let mut entries = metadata.as_map()?.iter();
+    entries
+        .find(|(known, _)| known == key)
+        .map(|(_, value)| value)
+}
+
+/// Checks what every table needs.
+fn check(received: &Received) -> Result<(), RowRefusal> {
+    check_texts(received)?;
+    let calendar = FIRST_MICROS..=LAST_MICROS;
+    let at = received.timestamp.map(UtcTime::unix_micros);
+    if at.is_some_and(|at| !calendar.contains(&at)) {
+        return Err(RowRefusal::TimestampOutOfRange);
+    }
+    let mut values_left = MAX_METADATA_VALUES;
+    check_value(&received.metadata, 0, MAX_METADATA_DEPTH, &mut values_left)?;
+    let is_too_long = json::length_max(&received.metadata) > MAX_METADATA_BYTES
+        && json::write(&received.metadata, NonFinite::AsPython).len() > MAX_METADATA_BYTES;
+    match is_too_long {
+        true => Err(RowRefusal::MetadataTooLarge),
+        false => Ok(()),
+    }
+}
+
+fn check_texts(received: &Received) -> Result<(), RowRefusal> {
+    let Received {
+        identity,
+        path,
+        evidence: _,
+        arrived_at: _,
+        message_id,
+        signature,
+        source,
+        meter: ReceivedMeter { name, kind, unit },
+        volume: _,
+        resource_id,
+        user_id,
+        project_id,
+        timestamp: _,
+        metadata: _,
+    } = received;
+    let required = [source, name, resource_id].into_iter();
+    let optional = [path, kind, unit, user_id, project_id]
+        .into_iter()
+        .flatten();
+    let observer = identity.iter().map(|identity| &identity.observer);
+    let fits = required
+        .chain(optional)
+        .chain(observer)
+        .all(|text| is_within(text, MAX_TEXT))
+        && is_within(message_id, MAX_MESSAGE_ID)
+        && is_within(signature, MAX_SIGNATURE);
+    if fits {
+        Ok(())
+    } else {
+        Err(RowRefusal::TextTooLong)
+    }
+}
+
+fn is_within(text: &str, characters: usize) -> bool {
+    text.len() <= characters || text.chars().nth(characters).is_none()
+}
+
+/// Checks a value of metadata whose `meta_key` has so many characters.
+fn check_value(
+    value: &Value,
+    key: usize,
+    depth: usize,
+    values_left: &mut usize,
+) -> Result<(), RowRefusal> {
+    let left = values_left.checked_sub(1);
+    *values_left = left.ok_or(RowRefusal::MetadataTooLarge)?;
+    let below = depth.checked_sub(1).ok_or(RowRefusal::MetadataTooDeep);
+    match value {
+        Value::Map(entries) => {
+            let below = below?;
+            let key = key + usize::from(key > 0);
+            entries.iter().try_for_each(|(name, value)| {
+                check_value(value, key + name.chars().count(), below, values_left)
+            })
+        }
+        Value::List(items) => {
+            let below = below?;
+            let digits = items.len().saturating_sub(1).to_string().len();
+            let key = key + digits + "[]".len();
+            let mut items = items.iter();
+            items.try_for_each(|item| check_value(item, key, below, values_left))
+        }
+        _ if key > MAX_TEXT => Err(RowRefusal::MetadataKeyTooLong),
+        Value::Int(number) if i64::try_from(*number).is_err() => {
+            Err(RowRefusal::MetadataOutOfRange)
+        }
+        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => Ok(()),
+    }
+}
+
+/// A hash of all that a state's row says beside its value, its place and its times.
+pub(crate) fn tags(received: &Received) -> u64 {
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+    received.evidence.proof.hash(&mut hasher);
+    hash(&received.metadata, &mut hasher);
+    hasher.finish()
+}
+
+fn hash(value: &Value, hasher: &mut impl Hasher) {
+    std::mem::discriminant(value).hash(hasher);
+    match value {
+        Value::Null => {}
+        Value::Bool(truth) => truth.hash(hasher),
+        Value::Int(number) => number.hash(hasher),
+        Value::Float(number) => number.to_bits().hash(hasher),
+        Value::Text(text) => text.hash(hasher),
+        Value::List(items) => {
+            items.len().hash(hasher);
+            items.iter().for_each(|item| hash(item, hasher));
+        }
+        Value::Map(entries) => {
+            entries.len().hash(hasher);
+            entries.iter().for_each(|(key, value)| {
+                key.hash(hasher);
+                hash(value, hasher);
+            });
+        }
+    }
+}
+
+/// Whether no number in it is NaN or infinite.
+pub(crate) fn is_finite(value: &Value) -> bool {
+    match value {
+        Value::Float(number) => number.is_finite(),
+        Value::List(items) => items.iter().all(is_finite),
+        Value::Map(entries) => entries.iter().all(|(_, value)| is_finite(value)),
+        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Text(_) => true,
+    }
+}
+
+fn flatten_value(
+    key: &str,
+    value: &Value,
+    engine: Engine,
+    rows: &mut Vec<(&'static str, String, SqlValue)>,
+) {
+    let (table, value) = match value {
+        Value::Map(entries) => {
+            for (name, value) in json::sorted(entries) {
+                let dot = if key.is_empty() { "" } else { "." };
+                flatten_value(&format!("{key}{dot}{name}"), value, engine, rows);
+            }
+            return;
+        }
+        Value::List(items) => {
+            for (index, item) in items.iter().enumerate() {
+                flatten_value(&format!("{key}[{index}]"), item, engine, rows);
+            }
+            return;
+        }
+        Value::Null => ("metadata_text", SqlValue::Null),
+        Value::Text(text) => ("metadata_text", engine.text(text).into()),
+        Value::Bool(truth) => ("metadata_bool", (*truth).into()),
+        Value::Float(number) => ("metadata_float", (*number).into()),
+        // One that is out of range was refused before.
+        Value::Int(number) => ("metadata_int", i64::try_from(*number).ok().into()),
+    };
+    rows.push((table, engine.text(key).into_owned(), value));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Identity;
+
+    fn reading() -> Received {
+        Received {
+            identity: Some(Identity {
+                observer: "node-1".into(),
+                epoch: 1,
+                seq: 1,
+            }),
+            path: Some("udp://192.0.2.1:4953".into()),
+            evidence: crate::model::Evidence::default(),
+            arrived_at: None,
+            message_id: "m-1".into(),
+            signature: "0".repeat(64),
+            source: "openstack".into(),
+            meter: ReceivedMeter {
+                name: "storage_connectivity".into(),
+                kind: Some("gauge".into()),
+                unit: Some(String::new()),
+            },
+            volume: Some(1.0),
+            resource_id: "node-1".into(),
+            user_id: None,
+            project_id: None,
+            timestamp: Some(UtcTime::from_unix_micros(1_462_330_921_123_456)),
+            metadata: Value::Map(vec![]).into(),
+        }
+    }
+
+    fn taken(received: &Received) -> Result<(), RowRefusal> {
+        check(received)?;
+        row_of(0, received).map(|_| ())
+    }
+
+    fn nested(levels: usize) -> Value {
+        (0..levels).fold(Value::Null, |inner, level| {
+            if level % 2 == 0 {
+                Value::List(vec![inner])
+            } else {
+                Value::Map(vec![("k".into(), inner)])
+            }
+        })
+    }
+
+    #[test]
+    fn each_refusal_has_its_cause() {
+        type Spoil = fn(&mut Received);
+        let causes: [(RowRefusal, Spoil); 15] = [
+            (RowRefusal::OrderOutOfRange, |r| {
+                r.identity.as_mut().unwrap().epoch = 1 << 63;
+            }),
+            (RowRefusal::OrderOutOfRange, |r| {
+                r.identity.as_mut().unwrap().seq = u64::MAX;
+            }),
+            (RowRefusal::VolumeMissing, |r| r.volume = None),
+            (RowRefusal::VolumeNotFinite, |r| r.volume = Some(f64::NAN)),
+            (RowRefusal::VolumeNotFinite, |r| {
+                r.volume = Some(f64::INFINITY);
+            }),
+            (RowRefusal::TimestampMissing, |r| r.timestamp = None),
+            (RowRefusal::TimestampOutOfRange, |r| {
+                r.timestamp = Some(UtcTime::from_unix_micros(LAST_MICROS + 1));
+            }),
+            (RowRefusal::TextTooLong, |r| r.resource_id = "ż".repeat(256)),
+            (RowRefusal::TextTooLong, |r| r.signature.push('0')),
+            (RowRefusal::MetadataOutOfRange, |r| {
+                r.metadata =
+                    Value::Map(vec![("k".into(), Value::List(vec![Value::Int(1 << 63)]))]).into();
+            }),
+            (RowRefusal::MetadataKeyTooLong, |r| {
+                r.metadata = Value::Map(vec![("k".repeat(256), Value::Null)]).into();
+            }),
+            (RowRefusal::MetadataKeyTooLong, |r| {
+                let list = Value::List(vec![Value::Null; 11]);
+                let map = Value::Map(vec![("ż".repeat(126), list)]);
+                r.metadata = Value::Map(vec![("k".repeat(125), map)]).into();
+            }),
+            (RowRefusal::MetadataTooLarge, |r| {
+                let text = "x".repeat(MAX_METADATA_BYTES);
+                r.metadata = Value::Map(vec![("k".into(), Value::Text(text))]).into();
+            }),
+            (RowRefusal::MetadataTooDeep, |r| {
+                r.metadata = Value::Map(vec![("k".into(), nested(MAX_METADATA_DEPTH))]).into();
+            }),
+            (RowRefusal::MetadataTooLarge, |r| {
+                r.metadata = Value::Map(vec![(
+                    "k".into(),
+                    Value::List(vec![Value::Null; MAX_METADATA_VALUES]),
+                )])
+                .into();
+            }),
+        ];
+        assert!(taken(&reading()).is_ok());
+        for (refusal, spoil) in causes {
+            let mut spoiled = reading();
+            spoil(&mut spoiled);
+            assert_eq!(taken(&spoiled), Err(refusal), "{}", refusal.words());
+        }
+    }
+
+    #[test]
+    fn the_widest_that_fit_are_taken() {
+        let mut widest = reading();
+        widest.resource_id = "ż".repeat(255);
+        widest.timestamp = Some(UtcTime::from_unix_micros(LAST_MICROS));
+        widest.identity.as_mut().unwrap().seq = i64::MAX.unsigned_abs();
+        widest.metadata = Value::Map(vec![("k".into(), nested(MAX_METADATA_DEPTH - 1))]).into();
+        assert!(taken(&widest).is_ok());
+    }
+
+    #[test]
+    fn an_old_sender_may_leave_things_out_or_say_infinity() {
+        for volume in [None, Some(f64::NAN), Some(f64::INFINITY)] {
+            let old = Received {
+                identity: None,
+                volume,
+                timestamp: None,
+                ..reading()
+            };
+            assert!(taken(&old).is_ok(), "{volume:?}");
+        }
+    }
+
+    #[test]
+    fn an_empty_key_is_no_base() {
+        // Ceilometer's `dict_to_keyval` joins with a dot only where there is something to join to.
+        let inner = Value::Map(vec![("a".into(), Value::Int(1))]);
+        assert_eq!(
+            flatten(&Value::Map(vec![(String::new(), inner)]), Engine::Sqlite),
+            [("metadata_int", "a".to_owned(), SqlValue::Int(1))]
+        );
+    }
+
+    #[test]
+    fn refusals_have_distinct_names() {
+        let names: std::collections::BTreeSet<_> =
+            RowRefusal::ALL.iter().map(|r| r.as_str()).collect();
+        assert_eq!(names.len(), RowRefusal::ALL.len());
+    }
+}

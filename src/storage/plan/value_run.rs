@@ -1,0 +1,176 @@
+//! Tracks since when, and for how many consecutive readings, a state has had its value.
+//!
+//! The result is a lower bound. A reading that arrives in order extends or restarts the run; a late
+//! one can only shorten it. The run also restarts after readings were overdue.
+//!
+//! Pure: no I/O and no clock.
+
+use super::rows::{AgentReading, ReadingOrder};
+
+/// The newest reading of a state, and for how long its value has held.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct ValueRun {
+    /// The newest reading.
+    pub(crate) order: ReadingOrder,
+    /// Its value.
+    pub(crate) volume: f64,
+    /// When it was seen, by the database's clock.
+    pub(crate) received_at: i64,
+    /// When the first reading with this value was seen, by the database's clock.
+    pub(crate) since: i64,
+    /// The place of that one.
+    pub(crate) began: ReadingOrder,
+    /// How many readings there were.
+    pub(crate) rounds: i64,
+}
+
+impl ValueRun {
+    /// One that begins with this reading.
+    pub(crate) fn of(first: &AgentReading<'_>) -> Self {
+        ValueRun {
+            order: first.order,
+            volume: first.volume,
+            received_at: first.received_at,
+            since: first.received_at,
+            began: first.order,
+            rounds: 1,
+        }
+    }
+
+    /// After a newer reading.
+    pub(crate) fn after(self, next: &AgentReading<'_>) -> Self {
+        if self.says_otherwise(next) || self.is_overdue(next) {
+            return ValueRun::of(next);
+        }
+        ValueRun {
+            order: next.order,
+            received_at: next.received_at,
+            // Nothing holds since a moment that is still to come, where the database's clock was set back.
+            since: self.since.min(next.received_at),
+            rounds: self.rounds.saturating_add(1),
+            ..self
+        }
+    }
+
+    /// After an older reading came late. If it says otherwise and was made within the run, all that is certain is
+    /// the newest reading.
+    pub(crate) fn despite(self, late: &AgentReading<'_>) -> Self {
+        if late.order > self.began && self.says_otherwise(late) {
+            return ValueRun {
+                since: self.received_at,
+                began: self.order,
+                rounds: 1,
+                ..self
+            };
+        }
+        self
+    }
+
+    /// Whether nobody knew the value any more when this newer reading came.
+    pub(crate) fn is_overdue(&self, next: &AgentReading<'_>) -> bool {
+        next.received_at > self.received_at.saturating_add(next.believed_for)
+    }
+
+    /// Whether a reading has another value.
+    pub(crate) fn says_otherwise(&self, other: &AgentReading<'_>) -> bool {
+        self.volume.total_cmp(&other.volume).is_ne()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::UtcTime;
+    use proptest::prelude::*;
+
+    /// Seen each second, and believed for three.
+    fn reading(epoch: i64, seq: i64, volume: f64, second: i64) -> AgentReading<'static> {
+        AgentReading {
+            observer: "n",
+            order: ReadingOrder { epoch, seq },
+            volume,
+            observed_at: UtcTime::from_unix_micros(0),
+            received_at: second,
+            interval: None,
+            believed_for: 3,
+        }
+    }
+
+    fn run(readings: &[AgentReading<'_>]) -> (i64, i64) {
+        let (first, rest) = readings.split_first().unwrap();
+        let run = rest.iter().fold(ValueRun::of(first), |run, next| {
+            if next.order > run.order {
+                run.after(next)
+            } else {
+                run.despite(next)
+            }
+        });
+        (run.since, run.rounds)
+    }
+
+    #[test]
+    fn the_table_of_runs() {
+        let [a, b, c] = [1, 2, 3].map(|seq| reading(1, seq, 0.0, seq));
+        let up = |seq| reading(1, seq, 1.0, seq);
+        for (case, readings, expected) in [
+            ("in order", vec![a, b, c], (1, 3)),
+            ("another value", vec![up(1), b, c], (2, 2)),
+            (
+                "a restart changes no value",
+                vec![a, b, reading(2, 1, 0.0, 4)],
+                (1, 3),
+            ),
+            (
+                "overdue for a while",
+                vec![a, b, reading(1, 9, 0.0, 6)],
+                (6, 1),
+            ),
+            ("late, and the same", vec![a, c, b], (1, 2)),
+            ("late, and otherwise", vec![a, c, up(2)], (3, 1)),
+            ("late from before the run", vec![b, c, up(1)], (2, 2)),
+            (
+                "late of this life, and the run is older",
+                vec![a, reading(2, 2, 0.0, 4), reading(2, 1, 1.0, 3)],
+                (4, 1),
+            ),
+            (
+                "late of an earlier life, within the run",
+                vec![a, reading(2, 1, 0.0, 3), up(2)],
+                (3, 1),
+            ),
+        ] {
+            assert_eq!(run(&readings), expected, "{case}");
+        }
+    }
+
+    proptest! {
+        /// Whatever order they come in: no more is claimed than all of them together say, and in order it is that.
+        #[test]
+        fn a_run_never_claims_more_than_was_heard(
+            volumes in prop::collection::vec(0..2_u8, 1..12),
+            order in prop::collection::vec(any::<prop::sample::Index>(), 12),
+        ) {
+            let all: Vec<_> = (1..).zip(&volumes).map(|(seq, volume)| reading(1, seq, f64::from(*volume), seq)).collect();
+            let trailing = |known: &[AgentReading<'_>]| {
+                let mut known = known.to_vec();
+                known.sort_by_key(|one| std::cmp::Reverse(one.order));
+                let same = known.iter().take_while(|one| one.volume == known[0].volume);
+                same.map(|one| one.received_at).collect::<Vec<_>>()
+            };
+            let whole = trailing(&all);
+            prop_assert_eq!(run(&all), (*whole.last().unwrap(), i64::try_from(whole.len()).unwrap()));
+            let mut rest = all;
+            let mut known = Vec::new();
+            for pick in order {
+                if rest.is_empty() {
+                    break;
+                }
+                known.push(rest.swap_remove(pick.index(rest.len())));
+                let (since, rounds) = run(&known);
+                let said = trailing(&known);
+                prop_assert!(said.contains(&since), "{since} {said:?}");
+                prop_assert!(usize::try_from(rounds).unwrap() <= said.len(), "{rounds} {said:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! Reads the current state of all hosts, with the verdicts of the `ha_present` view.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
+
+use crate::model::{
+    CollectorRow, Fleet, ObserverRow, PathRow, Place, Rival, RoundRow, StateRow, UtcTime, Verdict,
+};
+use crate::storage::error::StoreError;
+use crate::storage::json;
+use crate::storage::plan::rounds::BEAT;
+use crate::storage::schema::view::{FUTURE_MICROS_MAX, is_shared};
+use crate::storage::session::{DbSession, FromRow, SqlRow, intact, values};
+
+/// How much of the present is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// All of it.
+    Whole,
+    /// The part that says which hosts live and reach their storage: two or three states of each, without metadata. Of
+    /// ten thousand hosts the others are a quarter of a million.
+    Brief,
+}
+
+/// Reads the tables in one snapshot.
+pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Fleet, StoreError> {
+    session
+        .begin_read("beginning to read the fleet's state")
+        .await?;
+    // Ages are counted from when a question is asked, and of a large fleet the states take seconds: they come last.
+    let mut fleet = Fleet {
+        now: UtcTime::from_unix_micros(session.now().await?),
+        paths: session
+            .ask("reading the fleet's paths", paths(), vec![])
+            .await?,
+        rounds: session
+            .ask("reading the fleet's rounds", ROUNDS, vec![])
+            .await?,
+        observers: session
+            .ask("reading the fleet's observers", observers(), vec![])
+            .await?,
+        collectors: session
+            .ask("reading the fleet's collectors", COLLECTORS, vec![])
+            .await?,
+        states: session
+            .ask("reading the fleet's state", states(extent), vec![])
+            .await?,
+    };
+    session.commit("ending to read the fleet's state").await?;
+    // Mostly they are in this order, and an engine that was asked for it would sort them all the same.
+    fleet.states.sort_by(|a, b| {
+        let [a, b] = [a, b].map(|row| (&row.observer, &row.meter, &row.resource_id));
+        a.cmp(&b)
+    });
+    let paths = &mut fleet.paths;
+    paths.sort_by(|a, b| (&a.observer, &a.path).cmp(&(&b.observer, &b.path)));
+    let rounds = &mut fleet.rounds;
+    rounds.sort_by(|a, b| (&a.observer, a.epoch, a.seq).cmp(&(&b.observer, b.epoch, b.seq)));
+    fleet.observers.sort_by(|a, b| a.observer.cmp(&b.observer));
+    Ok(fleet)
+}
+
+/// How far a look at the fleet has come: who has news since then can be asked.
+#[derive(Debug, Clone, Copy)]
+pub struct NewsMark {
+    /// The newest change that it has seen.
+    change: i64,
+    /// When it was, by the database's clock.
+    at: UtcTime,
+}
+
+/// What is new since a look at the fleet.
+#[derive(Debug)]
+pub struct News {
+    /// All that those say who have news, and every collector.
+    pub fleet: Fleet,
+    /// Where the next question begins.
+    pub mark: NewsMark,
+}
+
+/// How long after it is overdue a host may still turn out to be silent, in microseconds: first its collector has to have
+/// listened for long enough.
+const SILENT_WITHIN: i64 = 3_000_000;
+
+/// The most changes that are read at once to find out who has news. A host that loses its storage makes some ten.
+const NEWS_ROWS_MAX: i64 = 4096;
+
+/// Where a look that begins now is.
+pub(crate) async fn news_mark(session: &mut DbSession) -> Result<NewsMark, StoreError> {
+    let text = "SELECT coalesce(max(id), 0) FROM ha_change";
+    Ok(NewsMark {
+        change: session
+            .ask_one("reading the newest change", text, vec![])
+            .await?,
+        at: UtcTime::from_unix_micros(session.now().await?),
+    })
+}
+
+/// Reads those alone who say something else than before, or whose heartbeat is overdue since, but no more than so many. Of
+/// further changes the next question learns; further silent hosts are left to the next look at the whole fleet.
+pub(crate) async fn news(
+    session: &mut DbSession,
+    since: NewsMark,
+    most: usize,
+) -> Result<News, StoreError> {
+    session
+        .begin_read("beginning to read the fleet's news")
+        .await?;
+    let mut mark = NewsMark {
+        at: UtcTime::from_unix_micros(session.now().await?),
+        ..since
+    };
+    let text = "SELECT id, observer FROM ha_change WHERE id > ? ORDER BY id LIMIT ?";
+    let values = values![since.change, NEWS_ROWS_MAX];
+    let changes: Vec<(i64, String)> = session.ask("reading who changed", text, values).await?;
+    let mut observers = BTreeSet::new();
+    for (id, observer) in changes {
+        if observers.len() == most && !observers.contains(&observer) {
+            break;
+        }
+        observers.insert(observer);
+        mark.change = id;
+    }
+    let text = "SELECT observer FROM ha_round WHERE round = ? \
+         AND received_at + believed_for >= ? AND received_at + believed_for < ? LIMIT ?";
+    let from = since.at.unix_micros().saturating_sub(SILENT_WITHIN);
+    let room = i64::try_from(most - observers.len()).unwrap_or(0);
+    let values = values![BEAT, from, mark.at.unix_micros(), room];
+    let overdue: Vec<String> = session.ask("reading who is overdue", text, values).await?;
+    observers.extend(overdue);
+    let fleet = read_some(session, mark.at, &observers).await?;
+    session.commit("ending to read the fleet's news").await?;
+    Ok(News { fleet, mark })
+}
+
+async fn read_some(
+    session: &mut DbSession,
+    now: UtcTime,
+    observers: &BTreeSet<String>,
+) -> Result<Fleet, StoreError> {
+    let mut fleet = Fleet {
+        now,
+        states: Vec::new(),
+        paths: Vec::new(),
+        rounds: Vec::new(),
+        observers: Vec::new(),
+        collectors: session
+            .ask("reading the fleet's collectors", COLLECTORS, vec![])
+            .await?,
+    };
+    for observer in observers {
+        let name = || values![observer];
+        let one = |text: &str, table: &str| {
+            AssertSqlSafe(format!("{text} WHERE {table}.observer = ?")).into_sql_str()
+        };
+        fleet.states.extend(states_of(session, observer).await?);
+        let text = one(paths().as_str(), "path");
+        let paths: Vec<PathRow> = session.ask("reading a host's paths", text, name()).await?;
+        fleet.paths.extend(paths);
+        let text = one(ROUNDS, "round");
+        let rounds: Vec<RoundRow> = session.ask("reading a host's rounds", text, name()).await?;
+        fleet.rounds.extend(rounds);
+        let text = one(self::observers().as_str(), "who");
+        let itself: Vec<ObserverRow> = session.ask("reading an observer", text, name()).await?;
+        fleet.observers.extend(itself);
+    }
+    Ok(fleet)
+}
+
+/// Reads all that one observer says.
+pub(crate) async fn states_of(
+    session: &mut DbSession,
+    observer: &str,
+) -> Result<Vec<StateRow>, StoreError> {
+    let text = states_where("metadata, paths", "observer = ?");
+    session
+        .ask("reading a host's state", text, values![observer])
+        .await
+}
+
+fn states(extent: Extent) -> SqlStr {
+    let (metadata, which) = match extent {
+        // The condition keeps SQLite on the table itself, which is in the order of observers.
+        Extent::Whole => ("metadata, paths", "observer >= ''"),
+        Extent::Brief => (
+            "'{}', '[]'",
+            "meter IN ('compute.heartbeat', 'storage_connectivity', 'pollster.failed') \
+             AND (meter <> 'pollster.failed' OR resource LIKE '%/storage_connectivity')",
+        ),
+    };
+    states_where(metadata, which)
+}
+
+fn states_where(metadata: &str, which: &str) -> SqlStr {
+    AssertSqlSafe(format!(
+        "SELECT observer, meter, resource, epoch, seq, value, since, rounds, age, verdict, reason, place, \
+         cluster, quality, observed_at, confirmed_age, {metadata} FROM ha_present WHERE {which}"
+    ))
+    .into_sql_str()
+}
+
+impl FromRow for StateRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let (observer, meter): (String, String) = (row.read()?, row.read()?);
+        let resource_id: String = row.read()?;
+        let subject = format!("{observer} {meter} {resource_id}");
+        let table = "ha_state";
+        Ok(StateRow {
+            epoch: row.read_count(table, &subject)?,
+            seq: row.read_count(table, &subject)?,
+            volume: row.read()?,
+            since: UtcTime::from_unix_micros(row.read()?),
+            rounds: row.read_count(table, &subject)?,
+            age_seconds: row.read()?,
+            verdict: {
+                let (verdict, reason): (String, Option<String>) = (row.read()?, row.read()?);
+                let verdict = Verdict::read(&verdict, reason.as_deref());
+                intact(table, &subject, verdict.ok_or(()))?
+            },
+            place: {
+                let place: Option<String> = row.read()?;
+                let place = place.map(|place| Place::read(&place).ok_or(()));
+                intact(table, &subject, place.transpose())?
+            },
+            cluster: row.read()?,
+            quality: row.read()?,
+            observed_at: UtcTime::from_unix_micros(row.read()?),
+            confirmed_age_seconds: row.read()?,
+            metadata: intact(table, &subject, json::read_map(&row.read::<String>()?))?,
+            paths: intact(table, &subject, json::read_texts(&row.read::<String>()?))?,
+            observer,
+            meter,
+            resource_id,
+        })
+    }
+}
+
+/// When each path was last heard, and whether that is within the time for which the observer's heartbeat is believed, or
+/// without one a reading that declares no interval.
+fn paths() -> SqlStr {
+    AssertSqlSafe(format!(
+        "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
+         BETWEEN clock.now - coalesce(beat.believed_for, 90000000) AND clock.now + {FUTURE_MICROS_MAX} \
+         FROM ha_clock AS clock CROSS JOIN ha_path AS path LEFT JOIN ha_round AS beat \
+         ON beat.observer = path.observer AND beat.round = {BEAT}"
+    ))
+    .into_sql_str()
+}
+
+impl FromRow for PathRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(PathRow {
+            observer: row.read()?,
+            path: row.read()?,
+            age_seconds: row.read()?,
+            is_fresh: row.read::<i64>()? != 0,
+        })
+    }
+}
+
+const ROUNDS: &str = "SELECT round.observer, round.epoch, round.seq, round.instances, round.missing, \
+     (clock.now - round.received_at) / 1e6 FROM ha_clock AS clock CROSS JOIN ha_instance_round AS round";
+
+impl FromRow for RoundRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let observer: String = row.read()?;
+        Ok(RoundRow {
+            epoch: row.read_count("ha_instance_round", &observer)?,
+            seq: row.read_count("ha_instance_round", &observer)?,
+            instances: row.read_count("ha_instance_round", &observer)?,
+            missing: row.read_count("ha_instance_round", &observer)?,
+            age_seconds: row.read()?,
+            observer,
+        })
+    }
+}
+
+fn observers() -> SqlStr {
+    let is_shared = is_shared();
+    AssertSqlSafe(format!(
+        "SELECT who.observer, who.epoch, who.seq, (clock.now - who.received_at) / 1e6, \
+         (who.received_at - who.observed_at) / 1e6, CASE WHEN {is_shared} THEN who.rival_epoch END, \
+         (clock.now - who.rival_at) / 1e6, who.collector \
+         FROM ha_clock AS clock CROSS JOIN ha_observer AS who"
+    ))
+    .into_sql_str()
+}
+
+impl FromRow for ObserverRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let observer: String = row.read()?;
+        Ok(ObserverRow {
+            epoch: row.read_count("ha_observer", &observer)?,
+            seq: row.read_count("ha_observer", &observer)?,
+            age_seconds: row.read()?,
+            clock_behind_seconds: row.read()?,
+            rival: {
+                let (epoch, age): (Option<i64>, Option<f64>) = (row.read()?, row.read()?);
+                epoch.zip(age).map(|(epoch, age_seconds)| Rival {
+                    epoch: epoch.unsigned_abs(),
+                    age_seconds,
+                })
+            },
+            collector: row.read()?,
+            observer,
+        })
+    }
+}
+
+const COLLECTORS: &str = "SELECT ear.collector, (clock.now - ear.sent_at) / 1e6, ear.hosts, \
+     (ear.stored_at - ear.sent_at) / 1e6, ear.refused \
+     FROM ha_clock AS clock CROSS JOIN ha_collector AS ear ORDER BY ear.collector";
+
+impl FromRow for CollectorRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let collector: String = row.read()?;
+        Ok(CollectorRow {
+            age_seconds: row.read()?,
+            hosts: row.read_count("ha_collector", &collector)?,
+            lag_seconds: row.read()?,
+            refused: {
+                let refused = serde_json::from_str(&row.read::<String>()?);
+                intact("ha_collector", &collector, refused)?
+            },
+            collector,
+        })
+    }
+}
+
+/// How many of the newest samples are looked at for clocks that are off: some seconds of a large fleet, and
+/// minutes of a small one.
+const NEWEST_SAMPLES: i64 = 50_000;
+
+/// How old such a sample may be, in seconds: two intervals of the original deployment, and a batch.
+const RECENT_SECONDS: f64 = 90.0;
+
+/// By how many seconds the clock of each host that was heard just now seems to be behind the database's, as
+/// history has it. A host whose clock is off by minutes moves no state, and is nowhere else.
+pub(crate) async fn clocks_in_history(
+    session: &mut DbSession,
+) -> Result<BTreeMap<String, f64>, StoreError> {
+    let text = "SELECT resource.resource_id, sample.timestamp, sample.recorded_at \
+         FROM sample JOIN meter ON meter.id = sample.meter_id \
+         JOIN resource ON resource.internal_id = sample.resource_id \
+         WHERE sample.id > (SELECT max(id) FROM sample) - ? \
+         AND meter.name IN ('compute.heartbeat', 'storage_connectivity') ORDER BY sample.id";
+    let ask = session.ask("reading the newest samples", text, values![NEWEST_SAMPLES]);
+    let found: Vec<(String, Option<String>, Option<String>)> = ask.await?;
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let engine = session.engine();
+    let behind = found.into_iter().filter_map(|(host, taken, recorded)| {
+        let taken = engine.read_moment(&taken?)?;
+        let recorded = engine.read_moment(&recorded?)?;
+        let is_recent = now.seconds_since(recorded) < RECENT_SECONDS;
+        is_recent.then(|| (host, recorded.seconds_since(taken)))
+    });
+    // In the order of their numbers, so that the last one of each stays.
+    Ok(behind.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::schema::view::views;
+    use crate::storage::session::Engine;
+
+    /// The present of hosts is found by the index of meters, and what is read beside each row is looked up.
+    #[tokio::test]
+    async fn the_present_is_read_by_its_indexes() {
+        use sqlx::{Connection, Row, raw_sql};
+        let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
+            .await
+            .unwrap();
+        let views = views(Engine::Sqlite);
+        for text in [include_str!("../sql/ha_sqlite.sql"), views.as_str()] {
+            raw_sql(AssertSqlSafe(text))
+                .execute(&mut conn)
+                .await
+                .unwrap();
+        }
+        let of_meter = "SELECT verdict FROM ha_present WHERE meter = 'storage_connectivity'";
+        let brief = "SEARCH state USING INDEX ix_ha_state_meter (meter=?)";
+        for (text, first) in [
+            (of_meter.into_sql_str(), brief),
+            (states(Extent::Brief), brief),
+            (
+                states(Extent::Whole),
+                "SEARCH state USING PRIMARY KEY (observer>?)",
+            ),
+            (observers(), "SCAN who"),
+            (paths(), "SCAN path"),
+            (ROUNDS.into_sql_str(), "SCAN round"),
+        ] {
+            let text = format!("EXPLAIN QUERY PLAN {}", text.as_str());
+            let rows = sqlx::query(AssertSqlSafe(text))
+                .fetch_all(&mut conn)
+                .await
+                .unwrap();
+            let plan: Vec<String> = rows.iter().map(|row| row.get(3)).collect();
+            let of_tables = |line: &&String| line.starts_with("S") && !line.contains("CONSTANT");
+            let mut lines = plan
+                .iter()
+                .filter(of_tables)
+                .filter(|line| *line != "SCAN clock");
+            assert_eq!(lines.next().map(String::as_str), Some(first), "{plan:#?}");
+            assert!(
+                lines.all(|line| line.contains("USING PRIMARY KEY")),
+                "{plan:#?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Reads stored Nova notifications.
+
+use crate::model::{NovaEvent, NovaNotification, UtcTime};
+use crate::storage::error::StoreError;
+use crate::storage::session::{DbSession, FromRow, SqlRow, values};
+
+/// The most that are read at once: the evacuation of a hundred full hosts. Of more the newest are read.
+const NOTIFICATIONS_MAX: i64 = 10_000;
+
+/// Reads those that were sent from one moment to another.
+pub(crate) async fn read(
+    session: &mut DbSession,
+    (from, to): (UtcTime, UtcTime),
+) -> Result<Vec<NovaNotification>, StoreError> {
+    let text = "SELECT event, message_id, sent_at, host, destination, instance_id, display_name, reason \
+         FROM ha_notification WHERE sent_at >= ? AND sent_at < ? ORDER BY sent_at DESC LIMIT ?";
+    let values = values![from.unix_micros(), to.unix_micros(), NOTIFICATIONS_MAX];
+    let ask = session.ask("reading notifications", text, values);
+    let found: Vec<Option<NovaNotification>> = ask.await?;
+    Ok(found.into_iter().flatten().collect())
+}
+
+/// None for what a later version keeps.
+impl FromRow for Option<NovaNotification> {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let name: String = row.read()?;
+        let mut events = NovaEvent::ALL.into_iter();
+        let Some(event) = events.find(|event| event.as_str() == name) else {
+            return Ok(None);
+        };
+        Ok(Some(NovaNotification {
+            event,
+            message_id: row.read()?,
+            sent_at: UtcTime::from_unix_micros(row.read()?),
+            host: row.read()?,
+            destination: row.read()?,
+            instance_id: row.read()?,
+            display_name: row.read()?,
+            reason: row.read()?,
+        }))
+    }
+}

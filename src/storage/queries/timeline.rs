@@ -1,0 +1,105 @@
+//! Reads past state changes and gateway measurements for timelines and charts.
+
+use crate::model::{ChangeRow, FigureRow, UtcTime, meters};
+use crate::storage::error::StoreError;
+use crate::storage::session::{DbSession, FromRow, SqlRow, values};
+
+/// The most changes that are read at once: those of a fleet of a thousand hosts that lost its storage and got it back. Of more the
+/// newest are read.
+pub const CHANGES_MAX: i64 = 50_000;
+
+/// How much earlier a loss may have begun that is told with its beginning, in seconds: history is kept for so long by default.
+const LOSSES_SECONDS: f64 = 604_800.0;
+
+/// Reads what came to be known from one moment to another and how instances changed, the oldest first; of one observer if one is named.
+/// What each host said again after a pause would be most of it, and is left out. Before, after and among them come those by
+/// which something was lost or came back, so that what lasted then has its beginning and its end.
+pub(crate) async fn read(
+    session: &mut DbSession,
+    (from, to): (UtcTime, UtcTime),
+    observer: Option<&str>,
+) -> Result<Vec<ChangeRow>, StoreError> {
+    // Each has an index that leads to its rows alone.
+    let (whose, mut values) = match observer {
+        Some(observer) => ("observer = ? AND ", values![observer]),
+        None => ("", values![]),
+    };
+    let begin = from.before(LOSSES_SECONDS);
+    values.extend(values![
+        begin.unix_micros(),
+        from.unix_micros(),
+        to.unix_micros(),
+        CHANGES_MAX
+    ]);
+    let text = format!(
+        "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
+         WHERE {whose}since >= ? AND (since >= ? AND since < ? \
+         AND (before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume) \
+         OR meter = 'compute.heartbeat' \
+         OR meter IN ('storage_connectivity', 'hypervisor.connectivity') AND (volume = 0 OR before_volume = 0) \
+         OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
+         ORDER BY since DESC, id DESC LIMIT ?"
+    );
+    let ask = session.ask("reading changes", sqlx::AssertSqlSafe(text), values);
+    let mut changes: Vec<ChangeRow> = ask.await?;
+    changes.reverse();
+    Ok(changes)
+}
+
+impl FromRow for ChangeRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(ChangeRow {
+            since: UtcTime::from_unix_micros(row.read()?),
+            observer: row.read()?,
+            meter: row.read()?,
+            resource_id: row.read()?,
+            volume: row.read()?,
+            before: {
+                let (volume, until): (Option<f64>, Option<i64>) = (row.read()?, row.read()?);
+                volume.zip(until.map(UtcTime::from_unix_micros))
+            },
+        })
+    }
+}
+
+/// The most figures that are read at once: those of four gateways over a day.
+const FIGURES_MAX: i64 = 25_000;
+
+/// Reads loss and round trip of each gateway of a host from history, the oldest first: of so many samples one.
+pub(crate) async fn figures(
+    session: &mut DbSession,
+    host: &str,
+    (from, to): (UtcTime, UtcTime),
+    of: i64,
+) -> Result<Vec<FigureRow>, StoreError> {
+    let engine = session.engine();
+    let text = "SELECT meter.name, resource.resource_id, sample.timestamp, sample.volume \
+         FROM resource JOIN sample ON sample.resource_id = resource.internal_id JOIN meter ON meter.id = sample.meter_id \
+         WHERE resource.resource_id >= ? AND resource.resource_id < ? AND meter.name IN (?, ?) \
+         AND sample.timestamp >= ? AND sample.timestamp < ? AND sample.id % ? = 0 ORDER BY sample.timestamp LIMIT ?";
+    // In ASCII a zero follows the slash.
+    let values = values![
+        format!("{host}/"),
+        format!("{host}0"),
+        &*meters::GATEWAY_RTT.name,
+        &*meters::GATEWAY_LOSS_RATIO.name,
+        engine.moment(from),
+        engine.moment(to),
+        of,
+        FIGURES_MAX
+    ];
+    session
+        .ask("reading the figures of gateways", text, values)
+        .await
+}
+
+impl FromRow for FigureRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(FigureRow {
+            meter: row.read()?,
+            resource_id: row.read()?,
+            at: row.read_moment()?,
+            volume: row.read()?,
+        })
+    }
+}

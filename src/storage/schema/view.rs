@@ -1,0 +1,155 @@
+//! Pure. The views `ha_clock` and `ha_present`. Whether a reading still says something is decided here and nowhere else.
+
+use crate::storage::plan::rounds::BEAT;
+use crate::storage::session::Engine;
+
+/// How far in the future a reading may have been seen, in microseconds, before the database's clock is to
+/// blame: servers of one database cluster differ by less.
+pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
+
+/// How long the last sign of a second agent of one name counts, in microseconds: two rounds of an agent
+/// whose interval is 30 s, as in the original deployment, and no host stays unknown for long once it is
+/// mended.
+const CONFLICT_MICROS: i64 = 60_000_000;
+
+/// How old the newest sign of life of a collector may be, in microseconds. They come each second.
+pub(crate) const SIGN_MICROS_MAX: i64 = 5_000_000;
+
+/// The database's clock in unix microseconds. SQLite's has the resolution of a millisecond. MySQL's doesn't go by the
+/// session's time zone: in the hour that the end of summer time repeats, `now()` is one hour off.
+pub(crate) fn clock(engine: Engine) -> &'static str {
+    engine.choose(
+        "CAST(round((julianday('now') - 2440587.5) * 86400000.0) AS INTEGER) * 1000",
+        "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))",
+    )
+}
+
+/// Whether `who` shares its name just now.
+pub(crate) fn is_shared() -> String {
+    format!(
+        "who.rival_at BETWEEN clock.now - {CONFLICT_MICROS} AND clock.now + {FUTURE_MICROS_MAX}"
+    )
+}
+
+/// Whether the collector that last heard `who` has not listened for so long since then. One that was stopped, cut off
+/// or flooded heard nobody, and that says nothing about hosts.
+fn is_unheard(last: &str, believed: &str) -> String {
+    format!(
+        "ear.listened_until <= {believed} + \
+         CASE WHEN ear.listened_since > {last} THEN ear.listened_since ELSE {last} END"
+    )
+}
+
+/// Makes both views anew.
+///
+/// Of the reasons for `unknown` the first that holds is given. Whether an instance is there is said by the newest
+/// round of its host, and so is its age: the row of one that is gone stays as it is.
+pub(crate) fn views(engine: Engine) -> String {
+    // Who reads a view of MySQL's needs the right to read its tables, so that it outlives the user who made it.
+    let create = engine.choose("CREATE VIEW", "CREATE SQL SECURITY INVOKER VIEW");
+    let joined = |texts: &[&str]| match engine {
+        Engine::Sqlite => format!("({})", texts.join(" || ")),
+        Engine::Mysql => format!("CONCAT({})", texts.join(", ")),
+    };
+    let now = clock(engine);
+    let is_shared = is_shared();
+    // Whether the meter says 1 or 0 and nothing else.
+    let is_switch = "state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', \
+         'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power')";
+    // Where the round that a state shares came again since its own row was written, that says when it was last seen.
+    let received_at = "coalesce(shared.received_at, state.received_at)";
+    let place = joined(&["'$.\"'", "state.round_place", "'\"'"]);
+    let measured = match engine {
+        Engine::Sqlite => format!("json_extract(shared.volumes, {place})"),
+        Engine::Mysql => format!("(JSON_EXTRACT(shared.volumes, {place}) + 0e0)"),
+    };
+    let seen_at = "coalesce(round.received_at, shared.received_at, state.received_at)";
+    let believed_for = "coalesce(round.believed_for, shared.believed_for, state.believed_for)";
+    let is_host_unheard = is_unheard("beat.received_at", "beat.believed_for");
+    let is_state_unheard = is_unheard(seen_at, believed_for);
+    let of_gateway = joined(&[
+        "'storage_gateway'",
+        "substr(state.resource_id, instr(state.resource_id, '/'))",
+    ]);
+    let of_network = joined(&["'host_network/'", "state.resource_id"]);
+    let pollster = format!(
+        "CASE WHEN state.meter = 'instance.state' THEN 'instance.round'
+            WHEN substr(state.meter, 1, 16) = 'storage_gateway.' THEN {of_gateway}
+            WHEN substr(state.meter, 1, 13) = 'host_network.' THEN {of_network}
+            ELSE state.meter END"
+    );
+    let failed = joined(&["state.observer", "'/'", &pollster]);
+    format!(
+        "DROP VIEW IF EXISTS ha_present;
+DROP VIEW IF EXISTS ha_clock;
+{create} ha_clock AS SELECT {now} AS now;
+{create} ha_present AS
+SELECT observer, host, cluster, meter, resource, value, since, rounds, age,
+    CASE WHEN reason IS NOT NULL THEN 'unknown'
+        WHEN is_switch AND value = 0 THEN 'down'
+        WHEN is_switch OR meter = 'compute.heartbeat' THEN 'up'
+        ELSE 'known' END AS verdict,
+    reason, place, epoch, seq, quality, observed_at, confirmed_age, metadata, paths
+FROM (
+    SELECT state.observer AS observer,
+        CASE WHEN state.meter IN ('host.connectivity', 'host.power') THEN state.resource_id
+            WHEN substr(state.meter, 1, 13) = 'host_network.'
+                THEN substr(state.resource_id, 1, instr(state.resource_id, '/') - 1)
+            ELSE state.observer END AS host,
+        state.cluster AS cluster,
+        state.meter AS meter,
+        state.resource_id AS resource,
+        coalesce({measured}, state.volume) AS value,
+        CASE WHEN {measured} IS NULL THEN state.since ELSE shared.received_at END AS since,
+        CASE WHEN shared.count IS NULL THEN state.rounds
+            WHEN {measured} IS NULL THEN shared.count - state.round_before ELSE 1 END AS rounds,
+        (clock.now - {received_at}) / 1e6 AS age,
+        {is_switch} AS is_switch,
+        CASE WHEN state.meter <> 'instance.state' THEN NULL
+            WHEN numbers.seq IS NULL
+                OR (state.epoch, state.seq) >= (numbers.epoch, numbers.seq - numbers.instances)
+                THEN 'there'
+            WHEN numbers.missing = 0 THEN 'gone'
+            ELSE 'unconfirmed' END AS place,
+        CASE WHEN {is_shared} THEN 'identity_conflict'
+            WHEN ear.sent_at < clock.now - {SIGN_MICROS_MAX} THEN 'collector_silent'
+            WHEN beat.received_at < clock.now - beat.believed_for
+                AND {received_at} <= beat.received_at + beat.believed_for
+                THEN CASE WHEN {is_host_unheard} THEN 'collector_deaf'
+                    WHEN who.clock_off_at >= clock.now - beat.believed_for THEN 'clock_off' ELSE 'silent' END
+            WHEN failure.received_at >= clock.now - failure.believed_for THEN 'probe_failed'
+            WHEN coalesce(round.epoch, shared.epoch, state.epoch) < who.epoch THEN 'earlier_life'
+            WHEN {seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
+            WHEN {seen_at} < clock.now - {believed_for}
+                THEN CASE WHEN {is_state_unheard} THEN 'collector_deaf'
+                    WHEN who.clock_off_at >= clock.now - {believed_for} THEN 'clock_off' ELSE 'stale' END
+            WHEN {is_switch} AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,
+        coalesce(shared.epoch, state.epoch) AS epoch,
+        coalesce(shared.first_seq + state.round_place, state.seq) AS seq,
+        state.quality AS quality,
+        coalesce(shared.observed_at, state.observed_at) AS observed_at,
+        (clock.now - state.confirmed_at) / 1e6 AS confirmed_age,
+        state.metadata AS metadata,
+        coalesce(shared.paths, state.paths) AS paths
+    FROM ha_clock AS clock
+    CROSS JOIN ha_state AS state
+    LEFT JOIN ha_round AS shared ON shared.observer = state.observer AND shared.round = state.round
+        AND (shared.epoch, shared.first_seq + state.round_place) > (state.epoch, state.seq)
+    LEFT JOIN ha_observer AS who ON who.observer = state.observer
+    LEFT JOIN ha_collector AS ear ON ear.collector = who.collector
+    LEFT JOIN ha_round AS beat ON beat.observer = state.observer AND beat.round = {BEAT}
+        AND beat.epoch = who.epoch
+    LEFT JOIN ha_state AS round ON state.meter = 'instance.state' AND round.observer = state.observer
+        AND round.meter = 'instance.round' AND round.resource_id = state.observer
+    LEFT JOIN ha_instance_round AS numbers ON numbers.observer = round.observer
+        AND numbers.epoch = round.epoch AND numbers.seq = round.seq
+    LEFT JOIN ha_state AS failure ON failure.observer = state.observer
+        AND failure.meter = 'pollster.failed' AND failure.epoch = who.epoch
+        AND failure.resource_id = {failed}
+        AND (failure.epoch, failure.seq)
+            > (coalesce(round.epoch, shared.epoch, state.epoch),
+                coalesce(round.seq, shared.first_seq + state.round_place, state.seq))
+) AS judged;
+"
+    )
+}

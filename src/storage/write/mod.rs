@@ -1,0 +1,86 @@
+//! The write path: stores batches of readings, collector heartbeats and Nova notifications.
+//!
+//! `writer` owns the connection and opens a `transaction` for each batch. The transaction loads the
+//! rows it needs, has `storage::plan` compute the changes, and writes them through `history`,
+//! `state` and `quarantine`.
+
+mod cache;
+mod export_lease;
+pub(super) mod heartbeat;
+pub(super) mod history;
+mod notifications;
+mod quarantine;
+pub(super) mod report;
+pub(super) mod state;
+mod state_lookup;
+pub(super) mod transaction;
+pub(super) mod writer;
+
+use std::borrow::Borrow;
+use std::sync::Arc;
+
+use self::heartbeat::{Listened, ListeningCollector, SignOfLife};
+use self::report::StoreReport;
+use super::connection::ManagedConnection;
+use super::database::{Database, with_writer};
+use super::error::StoreError;
+use super::session::Access;
+use crate::model::{NovaNotification, Received};
+
+impl Database {
+    /// Stores a batch atomically, except for individual messages that are rejected.
+    ///
+    /// Storing a batch twice has no further effect. The data is visible to other connections when
+    /// this returns.
+    pub async fn store<M: Borrow<Received>>(&self, batch: &[M]) -> Result<StoreReport, StoreError> {
+        let messages: Vec<&Received> = batch.iter().map(M::borrow).collect();
+        self.writer()?.await.store(&messages).await
+    }
+
+    /// Updates current state from these readings ahead of their history; returns the number of
+    /// states updated.
+    ///
+    /// History and deduplication records are untouched, so each reading can still be stored once
+    /// with [`Database::store`]. Older readings of a state establish how long its value has held.
+    pub async fn store_states(&self, readings: &[Arc<Received>]) -> Result<u64, StoreError> {
+        with_writer!(self, false, |transaction| transaction
+            .store_states(readings))
+    }
+
+    /// Records a collector heartbeat, which shows that the collector was receiving until it was
+    /// sent.
+    ///
+    /// A new connection must see the previous heartbeat. If it does not, the database was replaced
+    /// and the open connections are closed.
+    pub async fn prove_listening(
+        &self,
+        listener: &mut ListeningCollector,
+        sign: SignOfLife,
+    ) -> Result<Listened, StoreError> {
+        let mut fresh = ManagedConnection::new(self.target.clone(), Access::Read);
+        let (mut session, _) = fresh.take().await?;
+        let hearing = heartbeat::look(&mut session, listener).await;
+        session.close().await;
+        let hearing = hearing?;
+        if !hearing.is_of(listener) {
+            self.close().await;
+            listener.forget();
+            return Err(StoreError::Elsewhere);
+        }
+        with_writer!(self, false, |transaction| {
+            transaction.prove_listening(listener, hearing, sign)
+        })
+    }
+
+    /// Stores Nova notifications, ignoring duplicates.
+    pub async fn store_notifications(&self, all: &[NovaNotification]) -> Result<(), StoreError> {
+        with_writer!(self, false, |transaction| transaction
+            .store_notifications(all))
+    }
+
+    /// Acquires or renews the Gnocchi export lease and records `sent`, the last exported sample ID.
+    /// Returns the last exported ID, or `None` if another collector holds the lease.
+    pub async fn claim_gnocchi(&self, sent: Option<i64>) -> Result<Option<i64>, StoreError> {
+        with_writer!(self, false, |transaction| transaction.claim_gnocchi(sent))
+    }
+}

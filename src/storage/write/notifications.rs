@@ -1,0 +1,34 @@
+//! Stores Nova notifications. They are informational and never affect current state.
+
+use super::transaction::Transaction;
+use crate::model::NovaNotification;
+use crate::storage::error::StoreError;
+use crate::storage::session::{Existing, SqlTable, table};
+
+/// Each once, however often it comes.
+const NOTIFICATIONS: SqlTable = table("ha_notification", "storing notifications", Existing::Stays);
+
+impl Transaction {
+    /// Stores those that aren't there yet.
+    pub(crate) async fn store_notifications(
+        &mut self,
+        notifications: &[NovaNotification],
+    ) -> Result<(), StoreError> {
+        let row = |one: &NovaNotification| {
+            // What comes from the future would never be past its time.
+            let sent_at = one.sent_at.unix_micros().min(self.now);
+            vec![
+                ("message_id", one.message_id.as_str().into()),
+                ("sent_at", sent_at.into()),
+                ("event", one.event.as_str().into()),
+                ("host", one.host.as_deref().into()),
+                ("destination", one.destination.as_deref().into()),
+                ("instance_id", one.instance_id.as_deref().into()),
+                ("display_name", one.display_name.as_deref().into()),
+                ("reason", one.reason.as_deref().into()),
+            ]
+        };
+        let rows = notifications.iter().map(row);
+        self.session.put(&NOTIFICATIONS, rows).await
+    }
+}

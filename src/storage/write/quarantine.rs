@@ -1,0 +1,83 @@
+//! Quarantines messages that cannot be stored, once each and with the reason.
+
+use super::report::StoreReport;
+use super::transaction::Transaction;
+use crate::model::Received;
+use crate::storage::error::StoreError;
+use crate::storage::plan::bisect::BatchPart;
+use crate::storage::plan::quarantine_row::quarantine_row;
+use crate::storage::plan::rows::RowRefusal;
+use crate::storage::session::{DbSession, Existing, SqlTable, table, values};
+
+/// How many messages are kept aside. Someone is to look at them, and a sender gone wrong repeats
+/// itself; when there are more the oldest go, and are counted.
+const QUARANTINE_ROWS_MAX: i64 = 1000;
+
+/// What can't be stored, once.
+const QUARANTINE: SqlTable = table(
+    "ha_quarantine",
+    "putting messages into quarantine",
+    Existing::Stays,
+);
+
+impl Transaction {
+    /// Puts aside what was refused of a part of a batch, by index within that.
+    pub(crate) async fn quarantine(
+        &mut self,
+        batch: &[&Received],
+        part: &BatchPart,
+        refused: &[(usize, RowRefusal)],
+        report: &mut StoreReport,
+    ) -> Result<(), StoreError> {
+        let mut rows = Vec::new();
+        for (index, reason) in refused {
+            if let Some(received) = batch.get(part.range.start + index)
+                && *reason != RowRefusal::AboutProvenHost
+            {
+                let detail = part.condemned.as_deref().unwrap_or(reason.words());
+                let mut row = quarantine_row(received, *reason, detail);
+                row.push(("quarantined_at", self.now.into()));
+                rows.push(row);
+            }
+        }
+        if rows.is_empty() && self.memory.knows_quarantine {
+            return Ok(());
+        }
+        let mut size = count(&mut self.session).await?;
+        if !rows.is_empty() {
+            self.session.put(&QUARANTINE, rows).await?;
+            // Engines count a row that was there already as they please.
+            let before = std::mem::replace(&mut size, count(&mut self.session).await?);
+            report.quarantined += size.saturating_sub(before);
+            let dropped = self.trim_quarantine().await?;
+            report.quarantine_dropped += dropped;
+            size = size.saturating_sub(dropped);
+        }
+        report.quarantine_size = Some(size);
+        self.memory.knows_quarantine = true;
+        Ok(())
+    }
+
+    async fn trim_quarantine(&mut self) -> Result<u64, StoreError> {
+        let operation = "trimming the quarantine";
+        let text = "SELECT id FROM ha_quarantine ORDER BY id DESC LIMIT 1 OFFSET ?";
+        let ask = self
+            .session
+            .ask(operation, text, values![QUARANTINE_ROWS_MAX]);
+        let excess: Vec<i64> = ask.await?;
+        let Some(newest) = excess.first() else {
+            return Ok(0);
+        };
+        let text = "DELETE FROM ha_quarantine WHERE id <= ?";
+        let trimmed = self.session.run(operation, text, values![*newest]).await?;
+        Ok(trimmed.changed)
+    }
+}
+
+async fn count(session: &mut DbSession) -> Result<u64, StoreError> {
+    let text = "SELECT count(*) FROM ha_quarantine";
+    let count: i64 = session
+        .ask_one("counting the quarantine", text, vec![])
+        .await?;
+    Ok(count.unsigned_abs())
+}

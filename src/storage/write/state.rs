@@ -1,0 +1,593 @@
+//! Writes current state to the `ha_*` tables, with one function per table.
+
+use std::collections::BTreeMap;
+
+use super::report::StoreReport;
+use super::transaction::Transaction;
+use crate::model::{Proof, UtcTime, meters};
+use crate::storage::error::StoreError;
+use crate::storage::json::{self, NonFinite};
+use crate::storage::plan::batch::{
+    self, ByState, HistoryPart, KnownState, MAX_PATHS, Sorted, StateChange, StateKey, Windows,
+    distinct,
+};
+use crate::storage::plan::identity::{self, IdentityConflict, ObserverChange, ObserverEpoch};
+use crate::storage::plan::instance_rounds::{self, InstanceRound};
+use crate::storage::plan::rounds::{self, InRound, Moved, SharedRound};
+use crate::storage::plan::rows::{AgentReading, Row};
+use crate::storage::plan::subject;
+use crate::storage::plan::value_run::ValueRun;
+use crate::storage::session::{Existing, SqlColumn, SqlTable, table, values};
+
+/// The newest reading of each observer, meter and resource, with the paths by which it was heard.
+pub(super) const STATES: SqlTable = table(
+    "ha_state",
+    "moving states",
+    Existing::ChangesIf(">=", &["observer", "meter", "resource_id"]),
+);
+
+/// Instances that a complete round saw.
+const CONFIRMED: SqlTable = table("ha_state", "confirming instances", Existing::Never);
+
+/// What becomes of their rows, and which these are. The unary plus keeps SQLite from the index of meters, where it would go
+/// through the instances of all hosts.
+pub(crate) const CONFIRM: (&str, &str) = (
+    "confirmed_at = wanted.at",
+    "ha_state.observer = wanted.who AND +ha_state.meter = 'instance.state' \
+     AND ha_state.epoch = wanted.life AND ha_state.seq BETWEEN wanted.first AND wanted.last",
+);
+
+/// States of which history got a reading that changes nothing else: they had been stored ahead of it.
+const SAMPLED: SqlTable = table("ha_state", "noting what history has", Existing::Never);
+
+/// What becomes of their rows, and which these are.
+pub(crate) const SAMPLE: (&str, &str) = (
+    "history_at = wanted.at, history_volume = wanted.said",
+    "ha_state.observer = wanted.who AND ha_state.meter = wanted.what \
+     AND ha_state.resource_id = wanted.about",
+);
+
+/// When states that come together were last seen.
+pub(super) const SHARED_ROUNDS: SqlTable = table(
+    "ha_round",
+    "moving rounds",
+    Existing::Changes(&["observer", "round"]),
+);
+
+/// What states held before, and since when they hold something else.
+const CHANGES: SqlTable = table("ha_change", "noting changes", Existing::Never);
+
+/// The newest life and the newest reading of each observer, and earlier lives that go on beside it.
+const OBSERVERS: SqlTable = table(
+    "ha_observer",
+    "moving observers",
+    Existing::ChangesIf(">", &["observer"]),
+);
+
+/// The newest reading that each path brought.
+const PATHS: SqlTable = table(
+    "ha_path",
+    "remembering paths",
+    Existing::ChangesIf(">", &["observer", "path"]),
+);
+
+/// By which keys hosts proved themselves. Number 0 is the key that the fleet's secret yields; it says no more than that a
+/// host has an agent of ours.
+const KEY_USES: SqlTable = table(
+    "ha_host_key",
+    "writing down which keys were used",
+    Existing::Changes(&["observer", "number", "first_used_at"]),
+);
+
+/// The rounds of instances that are kept.
+const INSTANCE_ROUNDS: SqlTable = table("ha_instance_round", "replacing rounds", Existing::Never);
+
+/// How many rows of states are made before they are written. All those of a fleet that is new would take tens of megabytes.
+const STATES_AT_ONCE: usize = 512;
+
+/// How often the use of a key by a host is written: no reading costs a write of its own.
+const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
+
+/// What came together: epoch, time, whether it is the heartbeat, and of which other host it tells. Of a thousand hosts that one
+/// looks at some are always late, and a round that comes without one of its states costs a row for each.
+type Look<'a> = (i64, UtcTime, bool, Option<&'a str>);
+
+/// What a batch does to states.
+pub(crate) struct StateChanges<'r, 'a> {
+    by_state: Vec<(StateKey<'a>, StateChange<'r, 'a>)>,
+    /// The readings that history gets.
+    pub(crate) history: HistoryPart,
+}
+
+impl Transaction {
+    /// Moves states and observers, remembers paths and keys, and completes rounds.
+    pub(crate) async fn put_present(
+        &mut self,
+        sorted: &Sorted<'_>,
+        changes: StateChanges<'_, '_>,
+        windows: &Windows<'_>,
+        report: &mut StoreReport,
+    ) -> Result<(), StoreError> {
+        self.put_states(changes).await?;
+        // Before paths, which only observers have that are there.
+        self.put_observers(sorted, report).await?;
+        self.put_paths(sorted).await?;
+        self.put_key_uses(sorted).await?;
+        // After states, which a round confirms.
+        self.put_instance_rounds(sorted, windows).await
+    }
+
+    /// Finds out what a batch does to states.
+    pub(crate) async fn state_changes<'r, 'a>(
+        &mut self,
+        sorted: &'r Sorted<'a>,
+        report: &mut StoreReport,
+    ) -> Result<StateChanges<'r, 'a>, StoreError> {
+        let mut readings = ByState::of(sorted);
+        let mut by_state = readings.states();
+        let keys: Vec<StateKey<'a>> = by_state.iter().map(|(key, _)| *key).collect();
+        self.read_states(&keys).await?;
+        let alone = self.read_states_alone(keys).await?;
+        let mut changes = StateChanges {
+            by_state: Vec::with_capacity(by_state.len()),
+            history: HistoryPart::of(&sorted.new, self.memory.hosts(), self.thinning),
+        };
+        // Where history has no room for all, each time others come first.
+        let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
+        by_state.rotate_left(first);
+        for (key, readings) in by_state {
+            let held = match rounds::may_share(key.meter) {
+                true => self.memory.state(key),
+                false => alone.get(&key),
+            };
+            report.late += readings.late(held);
+            let change = readings.change(held, self.thinning, &mut changes.history);
+            if let Some(change) = change {
+                report.moved += u64::from(change.is_moved);
+                changes.by_state.push((key, change));
+            }
+        }
+        changes.by_state.sort_by_key(|(key, _)| *key);
+        Ok(changes)
+    }
+
+    /// Moves states to their newest readings, and notes what changed.
+    async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
+        let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
+        let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
+        for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
+            changed.extend(change.changes.iter().map(|change| change_row(key, change)));
+            let mut state = change.state;
+            match in_round {
+                Some(InRound::Carried(shown)) => {
+                    self.memory.set_state(key, shown);
+                    continue;
+                }
+                Some(InRound::Placed(place)) => state.place = Some(place),
+                None => {}
+            }
+            match &change.shown {
+                Some((row, ours)) => {
+                    states.push(state_row(row, ours, &state));
+                    if states.len() == STATES_AT_ONCE {
+                        self.session
+                            .put(&STATES, std::mem::take(&mut states))
+                            .await?;
+                    }
+                }
+                None if change.is_same_run => {
+                    sampled.push(vec![
+                        ("who", key.observer.into()),
+                        ("what", key.meter.into()),
+                        ("about", key.resource_id.into()),
+                        ("at", state.in_history.map(|it| it.at).into()),
+                        ("said", state.in_history.map(|it| it.volume).into()),
+                    ]);
+                }
+                // Its value has held for a shorter time than was thought.
+                None => {
+                    self.settle(key, &state).await?;
+                    state.place = None;
+                }
+            }
+            self.memory.set_state(key, state);
+        }
+        self.session.put(&CHANGES, changed).await?;
+        self.session.change(&SAMPLED, SAMPLE, sampled).await?;
+        self.session.put(&STATES, states).await
+    }
+
+    /// Writes the rounds of states that came together, and says what became of each, in their order.
+    async fn put_shared_rounds(
+        &mut self,
+        changes: &[(StateKey<'_>, StateChange<'_, '_>)],
+    ) -> Result<Vec<Option<InRound>>, StoreError> {
+        let (mut in_rounds, mut rows) = (Vec::with_capacity(changes.len()), Vec::new());
+        for changes in changes.chunk_by(|(one, _), (next, _)| one.observer == next.observer) {
+            let before = in_rounds.len();
+            in_rounds.resize_with(before + changes.len(), || None);
+            let observer = changes.first().map_or("", |(key, _)| key.observer);
+            let known = self.memory.observer_mut(observer);
+            let members = known.members();
+            let mut free = known.free_rounds(&members);
+            for ((_, _, is_beat, _), indexes) in looks(changes) {
+                let moved = |index: &usize| {
+                    let (key, change) = changes.get(*index)?;
+                    Some(Moved {
+                        before: known.state(*key),
+                        after: &change.state,
+                        ours: *change.shown?.1,
+                        meter: key.meter,
+                    })
+                };
+                let came: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();
+                let write = rounds::write_round(&came, is_beat, &known.rounds, &members, &mut free);
+                let Some(write) = write else {
+                    continue;
+                };
+                if let Some(row) = write.row {
+                    rows.push(shared_round_row(observer, write.round, &row));
+                    known.rounds.insert(write.round, row);
+                }
+                for (index, state) in indexes.into_iter().zip(write.states) {
+                    if let Some(in_round) = in_rounds.get_mut(before + index) {
+                        *in_round = Some(state);
+                    }
+                }
+            }
+        }
+        self.session.put(&SHARED_ROUNDS, rows).await?;
+        Ok(in_rounds)
+    }
+
+    /// Writes into a state's own row what its round has said of it until now, and takes it out of the round.
+    async fn settle(&mut self, key: StateKey<'_>, state: &KnownState) -> Result<(), StoreError> {
+        let StateKey {
+            observer,
+            meter,
+            resource_id,
+        } = key;
+        let KnownState {
+            run,
+            paths,
+            in_history,
+            place,
+            tags: _,
+        } = state;
+        let known = self.memory.observer(observer);
+        let round = place.and_then(|at| {
+            let round = known?.rounds.get(&at.round)?;
+            // Else its own row is newer.
+            (round.order(at.place) == run.order).then_some(round)
+        });
+        let text = "UPDATE ha_state SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
+             rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
+             observed_at = coalesce(?, observed_at), believed_for = coalesce(?, believed_for) \
+             WHERE observer = ? AND meter = ? AND resource_id = ?";
+        let values = values![
+            run.order.epoch,
+            run.order.seq,
+            run.volume,
+            run.since,
+            run.began.epoch,
+            run.began.seq,
+            run.rounds,
+            run.received_at,
+            json::write_texts(&**paths),
+            in_history.map(|it| it.at),
+            in_history.map(|it| it.volume),
+            round.map(|round| round.observed_at),
+            round.map(|round| round.believed_for),
+            observer,
+            meter,
+            resource_id
+        ];
+        let operation = "settling a state";
+        self.session.run(operation, text, values).await.map(drop)
+    }
+
+    /// Moves observers to their newest readings, and notes rivals.
+    async fn put_observers(
+        &mut self,
+        sorted: &Sorted<'_>,
+        report: &mut StoreReport,
+    ) -> Result<(), StoreError> {
+        let live = sorted.new.iter().chain(&sorted.duplicates);
+        let observers = live.filter_map(|row| Some(row.live()?.observer));
+        let unknown = distinct(observers.filter(|it| self.life(it).is_none()));
+        let columns = "epoch, began_at, received_at";
+        let find = self
+            .session
+            .find(&OBSERVERS, columns, &unknown, of_observer);
+        let found: Vec<(&&str, (i64, i64, i64))> = find.await?;
+        for (observer, (epoch, began_at, heard_at)) in found {
+            self.memory.observer_mut(observer).life = Some(ObserverEpoch {
+                epoch,
+                began_at,
+                heard_at,
+            });
+        }
+        let (mut rows, mut rivals) = (Vec::new(), Vec::new());
+        for (observer, new) in identity::by_observer(sorted) {
+            let Some(change) = identity::judge(self.life(observer), &new) else {
+                continue;
+            };
+            let ObserverChange {
+                life,
+                newest,
+                rival,
+            } = change;
+            rows.push(vec![
+                ("observer", observer.into()),
+                ("epoch", newest.order.epoch.into()),
+                ("seq", newest.order.seq.into()),
+                ("began_at", life.began_at.into()),
+                ("observed_at", newest.observed_at.unix_micros().into()),
+                ("received_at", newest.received_at.into()),
+                ("believed_for", newest.believed_for.into()),
+                ("collector", self.collector.as_str().into()),
+            ]);
+            self.memory.observer_mut(observer).life = Some(life);
+            rivals.extend(rival.map(|rival| (observer, life.epoch, rival)));
+        }
+        self.session.put(&OBSERVERS, rows).await?;
+        for (observer, epoch, (rival_epoch, at)) in rivals {
+            // A sign that is older than another one changes nothing.
+            let text = "UPDATE ha_observer SET rival_epoch = ?, rival_at = ? \
+                 WHERE observer = ? AND coalesce(rival_at, 0) < ?";
+            let values = values![rival_epoch, at, observer, at];
+            self.session.run("noting a rival", text, values).await?;
+            report.conflicts.push(IdentityConflict {
+                observer: observer.to_owned(),
+                epoch,
+                rival_epoch,
+            });
+        }
+        Ok(())
+    }
+
+    fn life(&self, observer: &str) -> Option<ObserverEpoch> {
+        self.memory.observer(observer)?.life
+    }
+
+    /// Remembers paths. A copy of what an observer said before it was forgotten brings none back.
+    async fn put_paths(&mut self, sorted: &Sorted<'_>) -> Result<(), StoreError> {
+        let mut newest = batch::newest_by_path(sorted);
+        newest.retain(|((observer, _), _)| self.life(observer).is_some());
+        let rows = newest.iter().map(|((observer, path), ours)| {
+            vec![
+                ("observer", (*observer).into()),
+                ("path", (*path).into()),
+                ("epoch", ours.order.epoch.into()),
+                ("seq", ours.order.seq.into()),
+                ("received_at", ours.received_at.into()),
+            ]
+        });
+        self.session.put(&PATHS, rows).await?;
+        let mut new = Vec::new();
+        for ((observer, path), _) in newest {
+            let known = &mut self.memory.observer_mut(observer).paths;
+            if !known.contains(path) {
+                known.insert(path.to_owned());
+                new.push(observer);
+            }
+        }
+        let most = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
+        let question = "count(*) FROM ha_path WHERE observer = ?";
+        let values = |observer: &&str| values![*observer];
+        for observer in self.crowded(question, most, &new, values).await? {
+            self.trim_paths(observer).await?;
+        }
+        Ok(())
+    }
+
+    async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
+        let operation = "forgetting paths that an observer has too many of";
+        let text = "SELECT path FROM ha_path WHERE observer = ? \
+             ORDER BY epoch DESC, seq DESC, path LIMIT 4096 OFFSET ?";
+        let most = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
+        let ask = self.session.ask(operation, text, values![observer, most]);
+        let excess: Vec<String> = ask.await?;
+        for path in excess {
+            let text = "DELETE FROM ha_path WHERE observer = ? AND path = ?";
+            let values = values![observer, path.as_str()];
+            self.session.run(operation, text, values).await?;
+            self.memory.observer_mut(observer).paths.remove(&path);
+        }
+        Ok(())
+    }
+
+    /// Writes down by which keys live readings were proven, where that wasn't done lately.
+    async fn put_key_uses(&mut self, sorted: &Sorted<'_>) -> Result<(), StoreError> {
+        let used = sorted.new.iter().filter_map(|row| {
+            let number = match row.received.evidence.proof {
+                Proof::SharedSecret => 0,
+                Proof::HostKey(number) => number,
+            };
+            Some((row.live()?.observer, number))
+        });
+        let used = distinct(used);
+        let now = self.now;
+        let mut rows = Vec::new();
+        for (host, number) in used {
+            let written = self.memory.key_uses.entry((host.to_owned(), number));
+            let written = written.or_insert(i64::MIN);
+            // A clock that was set back makes it due as well.
+            if (*written..written.saturating_add(KEY_USES_EVERY_MICROS)).contains(&now) {
+                continue;
+            }
+            *written = now;
+            rows.push(vec![
+                ("observer", host.into()),
+                ("number", i64::from(number).into()),
+                ("first_used_at", now.into()),
+                ("last_used_at", now.into()),
+            ]);
+        }
+        self.session.put(&KEY_USES, rows).await
+    }
+
+    /// Keeps the rounds of instances, and says of each instance when a complete one last saw it.
+    async fn put_instance_rounds(
+        &mut self,
+        sorted: &Sorted<'_>,
+        windows: &Windows<'_>,
+    ) -> Result<(), StoreError> {
+        let new = instance_rounds::by_observer(sorted);
+        let observers: Vec<&str> = new.keys().copied().collect();
+        let columns = "epoch, seq, instances, missing, received_at";
+        let find = self
+            .session
+            .find(&INSTANCE_ROUNDS, columns, &observers, of_observer);
+        let found: Vec<(&&str, InstanceRound)> = find.await?;
+        let mut held: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+        for (observer, round) in found {
+            held.entry(observer).or_default().push(round);
+        }
+        let (mut changed, mut rows, mut completed) = (Vec::new(), Vec::new(), Vec::new());
+        for (observer, new) in &new {
+            let mut held = held.remove(observer).unwrap_or_default();
+            held.sort_unstable_by_key(|round| round.order);
+            let settled = instance_rounds::settle(observer, &held, new, windows);
+            completed.extend(settled.completed.iter().map(|round| {
+                vec![
+                    ("who", (*observer).into()),
+                    ("life", round.order.epoch.into()),
+                    ("first", round.first().into()),
+                    ("last", round.order.seq.into()),
+                    ("at", round.received_at.into()),
+                ]
+            }));
+            if settled.kept != held {
+                changed.push(*observer);
+                rows.extend(settled.kept.iter().map(|round| round_row(observer, round)));
+            }
+        }
+        self.session.change(&CONFIRMED, CONFIRM, completed).await?;
+        let text = "DELETE FROM ha_instance_round WHERE observer IN (*)";
+        let drop = self
+            .session
+            .run_for(INSTANCE_ROUNDS.operation, text, &changed);
+        drop.await?;
+        self.session.put(&INSTANCE_ROUNDS, rows).await
+    }
+}
+
+/// Which states of one observer came together, by their indexes.
+fn looks<'a>(changes: &[(StateKey<'a>, StateChange<'_, '_>)]) -> BTreeMap<Look<'a>, Vec<usize>> {
+    let mut looks: BTreeMap<Look<'_>, Vec<usize>> = BTreeMap::new();
+    for (index, (key, change)) in changes.iter().enumerate() {
+        if let Some((_, ours)) = change.shown.filter(|_| change.is_moved)
+            && rounds::may_share(key.meter)
+        {
+            let is_beat = key.meter == meters::HEARTBEAT.name && key.resource_id == key.observer;
+            let other = subject::host_of(key.observer, key.meter, key.resource_id);
+            let look = (ours.order.epoch, ours.observed_at, is_beat, other);
+            looks.entry(look).or_default().push(index);
+        }
+    }
+    looks
+}
+
+pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
+    vec![("observer", (*observer).into())]
+}
+
+fn state_row(
+    row: &Row<'_>,
+    ours: &AgentReading<'_>,
+    KnownState {
+        run,
+        paths,
+        in_history,
+        place,
+        tags,
+    }: &KnownState,
+) -> Vec<SqlColumn> {
+    let quality = match row.received.evidence.proof {
+        Proof::SharedSecret => "shared_secret",
+        Proof::HostKey(_) => "host_key",
+    };
+    let metadata = row.received.metadata.as_map().unwrap_or_default();
+    vec![
+        ("observer", ours.observer.into()),
+        ("meter", (&row.received.meter.name).into()),
+        ("resource_id", (&row.received.resource_id).into()),
+        ("epoch", run.order.epoch.into()),
+        ("seq", run.order.seq.into()),
+        ("volume", run.volume.into()),
+        ("since", run.since.into()),
+        ("since_epoch", run.began.epoch.into()),
+        ("since_seq", run.began.seq.into()),
+        ("rounds", run.rounds.into()),
+        ("observed_at", ours.observed_at.unix_micros().into()),
+        ("received_at", run.received_at.into()),
+        ("believed_for", ours.believed_for.into()),
+        ("history_at", in_history.map(|it| it.at).into()),
+        ("history_volume", in_history.map(|it| it.volume).into()),
+        ("round", place.map(|at| at.round).into()),
+        ("round_place", place.map(|at| at.place).into()),
+        ("round_before", place.map(|at| at.before).into()),
+        ("tags", tags.cast_signed().into()),
+        ("quality", quality.into()),
+        ("cluster", row.cluster().into()),
+        (
+            "metadata",
+            json::write_map(metadata, NonFinite::AsNull).into(),
+        ),
+        ("paths", json::write_texts(&**paths).into()),
+    ]
+}
+
+fn change_row(
+    key: StateKey<'_>,
+    (ours, before): &(AgentReading<'_>, Option<ValueRun>),
+) -> Vec<SqlColumn> {
+    vec![
+        ("since", ours.received_at.into()),
+        ("observer", key.observer.into()),
+        ("meter", key.meter.into()),
+        ("resource_id", key.resource_id.into()),
+        ("epoch", ours.order.epoch.into()),
+        ("seq", ours.order.seq.into()),
+        ("volume", ours.volume.into()),
+        ("before_volume", before.map(|run| run.volume).into()),
+        ("before_until", before.map(|run| run.received_at).into()),
+    ]
+}
+
+fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
+    let SharedRound {
+        first,
+        observed_at,
+        received_at,
+        believed_for,
+        count,
+        paths,
+        volumes,
+    } = row;
+    let volumes = serde_json::to_string(volumes).unwrap_or_default();
+    vec![
+        ("observer", observer.into()),
+        ("round", round.into()),
+        ("epoch", first.epoch.into()),
+        ("first_seq", first.seq.into()),
+        ("observed_at", (*observed_at).into()),
+        ("received_at", (*received_at).into()),
+        ("believed_for", (*believed_for).into()),
+        ("count", (*count).into()),
+        ("paths", json::write_texts(&**paths).into()),
+        ("volumes", volumes.into()),
+    ]
+}
+
+fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
+    vec![
+        ("observer", observer.into()),
+        ("epoch", round.order.epoch.into()),
+        ("seq", round.order.seq.into()),
+        ("instances", round.instances.into()),
+        ("missing", round.missing.into()),
+        ("received_at", round.received_at.into()),
+    ]
+}

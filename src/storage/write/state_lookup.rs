@@ -1,0 +1,177 @@
+//! Loads the stored states and polling rounds that a batch is about to update.
+
+use foldhash::HashMap;
+
+use super::state::{SHARED_ROUNDS, STATES, of_observer};
+use super::transaction::Transaction;
+use crate::storage::error::StoreError;
+use crate::storage::json;
+use crate::storage::plan::batch::{KnownState, RoundPlace, StateKey, distinct};
+use crate::storage::plan::downsampling::NewestSample;
+use crate::storage::plan::instance_rounds::InstanceRound;
+use crate::storage::plan::rounds::{self, SharedRound};
+use crate::storage::plan::rows::ReadingOrder;
+use crate::storage::plan::value_run::ValueRun;
+use crate::storage::session::{FromRow, SqlRow};
+
+impl Transaction {
+    /// Reads those of these states that aren't remembered because they stand alone.
+    pub(super) async fn read_states_alone<'a>(
+        &mut self,
+        mut keys: Vec<StateKey<'a>>,
+    ) -> Result<HashMap<StateKey<'a>, KnownState>, StoreError> {
+        keys.retain(|key| !rounds::may_share(key.meter));
+        let key = |key: &StateKey<'_>| {
+            vec![
+                ("observer", key.observer.into()),
+                ("meter", key.meter.into()),
+                ("resource_id", key.resource_id.into()),
+            ]
+        };
+        let found = self
+            .session
+            .find(&STATES, KNOWN_COLUMNS, &keys, key)
+            .await?;
+        Ok(found
+            .into_iter()
+            .map(|(key, state)| (*key, state))
+            .collect())
+    }
+
+    /// Reads all rounds of the observers of these states, and the states that may share them, where they aren't remembered.
+    pub(super) async fn read_states(&mut self, keys: &[StateKey<'_>]) -> Result<(), StoreError> {
+        let is_read = |observer: &&str| {
+            let known = self.memory.observer(observer);
+            known.is_some_and(|known| known.is_read)
+        };
+        let mut unread = distinct(keys.iter().map(|key| key.observer));
+        unread.retain(|observer| !is_read(observer));
+        let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
+        let find = self
+            .session
+            .find(&SHARED_ROUNDS, columns, &unread, of_observer);
+        let found: Vec<(&&str, NumberedRound)> = find.await?;
+        for (observer, NumberedRound(number, round)) in found {
+            let known = self.memory.observer_mut(observer);
+            known.rounds.insert(number, round);
+        }
+        let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
+        let alone = rounds::ALONE.each_ref().map(|meter| &*meter.name);
+        let may_share = format!("meter NOT IN ('{}')", alone.join("', '"));
+        let find = self
+            .session
+            .find_where(&STATES, &columns, &may_share, &unread, of_observer);
+        let found: Vec<(&&str, OwnRow)> = find.await?;
+        for (observer, own) in found {
+            let OwnRow(meter, resource_id, own) = own;
+            let known = self.memory.observer(observer);
+            let round = own.place.and_then(|at| known?.rounds.get(&at.round));
+            let state = round.and_then(|round| round.shows(&own)).unwrap_or(own);
+            let key = StateKey {
+                observer,
+                meter: &meter,
+                resource_id: &resource_id,
+            };
+            self.memory.set_state(key, state);
+        }
+        for observer in unread {
+            self.memory.observer_mut(observer).is_read = true;
+        }
+        Ok(())
+    }
+}
+
+/// A state's meter, resource and what its own row says.
+struct OwnRow(String, String, KnownState);
+
+impl FromRow for OwnRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(OwnRow(row.read()?, row.read()?, KnownState::from_row(row)?))
+    }
+}
+
+/// The columns of a state's own row that the writer goes by.
+const KNOWN_COLUMNS: &str = "epoch, seq, volume, since, since_epoch, since_seq, rounds, received_at, \
+     paths, history_at, history_volume, round, round_place, round_before, tags";
+
+impl FromRow for KnownState {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let run = ValueRun {
+            order: ReadingOrder::from_row(row)?,
+            volume: row.read()?,
+            since: row.read()?,
+            began: ReadingOrder::from_row(row)?,
+            rounds: row.read()?,
+            received_at: row.read()?,
+        };
+        let paths: String = row.read()?;
+        let paths = json::read_texts(&paths);
+        let in_history = match (row.read()?, row.read()?) {
+            (Some(at), Some(volume)) => Some(NewestSample { at, volume }),
+            _ => None,
+        };
+        let place: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
+        let place = match place {
+            [Some(round), Some(place), Some(before)] => Some(RoundPlace {
+                round,
+                place,
+                before,
+                began: run.began,
+            }),
+            _ => None,
+        };
+        let tags: Option<i64> = row.read()?;
+        // A damaged row is written anew, as one is of which the tags aren't known.
+        let tags = tags.filter(|_| paths.is_ok());
+        Ok(KnownState {
+            run,
+            paths: paths.unwrap_or_default().into_iter().collect(),
+            in_history,
+            place,
+            tags: tags.unwrap_or(0).cast_unsigned(),
+        })
+    }
+}
+
+/// A round with its number.
+struct NumberedRound(i64, SharedRound);
+
+impl FromRow for NumberedRound {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let number: i64 = row.read()?;
+        let round = SharedRound {
+            first: ReadingOrder::from_row(row)?,
+            observed_at: row.read()?,
+            received_at: row.read()?,
+            believed_for: row.read()?,
+            count: row.read()?,
+            // What is damaged is written anew with the next round.
+            paths: json::read_texts(&row.read::<String>()?)
+                .unwrap_or_default()
+                .into_iter()
+                .collect(),
+            volumes: serde_json::from_str(&row.read::<String>()?).unwrap_or_default(),
+        };
+        Ok(NumberedRound(number, round))
+    }
+}
+
+impl FromRow for ReadingOrder {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(ReadingOrder {
+            epoch: row.read()?,
+            seq: row.read()?,
+        })
+    }
+}
+
+impl FromRow for InstanceRound {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(InstanceRound {
+            order: ReadingOrder::from_row(row)?,
+            instances: row.read()?,
+            missing: row.read()?,
+            received_at: row.read()?,
+        })
+    }
+}
