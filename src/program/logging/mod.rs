@@ -2,16 +2,16 @@
 //! has a bounded queue and a thread of its own, so that a full pipe, a hung disk or a stopped daemon
 //! costs lines, which are counted, and never anybody's time.
 
+mod capture;
 mod file;
-mod heard;
 mod journal;
-mod outlet;
 mod queue;
 mod record;
 mod socket;
 mod stderr;
 mod stream;
 mod syslog;
+mod writer;
 
 use std::io;
 use std::path::Path;
@@ -24,8 +24,8 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
+pub(crate) use self::capture::listen;
 use self::file::LogFile;
-pub(crate) use self::heard::listen;
 pub(crate) use self::queue::METRICS;
 use self::queue::Queue;
 use self::record::{Form, Record};
@@ -150,7 +150,7 @@ fn add(
     write: impl FnMut(&Record) -> io::Result<()> + Send + 'static,
 ) -> Result<(), DaemonError> {
     let queue = Arc::new(Queue::new(name));
-    outlet::start(name, write, Arc::clone(&queue))
+    writer::start(name, write, Arc::clone(&queue))
         .map_err(|error| DaemonError::failed(format!("starting the log to {name}"), error))?;
     queues.push(queue);
     Ok(())

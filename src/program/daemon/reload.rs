@@ -17,18 +17,18 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-pub(crate) use super::configuration::Reader;
-use super::configuration::{Configuration, Seen, look};
-use super::logging::LogGuard;
-use super::signals::Hangups;
 use super::systemd::Service;
-use super::workers::{Workers, within};
-use super::{DaemonError, secret};
 use crate::clock;
 use crate::config::{Change, Problem};
 use crate::log::Chain;
 use crate::metrics::metrics;
 use crate::model::Secret;
+pub(crate) use crate::program::configuration::Reader;
+use crate::program::configuration::{Configuration, Seen, look};
+use crate::program::logging::LogGuard;
+use crate::program::signals::Hangups;
+use crate::program::workers::{Workers, within};
+use crate::program::{DaemonError, secret};
 use crate::web::Health;
 
 /// How long files are waited for. A healthy disk takes milliseconds; later it is worth saying that the

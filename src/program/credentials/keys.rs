@@ -5,10 +5,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::DaemonError;
-use super::files::read_bounded;
 use crate::config::{Problem, Problems, Purpose, Settings, Severity};
 use crate::model::is_host_name;
+use crate::program::DaemonError;
+use crate::program::files::read_bounded;
 use crate::wire::keys::{HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError};
 
 /// The mode's bits for all but the owner.
@@ -28,7 +28,7 @@ pub(crate) struct Keys {
 
 impl Keys {
     /// Reads what the settings name and the program uses. Whoever observes needs a name that no other host has.
-    pub(super) fn load(settings: &Settings, purpose: Purpose) -> Result<Self, DaemonError> {
+    pub(crate) fn load(settings: &Settings, purpose: Purpose) -> Result<Self, DaemonError> {
         let mut keys = Keys::default();
         let observes = matches!(purpose, Purpose::Agent | Purpose::Everything);
         if observes && !is_host_name(&settings.host) {

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::workers::Workers;
-use super::{DaemonError, Stop, files};
 use crate::clock;
 use crate::config::Settings;
 use crate::model::Shared;
 use crate::pipeline::Publisher;
+use crate::program::workers::Workers;
+use crate::program::{DaemonError, Stop, files};
 use crate::publisher::notifier::delivery::Delivery;
 use crate::publisher::notifier::{self, NotifierPublisher};
 use crate::publisher::queue::{Batch, Queue};

@@ -3,8 +3,8 @@
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::DaemonError;
-use super::Stop;
+use crate::program::DaemonError;
+use crate::program::Stop;
 
 /// The signals that end a program: heard from the moment this is made, so that one which comes
 /// while everything starts is not lost.
@@ -65,7 +65,7 @@ impl Hangups {
     }
 
     /// Returns when SIGHUP comes; false if none can come any more.
-    pub(super) async fn next(&mut self) -> bool {
+    pub(in crate::program) async fn next(&mut self) -> bool {
         self.0.recv().await.is_some()
     }
 }

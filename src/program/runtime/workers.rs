@@ -4,8 +4,8 @@ use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
 use std::time::Duration;
 
-use super::DaemonError;
 use crate::clock;
+use crate::program::DaemonError;
 
 /// Does something that may hang for ever, as a disk or a resolver can, and waits no longer than this. If it
 /// hangs, the thread of this name does, and nobody else.

@@ -6,11 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{ConfigArgs, DaemonError, output};
 use crate::config::{
     BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems, Purpose,
     SECRET_BYTES_MAX, SecretText, Settings, Severity,
 };
+use crate::program::{ConfigArgs, DaemonError, output};
 
 /// The variable by which systemd says where a unit's credentials are.
 const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
@@ -104,7 +104,7 @@ pub(crate) fn read(path: &Path) -> Result<ConfigText, DaemonError> {
 }
 
 /// What is in a file, and at most one byte more than is accepted, which is enough to refuse it.
-pub(super) fn read_bounded(path: &Path, most: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn read_bounded(path: &Path, most: usize) -> io::Result<Vec<u8>> {
     let limit = u64::try_from(most).unwrap_or(u64::MAX).saturating_add(1);
     let mut bytes = Vec::new();
     File::open(path)?.take(limit).read_to_end(&mut bytes)?;
@@ -112,7 +112,7 @@ pub(super) fn read_bounded(path: &Path, most: usize) -> io::Result<Vec<u8>> {
 }
 
 /// UTF-8 without a byte order mark, of a file that may have been saved on Windows.
-fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
+pub(in crate::program) fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
     let unit: fn([u8; 2]) -> u16 = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
         Some([0xfe, 0xff]) => u16::from_be_bytes,

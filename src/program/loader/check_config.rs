@@ -1,12 +1,13 @@
 //! What `--check-config` prints: what would be in force. Every program says first what it would do,
 //! then where its log goes, then which options differ from their default and where they were set.
 
-use super::{ConfigArgs, files};
-use super::{DaemonError, output};
+use super::files;
 use crate::config::DatabaseSettings;
 use crate::config::SetOption;
 use crate::config::{Loaded, Purpose};
 use crate::config::{LogSettings, Settings};
+use crate::program::ConfigArgs;
+use crate::program::{DaemonError, output};
 
 /// Reads the configuration of a command that works on the database; None if it was only to be checked, and is shown.
 pub(crate) fn load(args: &ConfigArgs, purpose: Purpose) -> Result<Option<Loaded>, DaemonError> {

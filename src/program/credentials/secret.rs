@@ -9,9 +9,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::DaemonError;
 use crate::config::Settings;
 use crate::model::Secret;
+use crate::program::DaemonError;
 
 /// The file in `state_path` with this host's own secret.
 const FILE: &str = "telemetry_secret";

@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal};
 
 use serde::Serialize;
 
-use super::{DaemonError, output};
+use super::output;
+use crate::program::DaemonError;
 use crate::status::TableOptions;
 use crate::status::text::json;
 

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-use super::workers::within;
-use super::{DaemonError, Stop};
 use crate::clock;
 use crate::model::closed_list;
+use crate::program::workers::within;
+use crate::program::{DaemonError, Stop};
 
 /// How long a start waits for the disk; then it goes on without knowing.
 const DISK_LIMIT: Duration = Duration::from_secs(2);

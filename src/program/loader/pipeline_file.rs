@@ -2,13 +2,14 @@
 //! sources that look at hosts. What doesn't fit is refused here, because only here both the pollsters and the files are
 //! known.
 
-use super::{DaemonError, files, output};
+use super::files;
 use crate::config::{Namespace, Problem, Settings, Severity, settle};
 use crate::pipeline::{self, Against, Pipeline, Publisher, Source};
 use crate::pollsters::hosts::NAME;
 use crate::pollsters::hosts::list::{HostAddress, List};
 use crate::pollsters::ping::round::PROBES_MAX;
 use crate::pollsters::{known_meters, pollsters_of};
+use crate::program::{DaemonError, output};
 
 /// Reads the pipeline, and adds what is odd about it to the warnings.
 pub(super) fn load(

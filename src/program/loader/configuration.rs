@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use super::keys::Keys;
+use super::files;
 #[cfg(feature = "agent")]
 use super::pipeline_file;
-use super::{ConfigArgs, DaemonError, files};
 use crate::config::{Change, Draft, Loaded, Problem, Purpose, SetOption, Settings};
 #[cfg(feature = "agent")]
 use crate::pipeline::{self, Pipeline};
+use crate::program::keys::Keys;
+use crate::program::{ConfigArgs, DaemonError};
 
 /// Reads the files of one program, the same ones each time.
 #[derive(Clone)]
@@ -30,17 +31,17 @@ pub(crate) struct Configuration {
     /// The options that something sets, and where.
     pub(crate) options: Vec<SetOption>,
     /// What was read of them.
-    texts: Draft,
+    pub(crate) texts: Draft,
     /// The keys of hosts.
     pub(crate) keys: Keys,
     /// What is odd about it.
-    pub(super) warnings: Vec<Problem>,
+    pub(in crate::program) warnings: Vec<Problem>,
     /// The pipeline's file, as it was just before it was read.
-    pub(super) seen: Seen,
+    pub(in crate::program) seen: Seen,
 }
 
 /// What a file held at a look, shortened; None if it couldn't be read, or isn't looked at.
-pub(super) type Seen = Option<[u8; 32]>;
+pub(in crate::program) type Seen = Option<[u8; 32]>;
 
 impl Reader {
     pub(crate) fn new(args: &ConfigArgs, purpose: Purpose) -> Self {
@@ -67,7 +68,7 @@ impl Reader {
 
     /// Reads everything again, for a reload. What needs a start keeps its value. Parts of the pipeline are among what
     /// changes.
-    pub(super) fn read_again(
+    pub(in crate::program) fn read_again(
         &self,
         running: &Configuration,
     ) -> Result<(Configuration, Change), DaemonError> {
@@ -118,7 +119,7 @@ impl Reader {
 }
 
 /// The pipeline's file as it is now, if it is to be looked at.
-pub(super) fn look(settings: &Settings) -> Seen {
+pub(in crate::program) fn look(settings: &Settings) -> Seen {
     settings.pipeline_refresh()?;
     let text = std::fs::read(&settings.pipeline_cfg_file).ok()?;
     Some(Sha256::digest(text).into())

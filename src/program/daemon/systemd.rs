@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
-use super::Stop;
-use super::workers::Workers;
 use crate::clock;
+use crate::program::Stop;
+use crate::program::workers::Workers;
 use crate::web::Health;
 
 /// How long a message waits for systemd; then it is lost.

@@ -10,10 +10,11 @@ use nix::sys::prctl;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 
-use super::instance::{self, Role};
-use super::logging::{self, LogGuard};
-use super::{DaemonError, output, usage};
+use super::instance_lock::{self, Role};
+use super::process_metrics;
 use crate::config::Settings;
+use crate::program::logging::{self, LogGuard};
+use crate::program::{DaemonError, output};
 
 /// CAP_IPC_LOCK in a set of capabilities.
 const IPC_LOCK: u64 = 1 << 14;
@@ -25,7 +26,7 @@ pub(crate) fn begin(
     instead_of_stderr: Option<&Path>,
     roles: &[Role],
 ) -> Result<LogGuard, DaemonError> {
-    usage::begin();
+    process_metrics::begin();
     keep_files_private();
     allow_dumps(settings.process.core_dumps);
     let log = logging::start(&settings.log, instead_of_stderr)?;
@@ -33,7 +34,7 @@ pub(crate) fn begin(
         lock_memory();
     }
     for role in roles {
-        instance::claim(&settings.state_path, *role)?;
+        instance_lock::claim(&settings.state_path, *role)?;
     }
     Ok(log)
 }

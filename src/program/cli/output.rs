@@ -6,8 +6,8 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::DaemonError;
-use super::workers::within;
+use crate::program::DaemonError;
+use crate::program::workers::within;
 
 /// How long a complaint waits for whoever reads stderr, unless that is a terminal; then no further
 /// one is tried.

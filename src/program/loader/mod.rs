@@ -1,0 +1,7 @@
+//! Loads the configuration and pipeline files from disk and prints the `--check-config` report.
+
+pub(crate) mod check_config;
+pub(crate) mod configuration;
+pub(crate) mod files;
+#[cfg(feature = "agent")]
+pub(crate) mod pipeline_file;
