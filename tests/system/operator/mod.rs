@@ -2,4 +2,5 @@
 
 mod dashboard;
 mod doctor;
+mod released_interfaces;
 mod tools;
