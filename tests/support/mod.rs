@@ -27,6 +27,7 @@ pub mod site;
 pub mod store;
 pub mod told;
 
+use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -73,6 +74,16 @@ pub fn wait_within<T>(
     }
 }
 
+/// Waits until `read` returns `expected`. A daemon updates its counters one by one, and after the commit that they count,
+/// so having seen one counter or row says nothing yet about another.
+#[track_caller]
+pub fn wait_for_value<T: PartialEq + Debug>(what: &str, expected: &T, mut read: impl FnMut() -> T) {
+    wait_until(what, || match read() {
+        value if value == *expected => Ok(()),
+        value => Err(format!("expected {expected:?}, found {value:?}")),
+    });
+}
+
 /// The pause between the first two looks at a condition. Each looks by a program of its own, which costs more than what
 /// it waits for, so pauses grow.
 const PAUSE_MIN: Duration = Duration::from_millis(15);
@@ -103,7 +114,7 @@ pub fn run(command: &mut Command) -> String {
 pub fn run_unchecked(command: &mut Command) -> Output {
     let name = command.get_program().to_owned();
     command.output().unwrap_or_else(|error| {
-        panic!("{name:?} can't be run ({error}): `make test` installs what the tests need")
+        panic!("{name:?} can't be run ({error}): scripts/install-test-parts installs what the tests need")
     })
 }
 

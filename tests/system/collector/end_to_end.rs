@@ -19,7 +19,7 @@ mod intake {
     use crate::support::site::{
         Daemon, EPOCH, HOST, SECRET, Site, goldens, reading, signed, signed_with,
     };
-    use crate::support::{query, wait_for, wait_until};
+    use crate::support::{query, wait_for, wait_for_value, wait_until};
 
     /// Golden messages whose time has no meaning: refused before storing.
     const BAD_TIMES: &[&str] = &["timestamp_bad", "timestamp_empty"];
@@ -57,9 +57,10 @@ mod intake {
         assert!(ids.iter().all(|id| expected.contains(*id)), "{ids:?}");
         let counted = ["stored", "duplicate", "refused"].map(|result| site.readings(result));
         assert_eq!(counted, [50, 50, 4]);
-        let judged = ["accepted", "bad_field", "bad_signature", "no_signature"]
-            .map(|verdict| site.messages(verdict));
-        assert_eq!(judged, [104, 4, 4, 2]);
+        wait_for_value("the verdicts", &[104, 4, 4, 2], || {
+            ["accepted", "bad_field", "bad_signature", "no_signature"]
+                .map(|verdict| site.messages(verdict))
+        });
         assert_eq!(site.refused_messages(), 10, "and for no other reason");
     }
 
@@ -200,7 +201,7 @@ mod intake {
         assert!(site.refused_messages() >= before + changed);
 
         assert_eq!(site.messages("accepted"), good);
-        assert_eq!(site.readings("stored"), good);
+        wait_for_value("stored readings", &good, || site.readings("stored"));
         assert_eq!(site.samples_of("good"), good);
         for (table, rows) in [
             ("sample", good),
@@ -261,7 +262,7 @@ mod intake {
         let began = clock::now();
         let datagrams: Vec<Vec<u8>> = (1..=FORGED).map(|seq| forged("evil", seq)).collect();
         send_all(&site, &datagrams);
-        assert_eq!(site.messages("bad_signature"), FORGED);
+        wait_for_value("refusals", &FORGED, || site.messages("bad_signature"));
         site.store_one(&reading("good", 1));
         // One more now and then, until a line speaks for those kept back.
         let mut sent = FORGED;
@@ -409,12 +410,9 @@ mod intake {
             refused += u64::try_from(refusals.len()).unwrap();
         }
         assert!(refused > DATAGRAMS / 2, "most are damaged: {refused}");
-        assert_eq!(
-            site.messages("accepted"),
-            accepted,
-            "as the verifier alone says"
-        );
-        assert_eq!(site.refused_messages(), refused);
+        wait_for_value("the verifier's verdicts", &(accepted, refused), || {
+            (site.messages("accepted"), site.refused_messages())
+        });
         site.store_one(&reading("good", 2));
         let foreign = "SELECT count(*) FROM sample WHERE message_id NOT LIKE '00000000-0000-11e6-8000-%' AND message_id NOT LIKE 'good-%'";
         assert_eq!(site.number(foreign), 0, "only what was authentic is stored");
@@ -505,7 +503,7 @@ mod lifecycle {
 
     use crate::support::process::Process;
     use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed, signed_with};
-    use crate::support::{wait_for, wait_until};
+    use crate::support::{wait_for, wait_for_value, wait_until};
 
     /// What ending may take beyond the drain on a busy machine.
     const SLACK: Duration = Duration::from_secs(2);
@@ -580,7 +578,7 @@ mod lifecycle {
             site.send(&signed_with(&reading("flood", seq), "udp://again", SECRET));
         }
         site.wait_for_samples("flood", READINGS);
-        assert_eq!(site.readings("duplicate"), stored);
+        wait_for_value("duplicates", &stored, || site.readings("duplicate"));
         // The agent noticed nothing but that its datagrams were refused for a while.
         let beat = |host: &serde_json::Value| host["heartbeat"]["seq"].as_u64();
         let before = site.host(HOST).as_ref().and_then(beat);
@@ -665,11 +663,13 @@ mod lifecycle {
         let agent = site.agent();
         wait_for_rounds(&site, 4);
         let refused = format!("publisher_refused_total{{publisher=\"{}\"}}", site.url());
-        assert!(site.metric(Daemon::Agent, &refused) > 0);
+        wait_for("a refused datagram", || {
+            (site.metric(Daemon::Agent, &refused) > 0).then_some(())
+        });
+        let complaint = "is the collector running?";
+        agent.wait_for_log(complaint);
         let log = agent.log();
-        let complaints = log
-            .lines()
-            .filter(|line| line.contains("is the collector running?"));
+        let complaints = log.lines().filter(|line| line.contains(complaint));
         assert_eq!(
             complaints.count(),
             1,
@@ -686,7 +686,7 @@ mod lifecycle {
         let site = Site::new();
         let collector = site.collector();
         for path in ["/healthz", "/readyz"] {
-            assert_eq!(site.get(Daemon::Collector, path).unwrap().0, 200, "{path}");
+            wait_for_value(path, &200, || site.get(Daemon::Collector, path).unwrap().0);
         }
         assert_eq!(site.fleet().unwrap()["hosts"], serde_json::json!([]));
         assert_ends_in_time(collector);

@@ -4,11 +4,11 @@
 use std::net::{Ipv4Addr, UdpSocket};
 
 use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed};
-use crate::support::{wait_for, wait_until};
+use crate::support::{wait_for, wait_for_value, wait_until};
 use ceilometer_ha::model::{Reading, Secret, Value};
 use ceilometer_ha::wire;
 
-/// Messages that may wait, as docs/bounds.md has it, if one address sends all of them.
+/// Messages that may wait, as docs/reference/limits.md has it, if one address sends all of them.
 const WAITING: u64 = 20_000 / 5 * 4;
 /// Small batches, so that it is known how many messages are on their way to the database.
 const BATCH: u64 = 1000;
@@ -34,6 +34,13 @@ fn send(site: &Site, readings: &[Reading]) {
             (site.messages("accepted") == before + sent).then_some(())
         });
     }
+    // A datagram counts as accepted before it is queued or dropped. Datagrams of one sender are handled in order, so once
+    // this invalid one is counted, so are all drops.
+    let invalid = site.messages("not_msgpack");
+    site.send(&[]);
+    wait_for_value("the last datagram", &(invalid + 1), || {
+        site.messages("not_msgpack")
+    });
 }
 
 fn dropped(site: &Site, reason: &str) -> u64 {
