@@ -1,8 +1,8 @@
-# Every target installs what it needs and this machine lacks; `make help` lists them.
+# Every target installs its missing prerequisites; `make help` lists the targets.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long packages lint bench fuzz
+.PHONY: help run test test-system test-long test-servers test-hosts check-msrv packages lint bench fuzz
 
 # sudo keeps neither the PATH nor the home of whoever called it, so look where rustup put Rust.
 ifeq ($(shell command -v cargo 2>/dev/null),)
@@ -13,9 +13,12 @@ endif
 
 # The demo keeps its database and state below this folder and writes nothing outside the clone.
 STANDALONE := $(CURDIR)/target/standalone
+SERVERS := $(CURDIR)/target/servers
+MSRV := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+QUICK_TESTS := $(shell grep -v '^#' .config/quick-tests)
 
 help: ## List these targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 12
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 run: ## Build the demo and run it: agent and collector in one process on this machine
 	@scripts/install-build-parts
@@ -23,7 +26,7 @@ run: ## Build the demo and run it: agent and collector in one process on this ma
 	cargo build --bins
 	@mkdir -p '$(STANDALONE)'
 	@echo
-	@echo 'The agent and the collector run in one process now; Ctrl-C ends it. Look at it with'
+	@echo 'The agent and the collector are running in one process; press Ctrl-C to stop. See the status with'
 	@echo '  export OS_DEFAULT__STATE_PATH=$(STANDALONE)'
 	@echo '  target/debug/compute-ha status --config-file ceilometer_ha.conf'
 	@echo 'or in a browser at http://127.0.0.1:8780/'
@@ -31,22 +34,46 @@ run: ## Build the demo and run it: agent and collector in one process on this ma
 	@OS_DEFAULT__STATE_PATH='$(STANDALONE)' exec \
 		target/debug/ceilometer-ha-standalone --config-file ceilometer_ha.conf
 
-test: ## Run every test but those with whole hosts; needs root
+test: ## Run the tests that need no root and no server
+	@scripts/install-build-parts
+	@scripts/install-test-parts quick
+	cargo nextest run --no-run
+	@scripts/with-ping cargo nextest run --profile quick --filterset '$(QUICK_TESTS)'
+
+test-system: ## Run the tests with real servers, namespaces and a browser; needs root
 	@scripts/install-build-parts
 	@scripts/install-test-parts
-	cargo nextest run
+	@cargo nextest run --filterset 'not ($(QUICK_TESTS))'
 
-test-long: packages ## Build the packages and try them on whole hosts; needs root
+test-long: check-msrv test-servers test-hosts ## Run the next three targets; needs root and micromamba
+
+check-msrv: ## Check the build with the oldest supported Rust
+	@scripts/install-build-parts
+	@scripts/install-conda-parts rust-$(MSRV)
+	PATH='$(SERVERS)/rust-$(MSRV)/bin':"$$PATH" cargo check --locked --target-dir target/msrv
+
+test-servers: ## Run long simulations and the tests against other server versions and earlier releases
+	@scripts/install-build-parts
+	@scripts/install-test-parts
+	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-4
+	scripts/build-release 3bc7489
+	scripts/build-release f54a2a6
+	cargo nextest run --profile long --filterset 'not binary(hosts)'
+	CEILOMETER_HA_TEST_MYSQL='$(SERVERS)/mysql-8.4' cargo nextest run --profile mysql
+	CEILOMETER_HA_TEST_RABBITMQ='$(SERVERS)/rabbitmq-4' cargo nextest run --profile rabbitmq
+
+test-hosts: packages ## Build the packages and test them on whole hosts
 	@scripts/install-test-parts
 	@scripts/install-host-parts
-	cargo nextest run --profile long
+	scripts/build-release f54a2a6
+	cargo nextest run --profile long --filterset 'binary(hosts)'
 
 packages: ## Build the Debian packages into target/packages
 	@scripts/build-packages
 
 lint: ## Check format and lints
 	@scripts/install-build-parts
-	@scripts/install-test-parts
+	@scripts/install-test-parts tools
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 	cargo clippy --all-targets -- -D warnings
