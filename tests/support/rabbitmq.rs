@@ -1,10 +1,12 @@
-//! A RabbitMQ of the test's own: on data that go with it, on loopback ports, with a name server of its own,
-//! started, stopped, killed and started again.
+//! Runs a private RabbitMQ for one test: temporary data, loopback ports and its own epmd.
+//!
+//! The default is Debian's RabbitMQ. Set `CEILOMETER_HA_TEST_RABBITMQ` to a conda prefix, such as
+//! `target/servers/rabbitmq-4`, to run every test against that installation instead.
 
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -30,11 +32,10 @@ pub const PROVE_CLIENTS: [(&str, &str); 2] = [
     ("ssl_options.fail_if_no_peer_cert", "true"),
 ];
 
-/// Debian's programs behind the wrappers that insist on the user `rabbitmq` and its folders.
-const PROGRAMS: &str = "/usr/lib/rabbitmq/bin";
-/// Few threads, no name server but ours, and nothing that listens to the world. The threads spin for a moment
-/// before they sleep: without it a start, which is all small reads, takes nearly twice as long.
-const ERLANG: &str = "+S 2:2 +SDcpu 1:1 +SDio 2 +A 1 +sbwt short +sbwtdcpu none +sbwtdio short \
+/// Replaces the start script's Erlang flags. Busy waiting is off, because a spinning thread yields its time
+/// slice to every other runnable process. The script's defaults would also pin the scheduler to one core and
+/// allocate tables for a million processes.
+const ERLANG: &str = "+S 1:1 +SDcpu 1:1 +SDio 2 +sbwt none +sbwtdcpu none +sbwtdio none \
                       -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}";
 /// How much memory it may use before it blocks publishers, unless a test says otherwise.
 const MEMORY: &str = "\"1GB\"";
@@ -42,20 +43,77 @@ const MEMORY: &str = "\"1GB\"";
 const HELLO: &[u8] = b"AMQP\x00\x00\x09\x01";
 /// The longest that one look at a server may take.
 const LOOK_LIMIT: Duration = Duration::from_secs(5);
-/// How long a start may take: it is some six seconds of computing, on a machine that may have others to
-/// do as well.
+/// Timeout for a start, which needs about four seconds of CPU time on a machine that may be busy.
 pub const START_LIMIT: Duration = Duration::from_secs(100);
 
 /// A server, running or not. Its processes and files go when the test ends.
 // They go in this order: the server before the names, and its files last.
 pub struct Server {
     server: Option<Process>,
+    installation: Installation,
     name: String,
     _names: Arc<Process>,
     ports: Ports,
     tls: Option<Tls>,
     folder: PathBuf,
     _own: tempfile::TempDir,
+}
+
+/// An installed RabbitMQ and the Erlang that runs it.
+struct Installation {
+    /// Contains `sbin` and `plugins`.
+    home: PathBuf,
+    /// Contains `erl`, `erl_call` and `epmd`.
+    erlang: PathBuf,
+}
+
+impl Installation {
+    /// The prefix in `CEILOMETER_HA_TEST_RABBITMQ`, or else Debian's package.
+    fn selected() -> Self {
+        if let Some(prefix) = std::env::var_os("CEILOMETER_HA_TEST_RABBITMQ") {
+            return Installation::conda(Path::new(&prefix));
+        }
+        let script = fs::canonicalize("/usr/lib/rabbitmq/bin/rabbitmq-server")
+            .expect("RabbitMQ is not installed: run `make test-system`");
+        Installation {
+            home: script.ancestors().nth(2).expect("a parent").to_owned(),
+            erlang: "/usr/bin".into(),
+        }
+    }
+
+    /// A conda prefix, absolute or relative to the project's root.
+    fn conda(prefix: &Path) -> Self {
+        let prefix = Path::new(env!("CARGO_MANIFEST_DIR")).join(prefix);
+        let home = prefix.join("lib/rabbitmq");
+        assert!(
+            home.is_dir(),
+            "no RabbitMQ in {}: `make test-long` installs it",
+            prefix.display()
+        );
+        Installation {
+            home,
+            erlang: prefix.join("lib/erlang/bin"),
+        }
+    }
+
+    /// Creates a copy without the optional plug-ins. The start script puts all of them on the code path, which
+    /// Erlang searches for every module that it loads.
+    fn copy_core(&self, to: &Path) {
+        fs::create_dir_all(to.join("plugins")).expect("create a directory");
+        // The scripts resolve symbolic links to find their home, so they have to be copied.
+        run(Command::new("cp")
+            .arg("-rL")
+            .arg(self.home.join("sbin"))
+            .arg(to));
+        symlink(self.home.join("escript"), to.join("escript")).expect("create a link");
+        for entry in fs::read_dir(self.home.join("plugins")).expect("list the plug-ins") {
+            let entry = entry.expect("list the plug-ins");
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !name.starts_with("rabbitmq_") || name.starts_with("rabbitmq_prelaunch") {
+                symlink(entry.path(), to.join("plugins").join(name)).expect("create a link");
+            }
+        }
+    }
 }
 
 /// Where it listens.
@@ -102,14 +160,33 @@ impl Server {
         Server::start_as(options, true)
     }
 
+    /// Starts RabbitMQ 4 with extra lines of rabbitmq.conf. Only for `long` tests.
+    pub fn start_version_4(options: &[(&str, &str)]) -> Self {
+        let installation = Installation::conda(Path::new("target/servers/rabbitmq-4"));
+        Server::start_member(installation, NODE, None, options, false)
+    }
+
     /// Starts three that are one broker.
     pub fn start_cluster() -> Vec<Self> {
-        let first = format!("{NODE}1@localhost");
-        let peers = [("cluster_formation.classic_config.nodes.1", first.as_str())];
         let mut names = None;
         let start = |member| {
-            let server =
-                Server::start_member(&format!("{NODE}{member}"), names.clone(), &peers, false);
+            // RabbitMQ 4 ignores a peer list that doesn't include the node itself.
+            let (first, own) = (
+                format!("{NODE}1@localhost"),
+                format!("{NODE}{member}@localhost"),
+            );
+            let mut peers = vec![("cluster_formation.classic_config.nodes.1", first.as_str())];
+            if own != first {
+                peers.push(("cluster_formation.classic_config.nodes.2", own.as_str()));
+            }
+            let name = format!("{NODE}{member}");
+            let server = Server::start_member(
+                Installation::selected(),
+                &name,
+                names.clone(),
+                &peers,
+                false,
+            );
             names = Some((Arc::clone(&server._names), server.ports.names));
             server
         };
@@ -117,11 +194,12 @@ impl Server {
     }
 
     fn start_as(options: &[(&str, &str)], has_tls: bool) -> Self {
-        Server::start_member(NODE, None, options, has_tls)
+        Server::start_member(Installation::selected(), NODE, None, options, has_tls)
     }
 
     /// Starts one with its own name server, or with that of others, whose cluster it can then be in.
     fn start_member(
+        installation: Installation,
         name: &str,
         names: Option<(Arc<Process>, u16)>,
         options: &[(&str, &str)],
@@ -135,12 +213,14 @@ impl Server {
                 ports.names = port;
                 names
             }
-            None => Arc::new(start_names(&folder, ports.names)),
+            None => Arc::new(start_names(&installation, &folder, ports.names)),
         };
         let tls = has_tls.then(|| make_certificates(&folder, ports.tls));
         write_files(&folder, ports, tls.as_ref(), options);
+        installation.copy_core(&folder.join("home"));
         let mut server = Server {
             server: None,
+            installation,
             name: format!("{name}@localhost"),
             _names: names,
             ports,
@@ -231,6 +311,15 @@ impl Server {
         self.with_queue(queue, delete) == "deleted"
     }
 
+    /// Deletes an exchange; returns whether it existed.
+    #[track_caller]
+    pub fn delete_exchange(&self, name: &str) -> bool {
+        self.eval(&format!(
+            "X = rabbit_misc:r(<<\"{VHOST}\">>, exchange, <<\"{name}\">>), Found = rabbit_exchange:lookup(X), \
+             rabbit_exchange:delete(X, false, <<\"test\">>), element(1, Found)"
+        )) == "ok"
+    }
+
     /// Raises its alarm for lack of memory, at which it stops reading from those who publish, or takes it back.
     #[track_caller]
     pub fn memory_alarm(&self, is_on: bool) {
@@ -295,7 +384,7 @@ impl Server {
     }
 
     fn call(&self, code: &str) -> Output {
-        let mut command = Command::new("erl_call");
+        let mut command = Command::new(self.installation.erlang.join("erl_call"));
         command
             .env("HOME", &self.folder)
             .arg("-address")
@@ -316,11 +405,12 @@ impl Server {
     /// One of RabbitMQ's programs, told to leave everything alone that isn't this server's.
     fn command(&self, program: &str) -> Command {
         let in_folder = |name: &str| self.folder.join(name);
-        let mut command = Command::new(Path::new(PROGRAMS).join(program));
+        let mut command = Command::new(in_folder("home/sbin").join(program));
+        let erlang = self.installation.erlang.display();
         command
             .current_dir(&self.folder)
             .env_clear()
-            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
+            .env("PATH", format!("{erlang}:/usr/sbin:/usr/bin:/sbin:/bin"))
             .env("LANG", "C.UTF-8")
             .env("HOME", &self.folder)
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
@@ -334,13 +424,14 @@ impl Server {
             .env("RABBITMQ_CONFIG_FILES", in_folder("conf.d"))
             .env("RABBITMQ_ADVANCED_CONFIG_FILE", in_folder("advanced"))
             .env("RABBITMQ_ENABLED_PLUGINS_FILE", in_folder("plugins"))
+            .env("RABBITMQ_PLUGINS_DIR", in_folder("home/plugins"))
             .env("RABBITMQ_MNESIA_BASE", in_folder("data"))
             .env("RABBITMQ_LOG_BASE", in_folder("logs"))
             .env("RABBITMQ_LOGS", "-")
             .env("RABBITMQ_PID_FILE", in_folder("pid"))
             // The script then ends in exec, so that the pid is the Erlang machine's.
             .env("RUNNING_UNDER_SYSTEMD", "true")
-            .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", ERLANG)
+            .env("RABBITMQ_SERVER_ERL_ARGS", ERLANG)
             .env("RABBITMQ_CTL_ERL_ARGS", ERLANG);
         command
     }
@@ -448,8 +539,8 @@ fn write_files(folder: &Path, ports: Ports, tls: Option<&Tls>, options: &[(&str,
 }
 
 /// Erlang's name server, for one server alone: the machine's would stay when the test has ended.
-fn start_names(folder: &Path, port: u16) -> Process {
-    let mut command = Command::new("epmd");
+fn start_names(installation: &Installation, folder: &Path, port: u16) -> Process {
+    let mut command = Command::new(installation.erlang.join("epmd"));
     command.args(["-address", "127.0.0.1", "-port", &port.to_string()]);
     let mut process = Process::start(&mut command, &folder.join("names.log"));
     wait_until("epmd to answer", || {

@@ -12,7 +12,7 @@ const QUORUM: &str = "rabbit_quorum_queue = true";
 #[test]
 fn a_member_that_dies_costs_no_reading() {
     let mut members = Server::start_cluster();
-    let running = members[0].eval("length(rabbit_mnesia:cluster_nodes(running))");
+    let running = members[0].eval("length(rabbit_nodes:all_running())");
     assert_eq!(running, "3");
     let (url, site) = (url_of_cluster(&members), Site::new());
     let _collector = site.collector_with(&format!(
