@@ -6,10 +6,11 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::http::{self, Answer};
-use super::message;
+use super::{ceilometer, message};
 use crate::broker::{BrokerError, tls_connector};
 use crate::clock;
 use crate::config::{BrokerTls, CredentialSettings, GnocchiSettings, Settings};
+use crate::log::now_and_then;
 use crate::storage::{StoreError, StoredSample};
 
 /// How much of an answer is repeated in an error, in characters; the rest is left out.
@@ -70,6 +71,8 @@ pub(super) struct Gnocchi {
     filtered: Option<String>,
     /// Whether the archive policy is known to be there.
     has_policy: bool,
+    /// Whether Ceilometer is known to use this Gnocchi, and its archive policies exist.
+    is_shared: bool,
 }
 
 /// What a login came to.
@@ -86,20 +89,33 @@ impl Gnocchi {
             session: None,
             filtered: None,
             has_policy: false,
+            is_shared: false,
         }
     }
 
     /// Has Gnocchi take samples, and makes what it lacks for that: the archive policy, resources, metrics.
     pub(super) async fn take(&mut self, samples: &[StoredSample]) -> Result<(), SendError> {
         if !self.has_policy {
-            self.make_policy().await?;
+            let name = self.settings.archive_policy.clone();
+            self.make_policy(&name, &message::archive_policy(&name))
+                .await?;
             self.has_policy = true;
         }
         let filtered = self.filtered.clone();
         let samples = samples.iter();
         let samples = samples.filter(|it| it.project.is_none() || it.project != filtered);
         let samples: Vec<&StoredSample> = samples.collect();
-        let measures = message::measures(&samples, &self.settings.archive_policy);
+        if !self.is_shared
+            && samples
+                .iter()
+                .any(|it| ceilometer::archive_policy(&it.meter).is_some())
+        {
+            self.is_shared = self.prepare_sharing().await?;
+        }
+        let measures = message::measures(&samples, |meter| {
+            let shared = ceilometer::archive_policy(meter).filter(|_| self.is_shared);
+            shared.unwrap_or(&self.settings.archive_policy)
+        });
         let refused = match self.post(MEASURES, &measures).await {
             Err(SendError::No(refused)) => refused,
             done => return done,
@@ -108,6 +124,7 @@ impl Gnocchi {
         if unknown.is_empty() {
             // It may be about a policy that is gone, with all that Gnocchi had.
             self.has_policy = false;
+            self.is_shared = false;
             return Err(SendError::No(refused));
         }
         for id in unknown {
@@ -131,15 +148,50 @@ impl Gnocchi {
         self.take(&[sample]).await.is_ok()
     }
 
-    async fn make_policy(&mut self) -> Result<(), SendError> {
-        let name = self.settings.archive_policy.clone();
-        let path = format!("/v1/archive_policy/{name}");
-        match self.ask(Method::GET, &path, None).await {
-            Err(SendError::No(no)) if no.status == StatusCode::NOT_FOUND => {
-                let policy = message::archive_policy(&name);
-                self.post("/v1/archive_policy", &policy).await
+    /// Creates Ceilometer's archive policies if Ceilometer uses this Gnocchi. Returns whether they can be used.
+    async fn prepare_sharing(&mut self) -> Result<bool, SendError> {
+        let preparing = async {
+            if !self
+                .exists(&format!("/v1/resource_type/{}", ceilometer::DISK))
+                .await?
+            {
+                return Ok(false);
             }
-            answer => answer.map(drop),
+            for (name, policy) in ceilometer::archive_policies() {
+                self.make_policy(name, &policy).await?;
+            }
+            Ok(true)
+        };
+        match preparing.await {
+            Err(SendError::No(no)) if no.status == StatusCode::FORBIDDEN => {
+                if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
+                    tracing::warn!(
+                        kept_back,
+                        "no permission to create Ceilometer's archive policies; new metrics get \
+                         [dispatcher_gnocchi] archive_policy until Ceilometer creates them: {no}"
+                    );
+                }
+                Ok(false)
+            }
+            result => result,
+        }
+    }
+
+    async fn make_policy(&mut self, name: &str, policy: &Value) -> Result<(), SendError> {
+        if self.exists(&format!("/v1/archive_policy/{name}")).await? {
+            return Ok(());
+        }
+        match self.post("/v1/archive_policy", policy).await {
+            // Another client created it in the meantime.
+            Err(SendError::No(no)) if no.status == StatusCode::CONFLICT => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn exists(&mut self, path: &str) -> Result<bool, SendError> {
+        match self.ask(Method::GET, path, None).await {
+            Err(SendError::No(no)) if no.status == StatusCode::NOT_FOUND => Ok(false),
+            result => result.map(|_| true),
         }
     }
 
@@ -151,7 +203,9 @@ impl Gnocchi {
             match &done {
                 // Somebody else made it just now.
                 Err(SendError::No(no)) if no.status == StatusCode::CONFLICT => return Ok(()),
-                Err(SendError::No(_)) => {}
+                // The type is missing or defined differently. A temporary error must not select the wrong type for good.
+                Err(SendError::No(no))
+                    if matches!(no.status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) => {}
                 _ => break,
             }
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use super::ceilometer;
 use crate::config::CredentialSettings;
 use crate::model::Secret;
 use crate::storage::StoredSample;
@@ -52,8 +53,11 @@ pub(super) fn archive_policy(name: &str) -> Value {
     ]})
 }
 
-/// The measures of these samples, by resource and metric.
-pub(super) fn measures(samples: &[&StoredSample], archive_policy: &str) -> Value {
+/// The measures of these samples, by resource and metric. `policy_of` returns a meter's archive policy.
+pub(super) fn measures<'a>(
+    samples: &[&StoredSample],
+    policy_of: impl Fn(&str) -> &'a str,
+) -> Value {
     let mut all: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
     for sample in samples {
         let volume = sample.volume.filter(|volume| volume.is_finite());
@@ -64,7 +68,7 @@ pub(super) fn measures(samples: &[&StoredSample], archive_policy: &str) -> Value
         let metric = metrics.entry(name(&sample.meter)).or_insert_with(|| {
             let unit = sample.unit.iter().flat_map(|unit| unit.chars());
             let unit: String = unit.take(UNIT_CHARS_MAX).collect();
-            json!({"archive_policy_name": archive_policy, "unit": unit, "measures": []})
+            json!({"archive_policy_name": policy_of(&sample.meter), "unit": unit, "measures": []})
         });
         if let Some(measures) = metric.get_mut("measures").and_then(Value::as_array_mut) {
             measures.push(json!({"timestamp": taken_at.to_string(), "value": volume}));
@@ -88,23 +92,24 @@ pub(super) fn unknown_resources(answer: &Value) -> BTreeSet<&str> {
     ids.filter_map(Value::as_str).collect()
 }
 
-/// A resource that a sample speaks of, as each type that it may have in Gnocchi, the best first. An instance is made as
-/// Ceilometer makes it, which fills in the rest: it would find no instance where there is a generic resource of that id.
+/// The types and request bodies with which to create a resource, best first: Ceilometer's type, then `generic` for a
+/// Gnocchi that lacks it.
 pub(super) fn resources(id: &str, samples: &[&StoredSample]) -> Vec<(&'static str, Value)> {
-    let about = samples.iter().find(|sample| name(&sample.resource) == id);
-    let (user, project) = about.map_or((&None, &None), |it| (&it.user, &it.project));
-    let generic = json!({"id": id, "user_id": user, "project_id": project});
-    let instance = json!({"id": id, "user_id": user, "project_id": project,
-        "display_name": "", "flavor_id": "", "flavor_name": "", "host": ""});
-    match is_uuid(id) {
-        true => vec![("instance", instance), ("generic", generic)],
-        false => vec![("generic", generic)],
+    let mut about = samples.iter().filter(|sample| name(&sample.resource) == id);
+    let typed = ceilometer::resource(id, about.clone().map(|it| it.meter.as_str()));
+    let (user, project) = about
+        .next()
+        .map_or((&None, &None), |it| (&it.user, &it.project));
+    let mut candidates: Vec<_> = typed.into_iter().chain([("generic", json!({}))]).collect();
+    for body in candidates
+        .iter_mut()
+        .filter_map(|(_, body)| body.as_object_mut())
+    {
+        body.insert("id".to_owned(), json!(id));
+        body.insert("user_id".to_owned(), json!(user));
+        body.insert("project_id".to_owned(), json!(project));
     }
-}
-
-fn is_uuid(id: &str) -> bool {
-    let lengths = id.split('-').map(str::len);
-    lengths.eq([8, 4, 4, 4, 12]) && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
+    candidates
 }
 
 #[cfg(test)]
@@ -146,7 +151,7 @@ mod tests {
             "h_10.0.0.1": {"loss": metric(&[0.5, 1.0])},
             "h": {"a_b": metric(&[1.0])},
         });
-        assert_eq!(measures(&samples, "low"), expected);
+        assert_eq!(measures(&samples, |_| "low"), expected);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! the next start, or another collector, goes on behind it.
 
 mod api;
+mod ceilometer;
 mod http;
 mod message;
 

@@ -1,5 +1,10 @@
 //! Samples on their way to a real Gnocchi, with the blessing of a real Keystone.
 
+use ceilometer_ha::model::{Meter, meters};
+use ceilometer_ha::pollsters::libvirt::figures;
+use serde_json::{Value as Json, json};
+
+use crate::ceilometer::run_script;
 use crate::support::gnocchi::{Gnocchi, USER};
 use crate::support::site::{Daemon, Site, reading, signed};
 use crate::support::{LIMIT, wait_within};
@@ -11,6 +16,61 @@ fn samples_in(gnocchi: &Gnocchi) -> f64 {
     let hours = gnocchi.ask(&words);
     let hours = hours.as_array().unwrap().iter();
     hours.map(|hour| hour["value"].as_f64().unwrap()).sum()
+}
+
+fn as_ceilometer(gnocchi: &Gnocchi, command: &str) -> Json {
+    let [user, password] = USER;
+    let arguments = [
+        command,
+        &gnocchi.url(),
+        &gnocchi.keystone_url(),
+        user,
+        password,
+    ];
+    run_script("shared_gnocchi.py", &arguments, "").unwrap()
+}
+
+/// Sends each meter that Ceilometer also has before Ceilometer does, and compares with its definitions.
+fn assert_shared_meters_match_ceilometer(
+    site: &Site,
+    gnocchi: &Gnocchi,
+    wait_for_more: impl Fn(u64),
+) {
+    const UUID: &str = "b0000000-0000-4000-8000-000000000001";
+    let defined = as_ceilometer(gnocchi, "upgrade");
+    let mut shared: Vec<Meter> = figures::METERS.to_vec();
+    shared.extend([
+        meters::POWER_STATE,
+        meters::IPMI_TEMPERATURE,
+        meters::IPMI_VOLTAGE,
+        meters::IPMI_CURRENT,
+        meters::IPMI_FAN,
+        meters::IPMI_POWER,
+    ]);
+    for (seq, meter) in (1..).zip(&shared) {
+        let mut reading = reading("node-2", seq);
+        reading.sample.resource_id = match defined[&*meter.name][0].as_str().unwrap() {
+            "instance" => UUID.to_owned(),
+            "instance_disk" => format!("{UUID}-vda"),
+            "instance_network_interface" => format!("instance-0000002a-{UUID}-tap0"),
+            _ => "node-2-sensor_(0x1)".to_owned(),
+        };
+        reading.sample.meter = meter.clone();
+        site.send(&signed(&reading));
+    }
+    wait_for_more(shared.len().try_into().unwrap());
+    let found = as_ceilometer(gnocchi, "inspect");
+    for name in shared.iter().map(|meter| &*meter.name) {
+        assert_eq!(found["meters"][name], defined[name], "{name}");
+    }
+    assert_eq!(
+        found["meters"]["storage_connectivity"],
+        json!(["generic", "made-by-us"])
+    );
+    assert_eq!(
+        found["policies"],
+        json!(["ceilometer-low", "ceilometer-low-rate"])
+    );
 }
 
 #[test]
@@ -56,5 +116,7 @@ fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
     assert_eq!(samples_in(&gnocchi), 24.0);
     assert_eq!(site.metric(Daemon::Collector, &outcome("refused")), 1);
     collector.wait_for_log("samples are sent to Gnocchi again");
+    // Part of this test because starting Gnocchi and Keystone is slow.
+    assert_shared_meters_match_ceilometer(&site, &gnocchi, |count| wait_for_taken(24 + count));
     assert!(collector.terminate().success());
 }

@@ -1,0 +1,127 @@
+//! Ceilometer's archive policies and resource types, for the meters that both it and we send to Gnocchi.
+//!
+//! Neither can be changed after a metric or resource is created, so the first writer has to get them right. The
+//! source is Ceilometer's `publisher/data/gnocchi_resources.yaml`.
+//!
+//! Pure: no I/O and no clock.
+
+use serde_json::{Value, json};
+
+const LOW: &str = "ceilometer-low";
+const LOW_RATE: &str = "ceilometer-low-rate";
+
+const INSTANCE: &str = "instance";
+/// `ceilometer-upgrade` creates this resource type, so it shows that Ceilometer uses a Gnocchi.
+pub(super) const DISK: &str = "instance_disk";
+const INTERFACE: &str = "instance_network_interface";
+const SENSOR: &str = "ipmi_sensor";
+
+/// The length of a UUID with hyphens.
+const UUID_CHARS: usize = 36;
+
+/// The names and definitions of the policies that [`archive_policy`] returns.
+pub(super) fn archive_policies() -> [(&'static str, Value); 2] {
+    let policies = [
+        (LOW, json!(["mean"])),
+        (LOW_RATE, json!(["mean", "rate:mean"])),
+    ];
+    policies.map(|(name, methods)| {
+        let points = json!([{"granularity": "5 minutes", "timespan": "30 days"}]);
+        let policy = json!({"name": name, "aggregation_methods": methods, "definition": points});
+        (name, policy)
+    })
+}
+
+/// The archive policy of a meter, or None if Ceilometer doesn't send that meter.
+pub(super) fn archive_policy(meter: &str) -> Option<&'static str> {
+    definition(meter).map(|(_, policy)| policy)
+}
+
+/// The type and required attributes of a resource with these meters, or None if Ceilometer has no such resource.
+/// Attributes that the ID doesn't reveal are empty; Ceilometer fills them in with its first sample.
+pub(super) fn resource<'a>(
+    id: &str,
+    mut meters: impl Iterator<Item = &'a str>,
+) -> Option<(&'static str, Value)> {
+    if is_uuid(id) {
+        let attributes =
+            json!({"display_name": "", "flavor_id": "", "flavor_name": "", "host": ""});
+        return Some((INSTANCE, attributes));
+    }
+    match meters.find_map(definition)? {
+        (SENSOR, _) => Some((SENSOR, json!({"node": ""}))),
+        (kind @ (DISK | INTERFACE), _) => {
+            let (instance, name) = split_device(id)?;
+            Some((kind, json!({"instance_id": instance, "name": name})))
+        }
+        _ => None,
+    }
+}
+
+/// The resource type and archive policy of a meter.
+fn definition(meter: &str) -> Option<(&'static str, &'static str)> {
+    let parts: Vec<&str> = meter.split('.').collect();
+    Some(match parts.as_slice() {
+        ["cpu"] => (INSTANCE, LOW_RATE),
+        ["vcpus" | "memory"]
+        | ["power", "state"]
+        | ["memory", "available" | "usage" | "resident"]
+        | ["memory", "swap", "in" | "out"]
+        | ["disk", "root" | "ephemeral", "size"] => (INSTANCE, LOW),
+        ["disk", "device", "read" | "write", "requests" | "bytes"] => (DISK, LOW_RATE),
+        ["disk", "device", "read" | "write", "latency"]
+        | ["disk", "device", "capacity" | "allocation" | "usage"] => (DISK, LOW),
+        ["network", "incoming" | "outgoing", "bytes" | "packets"]
+        | [
+            "network",
+            "incoming" | "outgoing",
+            "packets",
+            "drop" | "error",
+        ] => (INTERFACE, LOW_RATE),
+        [
+            "hardware",
+            "ipmi",
+            "power" | "temperature" | "current" | "voltage" | "fan",
+        ] => (SENSOR, LOW),
+        _ => return None,
+    })
+}
+
+/// Splits `UUID-vda` or `instance-0000002a-UUID-tap0` into the instance's UUID and the device name.
+fn split_device(id: &str) -> Option<(&str, &str)> {
+    id.char_indices().rev().find_map(|(start, _)| {
+        let (uuid, rest) = id.get(start..)?.split_at_checked(UUID_CHARS)?;
+        let name = rest.strip_prefix('-')?;
+        is_uuid(uuid).then_some((uuid, name))
+    })
+}
+
+fn is_uuid(id: &str) -> bool {
+    let lengths = id.split('-').map(str::len);
+    lengths.eq([8, 4, 4, 4, 12]) && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UUID: &str = "b0000000-0000-4000-8000-000000000001";
+
+    #[test]
+    fn device_attributes_come_from_the_resource_id() {
+        let of = |id: &str, meter| resource(id, ["custom", meter].into_iter());
+        let device = |name| json!({"instance_id": UUID, "name": name});
+        let (disk, tap) = (
+            format!("{UUID}-vda"),
+            format!("gäst-0000002a-{UUID}-tap1a-2b"),
+        );
+        assert_eq!(of(&disk, "disk.device.usage"), Some((DISK, device("vda"))));
+        assert_eq!(
+            of(&tap, "network.incoming.bytes"),
+            Some((INTERFACE, device("tap1a-2b")))
+        );
+        assert_eq!(of("node-1-vda", "disk.device.usage"), None);
+        assert_eq!(of("node-1", "cpu"), None);
+        assert_eq!(of("node-1", "hardware.ipmi.chassis.power"), None);
+    }
+}
