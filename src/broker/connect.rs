@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use lapin::options::{
@@ -16,7 +16,7 @@ use lapin::{Channel, Connection, ConnectionProperties, Consumer};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::error::reply_code;
+use super::error::{ACCESS_REFUSED, NOT_ALLOWED, reply_code};
 use super::socket::{self, Cut, Stream};
 use super::{BrokerError, reactor, tls};
 use crate::clock;
@@ -27,11 +27,6 @@ pub const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// How long an answer may take that the broker has at hand, such as that to a declaration.
 pub const REPLY_LIMIT: Duration = Duration::from_secs(5);
 
-/// The reply code to a wrong user or password.
-const ACCESS_REFUSED: u16 = 403;
-/// The reply code to a virtual host that isn't there or that one may not use.
-const NOT_ALLOWED: u16 = 530;
-
 /// A cluster of brokers that can be connected to.
 #[derive(Debug)]
 pub struct Broker {
@@ -40,6 +35,8 @@ pub struct Broker {
     name: String,
     /// Which member is next.
     next: AtomicUsize,
+    /// Set once the cluster has refused a transient queue. Shared with its connections.
+    pub(super) refuses_transient_queues: Arc<AtomicBool>,
 }
 
 /// A connection to one member. Dropped without a goodbye it is cut, and all that goes over it fails.
@@ -47,6 +44,9 @@ pub struct Broker {
 pub struct Link {
     connection: Connection,
     member: String,
+    pub(super) refuses_transient_queues: Arc<AtomicBool>,
+    /// Set while the shared exchange is missing and the fallback exchange replaces it.
+    pub(super) uses_fallback: AtomicBool,
     _cut: Cut,
 }
 
@@ -57,6 +57,7 @@ impl Broker {
             settings,
             name: name.into(),
             next: AtomicUsize::new(0),
+            refuses_transient_queues: Arc::default(),
         }
     }
 
@@ -100,6 +101,8 @@ impl Broker {
         Ok(Link {
             connection,
             member: member.to_string(),
+            refuses_transient_queues: Arc::clone(&self.refuses_transient_queues),
+            uses_fallback: AtomicBool::new(false),
             _cut: cut,
         })
     }

@@ -1,19 +1,25 @@
-//! Declares exchange and queues as the deployment does, and takes what is there already as it is: a
-//! broker refuses a second declaration with other properties, and somebody else may have been first.
+//! Declares queues and binds them to an exchange.
+//!
+//! A queue that already exists with different properties is used unchanged, so programs of different versions and
+//! configurations can share it. If the broker refuses transient queues, quorum queues replace them.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
-use lapin::ExchangeKind;
-use lapin::options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions};
+use lapin::options::{QueueBindOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use parking_lot::Mutex;
 
-use super::connect::{Link, REPLY_LIMIT, in_time};
-use super::error::{BrokerError, unless_refused};
+use super::connect::{Broker, Link, REPLY_LIMIT, in_time};
+use super::error::{BrokerError, PRECONDITION_FAILED, unless_refused};
 use crate::config::Declared;
 
-/// The reply code of a declaration that differs from what is there.
-const PRECONDITION_FAILED: u16 = 406;
+/// The delivery limit of quorum queues that only we declare. RabbitMQ 4's default drops a message after 20
+/// redeliveries. Its value for "unlimited", -1, would make RabbitMQ 3 drop a message at the first one.
+const DELIVERY_LIMIT: i32 = i32::MAX;
+
+/// The options and arguments of a queue declaration.
+type Properties = (QueueDeclareOptions, FieldTable);
 
 /// A queue, and the routing key that leads to it.
 #[derive(Debug, Clone)]
@@ -38,89 +44,195 @@ impl Queue {
     }
 }
 
+/// How a queue on the broker compares with the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    AsConfigured,
+    /// It is a quorum queue instead of a transient one.
+    Replaced,
+    /// It already existed with other properties.
+    Different,
+}
+
+impl Broker {
+    /// Connects, then declares and binds the queues. Another service's exchange, such as Nova's, must already exist.
+    pub(crate) async fn connect_and_declare(
+        &self,
+        declared: &Declared,
+        queues: &[Queue],
+    ) -> Result<Link, BrokerError> {
+        loop {
+            let was_refused = self.refuses_transient_queues.load(Ordering::Relaxed);
+            let link = self.connect().await?;
+            let result = if declared.exchange == self.settings().declared.exchange {
+                link.declare(declared, queues).await
+            } else {
+                link.declare_queues(declared, queues).await
+            };
+            match result {
+                Ok(_) => return Ok(link),
+                // This refusal closes the whole connection.
+                Err(error) if error.is_transient_queue_refusal() && !was_refused => tracing::info!(
+                    broker = link.member(),
+                    "RabbitMQ does not allow transient queues; declaring quorum queues instead"
+                ),
+                Err(error @ BrokerError::TooLate { .. }) => return Err(error),
+                Err(error) => {
+                    link.close().await;
+                    return Err(error);
+                }
+            }
+        }
+    }
+}
+
 impl Link {
-    /// Declares the exchange as the deployment does, and queues that are bound to it. Returns the names of what was there
-    /// with other properties and is used as it is; that is logged once.
+    /// Declares the queues and the exchange, and binds them. Returns the names of those that already existed with
+    /// different properties; each is logged once and used unchanged.
+    ///
+    /// Ceilometer's exchange is only ever created with oslo.messaging's default properties. With other settings,
+    /// the exchange `ceilometer_ha` replaces it until Ceilometer has created it.
     pub async fn declare(
         &self,
         declared: &Declared,
         queues: &[Queue],
     ) -> Result<Vec<String>, BrokerError> {
-        let mut differing = Vec::new();
-        // What is there already with other properties is used as it is.
-        let done = self.declare_exchange(declared, false).await;
-        if unless_refused(PRECONDITION_FAILED, done)?.is_none() {
-            self.declare_exchange(declared, true).await?;
-            differing.push(declared.exchange.clone());
-            tell_differing(&differing);
+        let outcomes = self.ensure_queues(declared, queues).await?;
+        let has_defaults = !declared.durable
+            && !declared.auto_delete
+            && outcomes.iter().all(|it| *it == Outcome::AsConfigured);
+        let keys: Vec<&str> = queues
+            .iter()
+            .filter_map(|it| it.routing_key.as_deref())
+            .collect();
+        let mut differing = differing_queues(queues, &outcomes);
+        if self.ensure_exchange(declared, has_defaults, &keys).await? {
+            differing.insert(0, declared.exchange.clone());
         }
-        differing.extend(self.declare_queues(declared, queues).await?);
+        self.bind_queues(self.exchange(declared), queues).await?;
+        tell_differing(&differing);
         Ok(differing)
     }
 
-    /// The same for queues of an exchange that is somebody else's: it has to be there.
+    /// Like [`Self::declare`], for an exchange that belongs to another service and must already exist.
     pub async fn declare_queues(
         &self,
         declared: &Declared,
         queues: &[Queue],
     ) -> Result<Vec<String>, BrokerError> {
-        let mut differing = Vec::new();
-        for queue in queues {
-            let done = self.declare_queue(declared, queue, false).await;
-            if unless_refused(PRECONDITION_FAILED, done)?.is_none() {
-                self.declare_queue(declared, queue, true).await?;
-                differing.push(queue.name.clone());
-            }
-            if let Some(key) = &queue.routing_key {
-                let channel = self.channel().await?;
-                let binding = channel.queue_bind(
-                    queue.name.as_str().into(),
-                    declared.exchange.as_str().into(),
-                    key.as_str().into(),
-                    QueueBindOptions::default(),
-                    FieldTable::default(),
-                );
-                let doing = format!("binding queue {}", queue.name);
-                in_time(doing, REPLY_LIMIT, binding).await?;
-            }
-        }
+        let outcomes = self.ensure_queues(declared, queues).await?;
+        self.bind_queues(&declared.exchange, queues).await?;
+        let differing = differing_queues(queues, &outcomes);
         tell_differing(&differing);
         Ok(differing)
     }
 
-    async fn declare_exchange(
+    async fn ensure_queues(
         &self,
         declared: &Declared,
-        passive: bool,
-    ) -> Result<(), BrokerError> {
-        let options = ExchangeDeclareOptions {
-            passive,
-            durable: declared.durable,
-            auto_delete: declared.auto_delete,
-            ..ExchangeDeclareOptions::default()
-        };
-        // A refusal ends its channel, so each declaration has one of its own.
-        let channel = self.channel().await?;
-        let (name, arguments) = (declared.exchange.as_str(), FieldTable::default());
-        let declaring =
-            channel.exchange_declare(name.into(), ExchangeKind::Topic, options, arguments);
-        in_time(format!("declaring exchange {name}"), REPLY_LIMIT, declaring).await
+        queues: &[Queue],
+    ) -> Result<Vec<Outcome>, BrokerError> {
+        let mut outcomes = Vec::new();
+        for queue in queues {
+            outcomes.push(self.ensure_queue(declared, queue).await?);
+        }
+        Ok(outcomes)
     }
 
-    async fn declare_queue(
+    async fn ensure_queue(
         &self,
         declared: &Declared,
         queue: &Queue,
-        passive: bool,
-    ) -> Result<(), BrokerError> {
-        let own = queue.own.clone();
-        let (options, arguments) = own.unwrap_or_else(|| usual(declared));
-        let options = QueueDeclareOptions { passive, ..options };
+    ) -> Result<Outcome, BrokerError> {
+        let (options, arguments) = queue.own.clone().unwrap_or_else(|| usual(declared));
+        let is_transient = !options.durable && !options.exclusive;
+        let is_refused = is_transient && self.refuses_transient_queues.load(Ordering::Relaxed);
+        if !is_refused
+            && self
+                .try_declare(queue, (options, arguments.clone()))
+                .await?
+        {
+            return Ok(Outcome::AsConfigured);
+        }
+        // An earlier run may have replaced one of our own queues already, which deserves no warning.
+        let may_replace = is_refused || (is_transient && queue.own.is_some());
+        if may_replace && self.try_declare(queue, as_quorum(arguments)).await? {
+            return Ok(Outcome::Replaced);
+        }
+        let passive = QueueDeclareOptions {
+            passive: true,
+            ..options
+        };
+        self.try_declare(queue, (passive, FieldTable::default()))
+            .await?;
+        Ok(Outcome::Different)
+    }
+
+    /// Returns false if the queue exists with different properties.
+    async fn try_declare(
+        &self,
+        queue: &Queue,
+        (options, mut arguments): Properties,
+    ) -> Result<bool, BrokerError> {
+        // oslo.messaging may declare a topic's queue too, and would fail on an argument that it doesn't send.
+        if queue.own.is_some() && arguments.inner().get("x-queue-type") == Some(&quorum()) {
+            arguments.insert(
+                "x-delivery-limit".into(),
+                AMQPValue::LongInt(DELIVERY_LIMIT),
+            );
+        }
+        // A refusal closes the channel, so each declaration has its own.
         let (channel, name) = (self.channel().await?, queue.name.as_str());
         let declaring = channel.queue_declare(name.into(), options, arguments);
-        let doing = format!("declaring queue {name}");
-        in_time(doing, REPLY_LIMIT, declaring).await.map(drop)
+        let result = in_time(format!("declaring queue {name}"), REPLY_LIMIT, declaring).await;
+        if result
+            .as_ref()
+            .is_err_and(BrokerError::is_transient_queue_refusal)
+        {
+            self.refuses_transient_queues.store(true, Ordering::Relaxed);
+        }
+        Ok(unless_refused(PRECONDITION_FAILED, result)?.is_some())
     }
+
+    async fn bind_queues(&self, exchange: &str, queues: &[Queue]) -> Result<(), BrokerError> {
+        for Queue {
+            name, routing_key, ..
+        } in queues
+        {
+            let Some(key) = routing_key else { continue };
+            let channel = self.channel().await?;
+            let binding = channel.queue_bind(
+                name.as_str().into(),
+                exchange.into(),
+                key.as_str().into(),
+                QueueBindOptions::default(),
+                FieldTable::default(),
+            );
+            in_time(format!("binding queue {name}"), REPLY_LIMIT, binding).await?;
+        }
+        Ok(())
+    }
+}
+
+fn differing_queues(queues: &[Queue], outcomes: &[Outcome]) -> Vec<String> {
+    let pairs = queues.iter().zip(outcomes);
+    let differing = pairs.filter(|(_, outcome)| **outcome == Outcome::Different);
+    differing.map(|(queue, _)| queue.name.clone()).collect()
+}
+
+/// The replacement for a transient queue. A durable classic queue would be unavailable while its node is down,
+/// whereas a transient one can be declared again on another node.
+fn as_quorum(mut arguments: FieldTable) -> Properties {
+    arguments.insert("x-queue-type".into(), quorum());
+    let options = QueueDeclareOptions {
+        durable: true,
+        ..QueueDeclareOptions::default()
+    };
+    (options, arguments)
+}
+
+fn quorum() -> AMQPValue {
+    AMQPValue::LongString("quorum".into())
 }
 
 /// Of each once.
@@ -136,15 +248,14 @@ fn tell_differing(names: &[String]) {
 }
 
 /// What the deployment's queues are declared with; the arguments are oslo.messaging's.
-fn usual(declared: &Declared) -> (QueueDeclareOptions, FieldTable) {
+fn usual(declared: &Declared) -> Properties {
     let mut arguments = FieldTable::default();
     if declared.mirrored {
         let all = AMQPValue::LongString("all".into());
         arguments.insert("x-ha-policy".into(), all);
     }
     if declared.quorum {
-        let quorum = AMQPValue::LongString("quorum".into());
-        arguments.insert("x-queue-type".into(), quorum);
+        arguments.insert("x-queue-type".into(), quorum());
     }
     let options = QueueDeclareOptions {
         durable: declared.durable,

@@ -5,6 +5,15 @@ use std::time::Duration;
 
 use lapin::ErrorKind;
 
+/// AMQP reply code: wrong credentials or a missing permission.
+pub(super) const ACCESS_REFUSED: u16 = 403;
+/// AMQP reply code: no such queue or exchange.
+pub(super) const NOT_FOUND: u16 = 404;
+/// AMQP reply code: the queue or exchange exists with different properties.
+pub(super) const PRECONDITION_FAILED: u16 = 406;
+/// AMQP reply code: the virtual host doesn't exist, or the user has no access to it.
+pub(super) const NOT_ALLOWED: u16 = 530;
+
 /// What went wrong.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
@@ -74,6 +83,14 @@ pub enum BrokerError {
         /// What the system said.
         source: io::Error,
     },
+}
+
+impl BrokerError {
+    /// Whether RabbitMQ refused a transient, non-exclusive queue, as 4.3 does by default. The reply code is the
+    /// generic 541, so only the name of the deprecated feature identifies the cause.
+    pub(super) fn is_transient_queue_refusal(&self) -> bool {
+        matches!(self, BrokerError::Failed { source, .. } if source.to_string().contains("transient_nonexcl_queues"))
+    }
 }
 
 /// The code of a reply by which a broker refuses something.

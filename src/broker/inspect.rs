@@ -10,10 +10,7 @@ use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Event};
 
 use super::connect::{Link, REPLY_LIMIT, in_time};
-use super::error::{BrokerError, unless_refused};
-
-/// The reply code for what isn't there.
-const NOT_FOUND: u16 = 404;
+use super::error::{BrokerError, NOT_FOUND, unless_refused};
 
 /// The routing key of a message that is for no queue. Nobody names one so.
 const NOWHERE: &str = "ceilometer-ha.is-anybody-there";

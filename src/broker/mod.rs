@@ -8,6 +8,7 @@ mod backoff;
 mod connect;
 mod declare;
 mod error;
+mod exchange;
 mod inspect;
 mod reactor;
 mod socket;

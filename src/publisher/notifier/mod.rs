@@ -155,9 +155,9 @@ impl NotifierPublisher {
         let connecting = async {
             // Who is told to end tries once more, and at once.
             let _ = timeout(pause, queue.closed()).await;
-            let link = broker.connect().await?;
-            declare(&broker, &link, &topic).await?;
-            Ok::<_, BrokerError>(link)
+            let queues = [broker::Queue::of_topic(&topic)];
+            let declared = &broker.settings().declared;
+            broker.connect_and_declare(declared, &queues).await
         };
         let Some(link) = self.meanwhile(connecting).await else {
             return Ok(());

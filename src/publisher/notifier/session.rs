@@ -199,7 +199,8 @@ impl<'a> Session<'a> {
         group: &[Flight],
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<Unconfirmed, Lost> {
-        let exchange = self.publisher.broker.settings().declared.exchange.clone();
+        let declared = &self.publisher.broker.settings().declared;
+        let exchange = self.link.exchange(declared).to_owned();
         let queue = Queue::of_topic(&self.publisher.target.topic).name;
         let channel = self.channel.clone();
         let mut publishing = pin!(publish(&channel, &exchange, &queue, group));

@@ -48,6 +48,7 @@ impl Consumer {
         mut stop: watch::Receiver<bool>,
     ) {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
+        let queues = queues::of_topic(&self.topic);
         let mut inlet = Some(inlet);
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
         let mut delays = Delays::default();
@@ -56,7 +57,7 @@ impl Consumer {
                 let link = tokio::select! {
                     biased;
                     () = stopped(&mut stop) => return Ok(()),
-                    connected = broker.connect() => connected?,
+                    connected = broker.connect_and_declare(&self.settings.declared, &queues) => connected?,
                 };
                 let (consumer, link) = (self, &link);
                 let session = Session { consumer, link };

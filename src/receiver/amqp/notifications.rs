@@ -55,9 +55,10 @@ impl NotificationListener {
     {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+        let (declared, queues) = queues::notifications(&self.topics, &self.settings.declared);
         loop {
             let listening = async {
-                let link = broker.connect().await?;
+                let link = broker.connect_and_declare(&declared, &queues).await?;
                 let ended = self.listen(&link, &store, &mut backoff).await;
                 link.close().await;
                 ended
@@ -94,9 +95,6 @@ impl NotificationListener {
         E: Error + Send + Sync + 'static,
         F: Future<Output = Result<(), E>>,
     {
-        let (declared, queues) = queues::notifications(&self.topics, &self.settings.declared);
-        // Nova couldn't use an exchange that we had made otherwise than it would.
-        link.declare_queues(&declared, &queues).await?;
         let mut from = Subscription::begin(link, queues::NOTIFICATIONS, PREFETCH).await?;
         tracing::info!(broker = link.member(), "listening to Nova's notifications");
         loop {
@@ -110,12 +108,34 @@ impl NotificationListener {
             }
             let count = kept.len();
             if count > 0 {
-                store(kept).await?;
+                store_with_retries(store, kept).await;
                 NOTIFICATIONS.add(&["stored"], count);
             }
             from.acknowledge_up_to(last).await?;
             backoff.worked();
         }
+    }
+}
+
+/// Retries until the notifications are stored. They stay unacknowledged meanwhile: returning them to the broker after
+/// each failure would use up a quorum queue's delivery limit, and RabbitMQ would drop them.
+async fn store_with_retries<E, F>(
+    store: &impl Fn(Vec<NovaNotification>) -> F,
+    notifications: Vec<NovaNotification>,
+) where
+    E: Error + Send + Sync + 'static,
+    F: Future<Output = Result<(), E>>,
+{
+    let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+    while let Err(error) = store(notifications.clone()).await {
+        if let Some(kept_back) = now_and_then("notifications_not_stored", "", clock::now()) {
+            tracing::warn!(
+                kept_back,
+                "failed to store Nova notifications: {}; retrying",
+                Chain(&error)
+            );
+        }
+        tokio::time::sleep(backoff.pause()).await;
     }
 }
 

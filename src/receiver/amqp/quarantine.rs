@@ -114,10 +114,9 @@ impl<'a> Quarantine<'a> {
     }
 
     async fn connect(&self) -> Result<(Link, Channel), BrokerError> {
-        let link = self.broker.connect().await?;
         let declared = &self.broker.settings().declared;
         let queue = queues::quarantine(&self.consumer.topic, declared);
-        link.declare(declared, &[queue]).await?;
+        let link = self.broker.connect_and_declare(declared, &[queue]).await?;
         let channel = link.confirming_channel().await?;
         Ok((link, channel))
     }

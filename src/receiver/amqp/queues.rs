@@ -35,8 +35,13 @@ const NOTIFICATIONS_LENGTH_MAX: u32 = 50_000;
 /// Their bytes. Beyond it the oldest go.
 const NOTIFICATIONS_BYTES_MAX: u32 = 256 << 20;
 
+/// The history queue and the live queue of a topic.
+pub(super) fn of_topic(topic: &str) -> [Queue; 2] {
+    [Queue::of_topic(topic), live(topic)]
+}
+
 /// The queue that the collectors have of what is said just now.
-pub(super) fn live(topic: &str) -> Queue {
+fn live(topic: &str) -> Queue {
     let arguments = [
         ("x-message-ttl", millis(LIVE_AGE_MAX)),
         ("x-expires", millis(LIVE_IDLE_MAX)),

@@ -1,7 +1,7 @@
 //! Consuming over one connection, until it ends or it is time to stop.
 
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::stream::Fuse;
 use futures_util::{FutureExt, StreamExt};
@@ -21,7 +21,7 @@ use super::answers::{Answer, Unanswered};
 use super::consumer::{Consumer, Ended, stopped};
 use super::quarantine::Quarantine;
 use super::queues;
-use crate::broker::{Backoff, BrokerError, Link, Queue, REPLY_LIMIT, in_time};
+use crate::broker::{Backoff, BrokerError, Link, REPLY_LIMIT, in_time};
 use crate::clock;
 use crate::model::Standing;
 use crate::wire::{self, Refusal, Via, envelope};
@@ -37,6 +37,9 @@ const CHUNK_MAX: usize = 256;
 /// A quiet broker is asked so often whether it and the queue are still there: one that hangs says nothing,
 /// and heartbeats may be switched off.
 const ASK_EVERY: Duration = Duration::from_secs(15);
+
+/// The minimum time between two checks for the shared exchange. A backlog may name an exchange that no longer exists.
+const REBIND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection and what consumes over it.
 pub(super) struct Session<'a> {
@@ -153,14 +156,9 @@ impl Session<'_> {
 
     async fn begin(&self, delays: &Delays) -> Result<(Subscription, Subscription), BrokerError> {
         let Consumer {
-            topic,
-            settings,
-            prefetch,
-            ..
+            topic, prefetch, ..
         } = self.consumer;
-        let queues = [Queue::of_topic(topic), queues::live(topic)];
-        self.link.declare(&settings.declared, &queues).await?;
-        let [history, live] = queues;
+        let [history, live] = queues::of_topic(topic);
         if delays.is_empty() {
             // Nothing tells how long these have waited, and a dead host would look alive. History has them all.
             self.link.purge(&live.name).await?;
@@ -179,6 +177,7 @@ impl Session<'_> {
         inlet: &Inlet,
         quarantine: &mut Quarantine<'_>,
     ) -> Ended {
+        let mut rebind_from = clock::now();
         loop {
             // Here others get their turn, and the end comes: no delivery is in hand.
             tokio::task::yield_now().await;
@@ -190,10 +189,32 @@ impl Session<'_> {
                         Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
                         None => ticket.settle(),
                     }
+                    if let Err(error) = self.rebind(&delivery, &mut rebind_from).await {
+                        return error.into();
+                    }
                 }
                 Err(ended) => return ended,
             }
         }
+    }
+
+    /// Binds the queues to the shared exchange once a delivery shows that it has been created. Older agents bind
+    /// only the history queue to it, so their readings would never update the current state.
+    async fn rebind(
+        &self,
+        delivery: &Delivery,
+        not_before: &mut Instant,
+    ) -> Result<(), BrokerError> {
+        let declared = &self.consumer.settings.declared;
+        if self.link.exchange(declared) != declared.exchange
+            && delivery.exchange.as_str() == declared.exchange
+            && clock::now() >= *not_before
+        {
+            let queues = queues::of_topic(&self.consumer.topic);
+            self.link.declare(declared, &queues).await?;
+            *not_before = clock::now() + REBIND_INTERVAL;
+        }
+        Ok(())
     }
 
     /// Verifies what a delivery brings, and hands it over as soon as there is room. Returns why something in it is bad.

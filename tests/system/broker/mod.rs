@@ -2,6 +2,7 @@
 
 mod chaos;
 mod cluster;
+mod compatibility;
 mod connection;
 mod consumer;
 mod leaks;

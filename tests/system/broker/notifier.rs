@@ -44,10 +44,13 @@ fn consume(url: &str) -> Vec<Got> {
             let body: Json = serde_json::from_str(outer["oslo.message"].as_str().unwrap()).unwrap();
             let seqs = body["payload"].as_array().unwrap().iter();
             let exchange = message.delivery.exchange.as_str();
-            assert!(matches!(exchange, "" | "ceilometer"), "{exchange}");
+            assert!(
+                matches!(exchange, "" | "ceilometer" | "ceilometer_ha"),
+                "{exchange}"
+            );
             assert_eq!(message.delivery.routing_key.as_str(), QUEUE);
             all.push(Got {
-                is_live: exchange == "ceilometer",
+                is_live: !exchange.is_empty(),
                 seqs: seqs.map(|it| it["ha_seq"].as_u64().unwrap()).collect(),
                 body,
             });

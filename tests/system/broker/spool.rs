@@ -128,7 +128,7 @@ fn consume(server: &Server) -> Vec<Got> {
                 )
             };
             all.push(Got {
-                is_live: message.delivery.exchange.as_str() == "ceilometer",
+                is_live: message.delivery.exchange.as_str() == "ceilometer_ha",
                 names: payload.map(name).collect(),
             });
         }

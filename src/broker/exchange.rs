@@ -1,0 +1,134 @@
+//! Declares the exchange without breaking a Ceilometer that shares the broker.
+//!
+//! The first client to declare an exchange fixes its properties, and Ceilometer fails with `PRECONDITION_FAILED` if
+//! they differ from its own. Our queue options don't reveal Ceilometer's, and a wrong guess breaks it either way. So
+//! `ceilometer` is only ever created with oslo.messaging's defaults. With other settings it is used if it exists, and
+//! a fallback exchange replaces it if it doesn't. The two are bridged, so clients need not agree on which to use:
+//!
+//! ```text
+//! ceilometer_ha ── binding ─► ceilometer_ha.forward ── alternate exchange ─► ceilometer
+//! ceilometer_ha ◄─ binding, added by each client that finds both ─────────── ceilometer
+//! ```
+//!
+//! Unlike a binding, an alternate exchange may be named before it exists. RabbitMQ detects the cycle and delivers a
+//! message to each queue once.
+
+use std::sync::atomic::Ordering;
+
+use lapin::ExchangeKind;
+use lapin::options::{ExchangeBindOptions, ExchangeDeclareOptions};
+use lapin::types::{AMQPValue, FieldTable};
+
+use super::connect::{Link, REPLY_LIMIT, in_time};
+use super::error::{ACCESS_REFUSED, BrokerError, NOT_FOUND, PRECONDITION_FAILED, unless_refused};
+use crate::config::Declared;
+
+/// Ceilometer's exchange.
+const SHARED: &str = "ceilometer";
+/// Replaces the shared exchange while that is missing.
+const FALLBACK: &str = "ceilometer_ha";
+/// Has no bindings, so it passes every message to its alternate exchange.
+const FORWARD: &str = "ceilometer_ha.forward";
+
+impl Link {
+    /// The exchange that the last [`Self::declare`] selected for publishing and binding.
+    pub(crate) fn exchange<'a>(&self, declared: &'a Declared) -> &'a str {
+        if self.uses_fallback.load(Ordering::Relaxed) {
+            FALLBACK
+        } else {
+            &declared.exchange
+        }
+    }
+
+    /// Selects an exchange for these routing keys and creates it if necessary. Returns whether it was found to
+    /// differ from the configuration.
+    pub(super) async fn ensure_exchange(
+        &self,
+        declared: &Declared,
+        has_defaults: bool,
+        keys: &[&str],
+    ) -> Result<bool, BrokerError> {
+        self.uses_fallback.store(false, Ordering::Relaxed);
+        if declared.exchange != SHARED || has_defaults {
+            return self.declare_configured(declared).await;
+        }
+        if self.exchange_exists(SHARED).await? {
+            for key in keys {
+                // The fallback exists only if a client has needed it, and a restricted user may not bind it.
+                let bound = self.bind_exchange(SHARED, FALLBACK, key).await;
+                unless_refused(ACCESS_REFUSED, unless_refused(NOT_FOUND, bound))?;
+            }
+            return Ok(false);
+        }
+        if unless_refused(ACCESS_REFUSED, self.declare_fallback().await)?.is_none() {
+            tracing::warn!(
+                "no permission to declare the RabbitMQ exchanges {FALLBACK} and {FORWARD}; creating {SHARED} instead, \
+                 which breaks a Ceilometer with different queue durability settings"
+            );
+            return self.declare_configured(declared).await;
+        }
+        self.uses_fallback.store(true, Ordering::Relaxed);
+        Ok(false)
+    }
+
+    /// Returns whether the exchange already exists with different properties.
+    async fn declare_configured(&self, declared: &Declared) -> Result<bool, BrokerError> {
+        let options = ExchangeDeclareOptions {
+            durable: declared.durable,
+            auto_delete: declared.auto_delete,
+            ..ExchangeDeclareOptions::default()
+        };
+        let declaring = self.declare_exchange(&declared.exchange, options, FieldTable::default());
+        Ok(unless_refused(PRECONDITION_FAILED, declaring.await)?.is_none())
+    }
+
+    async fn declare_fallback(&self) -> Result<(), BrokerError> {
+        let durable = ExchangeDeclareOptions {
+            durable: true,
+            ..ExchangeDeclareOptions::default()
+        };
+        let mut to_shared = FieldTable::default();
+        to_shared.insert(
+            "alternate-exchange".into(),
+            AMQPValue::LongString(SHARED.into()),
+        );
+        self.declare_exchange(FORWARD, durable, to_shared).await?;
+        self.declare_exchange(FALLBACK, durable, FieldTable::default())
+            .await?;
+        self.bind_exchange(FALLBACK, FORWARD, "#").await
+    }
+
+    async fn exchange_exists(&self, name: &str) -> Result<bool, BrokerError> {
+        let passive = ExchangeDeclareOptions {
+            passive: true,
+            ..ExchangeDeclareOptions::default()
+        };
+        let declaring = self.declare_exchange(name, passive, FieldTable::default());
+        Ok(unless_refused(NOT_FOUND, declaring.await)?.is_some())
+    }
+
+    async fn declare_exchange(
+        &self,
+        name: &str,
+        options: ExchangeDeclareOptions,
+        arguments: FieldTable,
+    ) -> Result<(), BrokerError> {
+        // A refusal closes the channel, so each request has its own.
+        let channel = self.channel().await?;
+        let declaring =
+            channel.exchange_declare(name.into(), ExchangeKind::Topic, options, arguments);
+        in_time(format!("declaring exchange {name}"), REPLY_LIMIT, declaring).await
+    }
+
+    async fn bind_exchange(&self, from: &str, to: &str, key: &str) -> Result<(), BrokerError> {
+        let channel = self.channel().await?;
+        let (options, arguments) = (ExchangeBindOptions::default(), FieldTable::default());
+        let binding = channel.exchange_bind(to.into(), from.into(), key.into(), options, arguments);
+        in_time(
+            format!("binding exchange {to} to {from}"),
+            REPLY_LIMIT,
+            binding,
+        )
+        .await
+    }
+}

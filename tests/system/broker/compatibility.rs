@@ -1,0 +1,331 @@
+//! Sharing a broker with Ceilometer and with older releases, and RabbitMQ 4's defaults.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use ceilometer_ha::pipeline::Policy;
+use ceilometer_ha::receiver::amqp::notifications::NotificationListener;
+use lapin::options::QueueDeclareOptions;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+
+use crate::ceilometer::run_script;
+use crate::support::broker::{Client, EXCHANGE, TOPIC, body};
+use crate::support::process::Process;
+use crate::support::publishing::{self, Publishing, QUEUE};
+use crate::support::rabbitmq::{Server, USER, VHOST};
+use crate::support::site::{Daemon, Site, reading};
+use crate::support::{wait_for, wait_until};
+
+const QUORUM: &str = "rabbit_quorum_queue = true";
+const DURABLE: &str = "amqp_durable_queues = true";
+const NOTIFICATIONS: &str = "ceilometer_ha.notifications";
+
+fn durable() -> QueueDeclareOptions {
+    QueueDeclareOptions {
+        durable: true,
+        ..QueueDeclareOptions::default()
+    }
+}
+
+fn broker_lines(url: &str, options: &str) -> String {
+    format!("[DEFAULT]\ntransport_url = {url}\n[oslo_messaging_rabbit]\n{options}\n")
+}
+
+fn collector(site: &Site, url: &str, options: &str) -> Process {
+    let collector = site.collector_with(&broker_lines(url, options));
+    wait_until_consuming(site, &collector);
+    collector
+}
+
+fn wait_until_consuming(site: &Site, collector: &Process) {
+    let series = format!("broker_connected{{topic=\"{TOPIC}\"}}");
+    wait_until("the collector to consume", || {
+        (site.metric(Daemon::Collector, &series) == 1)
+            .then_some(())
+            .ok_or_else(|| collector.log())
+    });
+}
+
+/// Only readings from the live queue become current state.
+fn has_state(site: &Site, host: &str) -> bool {
+    site.number(&format!(
+        "SELECT count(*) FROM ha_present WHERE host = '{host}'"
+    )) > 0
+}
+
+fn publish_one(url: &str, options: &str) -> Publishing {
+    let mut publishing = Publishing::start(url, options, Policy::Queue(16));
+    publishing.wait("a connection", |told| !told.members.is_empty());
+    publishing.push(1);
+    publishing.wait("a confirmation", |told| told.confirmed == 1);
+    publishing
+}
+
+fn reset(server: &Server) {
+    for exchange in [EXCHANGE, "ceilometer_ha", "ceilometer_ha.forward"] {
+        server.delete_exchange(exchange);
+    }
+    for queue in [QUEUE, "metering_ha.live", "notifications.sample"] {
+        server.delete_queue(queue);
+    }
+}
+
+#[test]
+fn ceilometer_publishes_with_any_queue_type_after_we_declared_first() {
+    // oslo.messaging cannot parse a password that contains a slash.
+    let server = Server::start_with(&[("default_pass", "plain")]);
+    let url = format!("rabbit://{USER}:plain@127.0.0.1:{}/{VHOST}", server.port());
+    for (ours, theirs) in [
+        (QUORUM, ""),
+        (QUORUM, "?rabbit_quorum_queue=true"),
+        (DURABLE, ""),
+    ] {
+        let site = Site::new();
+        let collector = collector(&site, &url, ours);
+        let sent = run_script(
+            "notify.py",
+            &[&format!("{url}{theirs}"), "notifications"],
+            "",
+        );
+        assert_eq!(sent, Ok(true.into()), "{ours} {theirs}");
+        // This agent finds Ceilometer's exchange, which the collector didn't.
+        publish_one(&url, ours).end();
+        wait_for("the current state", || has_state(&site, "n").then_some(()));
+        assert!(collector.terminate().success());
+        reset(&server);
+    }
+}
+
+#[test]
+fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
+    let (server, site) = (Server::start(), Site::new());
+    let (url, client) = (server.url(), Client::of(&server));
+    let collector = collector(&site, &url, DURABLE);
+    let mut early = publish_one(&url, DURABLE);
+    wait_for("the current state", || has_state(&site, "n").then_some(()));
+    assert!(!server.delete_exchange(EXCHANGE), "we must not create it");
+
+    // Like an older agent, this sender knows only the shared exchange.
+    client.declare(durable());
+    let mut seq = 0;
+    wait_for("the older sender's current state", || {
+        seq += 1;
+        client.publish(&[body(&[reading("older", seq)])]);
+        has_state(&site, "older").then_some(())
+    });
+    assert!(collector.terminate().success());
+
+    // Like an older collector's, this queue is bound only to the shared exchange.
+    server.delete_queue(QUEUE);
+    client.declare(durable());
+    early.push(1);
+    early.wait("a confirmation", |told| told.confirmed == 2);
+    assert_eq!(server.queue_length(QUEUE), Some(1));
+
+    // A user who may not declare the fallback keeps working.
+    early.end();
+    reset(&server);
+    server.eval(&format!(
+        r#"P = <<"^(ceilometer|amq.default|metering_ha.*)$">>,
+        ok = rabbit_auth_backend_internal:set_permissions(<<"{USER}">>, <<"{VHOST}">>, P, P, P, <<"test">>)"#
+    ));
+    for count in 1..=2 {
+        publish_one(&url, DURABLE).end();
+        assert_eq!(server.queue_length(QUEUE), Some(count));
+    }
+}
+
+/// A listener for Nova's notifications whose first attempts to store fail. Dropping it cuts its connection.
+struct Listener {
+    attempts: Arc<AtomicUsize>,
+    _runtime: Runtime,
+    _stop: watch::Sender<bool>,
+}
+
+impl Listener {
+    fn start(server: &Server, options: &str, failures: usize) -> Self {
+        let listener = NotificationListener {
+            topics: vec!["notifications".to_owned()],
+            settings: Arc::new(publishing::broker(&server.url(), options)),
+            name: "test".to_owned(),
+        };
+        let attempts = Arc::<AtomicUsize>::default();
+        let counter = Arc::clone(&attempts);
+        let store = move |_| {
+            let works = counter.fetch_add(1, Ordering::Relaxed) >= failures;
+            std::future::ready(works.then_some(()).ok_or(io::Error::other("read-only")))
+        };
+        let (runtime, (stop, stopped)) = (Runtime::new().unwrap(), watch::channel(false));
+        runtime.spawn(listener.run(store, stopped));
+        Listener {
+            attempts,
+            _runtime: runtime,
+            _stop: stop,
+        }
+    }
+
+    fn wait_for_attempts(&self, count: usize) {
+        wait_until("attempts to store the notification", || {
+            let attempts = self.attempts.load(Ordering::Relaxed);
+            (attempts >= count)
+                .then_some(())
+                .ok_or(format!("{attempts} of {count}"))
+        });
+    }
+}
+
+/// Creates Nova's exchange, and puts one notification into the listener's queue.
+fn notify(server: &Server) {
+    let client = Client::of(server);
+    client.declare_at("nova", "notifications.info", durable());
+    wait_for("the listener's queue to be bound", || {
+        let bindings = format!(
+            r#"length(rabbit_binding:list_for_source(rabbit_misc:r(<<"{VHOST}">>, exchange, <<"nova">>)))"#
+        );
+        (server.eval(&bindings) == "3").then_some(())
+    });
+    let line = include_str!("../../fixtures/nova-notifications.jsonl")
+        .lines()
+        .next();
+    let line: serde_json::Value = serde_json::from_str(line.unwrap()).unwrap();
+    client.publish_at(
+        "nova",
+        "notifications.info",
+        &[line["body"].as_str().unwrap().into()],
+    );
+}
+
+#[test]
+fn a_database_outage_does_not_use_up_the_delivery_limit() {
+    let server = Server::start();
+    server.eval(&format!(
+        r#"ok = rabbit_policy:set(<<"{VHOST}">>, <<"limit">>, <<"{NOTIFICATIONS}">>,
+        [{{<<"delivery-limit">>, 1}}], 0, <<"queues">>, <<"test">>)"#
+    ));
+    let listener = Listener::start(&server, QUORUM, 3);
+    notify(&server);
+    listener.wait_for_attempts(4);
+}
+
+mod long {
+    use std::fs;
+    use std::path::{Path, PathBuf};
+    use std::process::Command;
+
+    use super::*;
+    use crate::support::program;
+    use crate::support::site::HOST;
+
+    #[test]
+    fn rabbitmq_4_3_defaults_need_no_configuration() {
+        let server = Server::start_version_4(&[(
+            "deprecated_features.permit.transient_nonexcl_queues",
+            "false",
+        )]);
+        let (url, client) = (server.url(), Client::of(&server));
+        for options in ["", DURABLE, QUORUM] {
+            let mut publishing = publish_one(&url, options);
+            let site = Site::new();
+            let collector = collector(&site, &url, options);
+            publishing.push(1);
+            site.wait_for_samples("n", 2);
+            wait_for("the current state", || has_state(&site, "n").then_some(()));
+            client.publish_at("", QUEUE, &[b"not JSON".to_vec()]);
+            wait_for("the quarantined message", || {
+                client.take("metering_ha.quarantine")
+            });
+            assert_eq!(publishing.end().0.disconnected, [""; 0], "{options}");
+            assert!(collector.terminate().success());
+            // Ceilometer can only use a durable exchange on this broker.
+            assert!(!server.delete_exchange(EXCHANGE), "{options}");
+            reset(&server);
+        }
+        let listener = Listener::start(&server, "", 0);
+        notify(&server);
+        listener.wait_for_attempts(1);
+    }
+
+    #[test]
+    fn a_notification_survives_more_than_twenty_redeliveries_on_rabbitmq_4() {
+        let server = Server::start_version_4(&[]);
+        for run in 0..25 {
+            let listener = Listener::start(&server, QUORUM, usize::MAX);
+            if run == 0 {
+                notify(&server);
+            }
+            listener.wait_for_attempts(1);
+        }
+    }
+
+    fn released(name: &str) -> PathBuf {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("target/releases/f54a2a6/bin")
+            .join(name);
+        assert!(path.exists(), "run `scripts/build-release f54a2a6`");
+        path
+    }
+
+    /// Finds a program of one version.
+    type Version = fn(&str) -> PathBuf;
+
+    fn start_collector(site: &Site, version: Version, lines: &str) -> Process {
+        let mut command = Command::new(version("ceilometer-collector-ha"));
+        command
+            .arg("--config-file")
+            .arg(site.collector_config(lines));
+        let process = Process::start(&mut command, &site.path("collector.log"));
+        site.wait_for_health(Daemon::Collector);
+        wait_until_consuming(site, &process);
+        process
+    }
+
+    fn start_agent(site: &Site, version: Version, lines: &str) -> Process {
+        let (config, pipeline) = (site.agent_config(), site.path("pipeline_ha.yaml"));
+        let text = fs::read_to_string(&pipeline).unwrap();
+        fs::write(pipeline, text.replace(&site.url(), "notifier://")).unwrap();
+        fs::write(&config, fs::read_to_string(&config).unwrap() + lines).unwrap();
+        let mut command = Command::new(version("ceilometer-polling-ha"));
+        Process::start(
+            command.arg("--config-file").arg(config),
+            &site.path("agent.log"),
+        )
+    }
+
+    #[test]
+    fn f54a2a6_and_this_build_share_a_broker_whichever_declares_first() {
+        let server = Server::start_version_4(&[]);
+        let client = Client::of(&server);
+        client.declare_at("nova", "notifications.info", durable());
+        let pairs: [(Version, Version); 2] = [(released, program), (program, released)];
+        for (options, is_agent_first) in [("", true), ("", false), (QUORUM, true), (QUORUM, false)]
+        {
+            let lines = broker_lines(&server.url(), options);
+            let with_nova = format!("notification_topics = notifications\n{lines}");
+            let mut pairs = pairs;
+            // The notification queue is kept for the second collector, so alternate which one declares it.
+            pairs.rotate_left(is_agent_first.into());
+            for (agent_version, collector_version) in pairs {
+                let site = Site::new();
+                let early = is_agent_first.then(|| {
+                    let agent = start_agent(&site, agent_version, &lines);
+                    wait_for("the agent to publish", || client.take(QUEUE));
+                    agent
+                });
+                let collector = start_collector(&site, collector_version, &with_nova);
+                let agent = early.unwrap_or_else(|| start_agent(&site, agent_version, &lines));
+                wait_until("current state and history", || {
+                    let works = has_state(&site, HOST) && site.samples_of(HOST) > 0;
+                    works
+                        .then_some(())
+                        .ok_or_else(|| agent.log() + &collector.log())
+                });
+                collector.wait_for_log("listening to Nova's notifications");
+                assert!(agent.terminate().success() && collector.terminate().success());
+                reset(&server);
+            }
+            server.delete_queue(NOTIFICATIONS);
+        }
+    }
+}
