@@ -1,6 +1,8 @@
 //! The spool against a model of it: whatever is appended, read, sent, damaged or cut short in whatever
 //! order, and however often its process is killed or loses power.
 
+mod formats;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 
 use super::record::Position;
 use super::store::Folder;
+use super::version;
 
 /// Damaged segments that are kept for somebody to look at, beside what the spool may hold. The oldest go.
 const SET_ASIDE_MAX: usize = 4;
@@ -55,6 +56,7 @@ pub fn used(folder: &Path) -> io::Result<Used> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Used::default()),
         other => other?,
     };
+    version::check(folder)?;
     let mut used = Used::default();
     for entry in entries {
         let path = entry?.path();
@@ -80,7 +82,7 @@ pub struct DiskFolder {
 }
 
 impl DiskFolder {
-    /// Makes the folder if need be, and locks it.
+    /// Makes the folder if need be, and locks it. Fails for a spool in a newer format, and leaves its data untouched.
     pub fn open(path: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         // The folder itself must outlive a power failure, or what is in it won't.
@@ -95,6 +97,12 @@ impl DiskFolder {
             ),
             other => other.into(),
         })?;
+        if !version::check(path)? {
+            // A spool on a full disk must still be delivered, and it is readable without the version.
+            if let Err(error) = version::record(path) {
+                tracing::debug!(%error, "failed to record the spool's format version");
+            }
+        }
         Ok(DiskFolder {
             path: path.to_owned(),
             _lock: lock,

@@ -7,9 +7,11 @@
 //! the oldest of those that the worker isn't writing just now goes first.
 
 pub mod disk;
+mod format1;
 pub mod news;
 pub mod record;
 pub mod store;
+mod version;
 pub mod worker;
 
 use std::collections::VecDeque;

@@ -89,6 +89,29 @@ impl Record {
     }
 }
 
+/// A record read from a segment.
+pub(super) struct Decoded {
+    pub(super) begin: Position,
+    pub(super) end: Position,
+    /// When it was written.
+    pub(super) at: UtcTime,
+    pub(super) readings: Vec<Reading>,
+}
+
+/// The records in `bytes`, which begin at `from`, with None for each corrupt line.
+pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
+    let records = lines(bytes, from).map(|(begin, line)| {
+        let (at, readings) = read_line(line, begin)?;
+        Some(Decoded {
+            begin,
+            end: begin.after(line.len()),
+            at,
+            readings,
+        })
+    });
+    records.collect()
+}
+
 /// The lines of a segment from this position on, and where each begins. They may hold anything.
 pub fn lines(bytes: &[u8], from: Position) -> impl Iterator<Item = (Position, &[u8])> {
     let mut lines = bytes.split(|byte| *byte == b'\n');

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-use super::record::{self, Position, RECORD_BYTES_MAX, Record};
+use super::format1;
+use super::record::{self, Decoded, Position, RECORD_BYTES_MAX, Record};
 use crate::model::{Reading, UtcTime};
 
 /// The longest file of a segment, in bytes. What is sent goes from the disk by segments.
@@ -123,7 +124,10 @@ struct Waiting {
 impl<F: Folder> Store<F> {
     /// Finds what earlier lives left, in a spool of at most so many bytes.
     pub fn open(mut folder: F, bytes_max: u64) -> io::Result<Self> {
-        let done = record::read_progress(&folder.progress()?).unwrap_or_default();
+        let progress = folder.progress()?;
+        let done = record::read_progress(&progress)
+            .or_else(|| format1::read_progress(&progress))
+            .unwrap_or_default();
         let mut numbers = folder.segments()?;
         numbers.sort_unstable();
         let last = numbers.last().copied().unwrap_or_default();
@@ -222,11 +226,7 @@ impl<F: Folder> Store<F> {
                 Err(error) if stored.is_empty() => return Err(error),
                 Err(_) => break,
             };
-            let mut lines = record::lines(&bytes, begin);
-            let line = lines
-                .next()
-                .and_then(|(at, line)| record::read_line(line, at));
-            if let Some((_, readings)) = line {
+            if let Some(Some(Decoded { readings, .. })) = decode(&bytes, begin).into_iter().next() {
                 self.read += 1;
                 stored.push(Stored { readings, end });
             } else {
@@ -332,13 +332,13 @@ impl<F: Folder> Store<F> {
     /// Returns whether something was damaged.
     fn find_records(&mut self, bytes: &[u8], from: Position) -> bool {
         let damaged_before = self.losses.damaged;
-        for (begin, line) in record::lines(bytes, from) {
-            match record::read_line(line, begin) {
-                Some((at, readings)) => self.records.push_back(Waiting {
-                    begin,
-                    end: begin.after(line.len()),
-                    readings: readings.len(),
-                    at,
+        for record in decode(bytes, from) {
+            match record {
+                Some(record) => self.records.push_back(Waiting {
+                    begin: record.begin,
+                    end: record.end,
+                    readings: record.readings.len(),
+                    at: record.at,
                 }),
                 None => self.losses.damaged += 1,
             }
@@ -394,6 +394,19 @@ impl<F: Folder> Store<F> {
         let bytes: usize = self.segments.iter().map(|segment| segment.bytes).sum();
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
+}
+
+/// Decodes part of a segment, in the format that it was written in. A segment never mixes formats, because only the
+/// process that created it appends to it.
+fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
+    let current = record::decode(bytes, from);
+    if current.iter().all(Option::is_none) {
+        let old = format1::decode(bytes, from);
+        if old.iter().any(Option::is_some) {
+            return old;
+        }
+    }
+    current
 }
 
 fn is_too_old(record: &Waiting, now: UtcTime) -> bool {

@@ -8,3 +8,4 @@ mod consumer;
 mod leaks;
 mod notifier;
 mod spool;
+mod spool_releases;
