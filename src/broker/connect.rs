@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::error::{ACCESS_REFUSED, NOT_ALLOWED, reply_code};
-use super::socket::{self, Cut, Stream};
+use super::socket::{self, ShutdownGuard, Stream};
 use super::{BrokerError, reactor, tls};
 use crate::clock;
 use crate::config::{BrokerMember, BrokerSettings};
@@ -47,7 +47,7 @@ pub struct Link {
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
     /// Set while the shared exchange is missing and the fallback exchange replaces it.
     pub(super) uses_fallback: AtomicBool,
-    _cut: Cut,
+    _cut: ShutdownGuard,
 }
 
 impl Broker {

@@ -110,7 +110,7 @@ impl Link {
             differing.insert(0, declared.exchange.clone());
         }
         self.bind_queues(self.exchange(declared), queues).await?;
-        tell_differing(&differing);
+        warn_differing(&differing);
         Ok(differing)
     }
 
@@ -123,7 +123,7 @@ impl Link {
         let outcomes = self.ensure_queues(declared, queues).await?;
         self.bind_queues(&declared.exchange, queues).await?;
         let differing = differing_queues(queues, &outcomes);
-        tell_differing(&differing);
+        warn_differing(&differing);
         Ok(differing)
     }
 
@@ -236,7 +236,7 @@ fn quorum() -> AMQPValue {
 }
 
 /// Of each once.
-fn tell_differing(names: &[String]) {
+fn warn_differing(names: &[String]) {
     static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut told = TOLD.lock();
     for name in names.iter().filter(|name| told.insert((*name).clone())) {
@@ -277,8 +277,8 @@ mod tests {
             .finish();
         let names = ["a.sample", "b.sample"].map(str::to_owned);
         tracing::subscriber::with_default(log, || {
-            tell_differing(&names[..1]);
-            tell_differing(&names);
+            warn_differing(&names[..1]);
+            warn_differing(&names);
         });
         let text = std::fs::read_to_string(file.path()).unwrap();
         let told = text.matches("with other properties than are configured");

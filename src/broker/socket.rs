@@ -21,9 +21,9 @@ pub(super) type Stream = AsyncTcpStream<Box<dyn Socket>>;
 /// Cuts the socket when it is dropped: whoever still reads or writes there learns that it is over, so
 /// that no thread waits for a broker that hangs.
 #[derive(Debug)]
-pub(super) struct Cut(std::net::TcpStream);
+pub(super) struct ShutdownGuard(std::net::TcpStream);
 
-impl Drop for Cut {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         // It may be over already.
         let _ = self.0.shutdown(Shutdown::Both);
@@ -35,14 +35,14 @@ pub(super) async fn open(
     member: &BrokerMember,
     settings: Option<&BrokerTls>,
     limit: Duration,
-) -> Result<(Stream, Cut), BrokerError> {
+) -> Result<(Stream, ShutdownGuard), BrokerError> {
     let connector = connector(settings).await?;
     let failed = |source: io::Error| BrokerError::Unreachable {
         member: member.to_string(),
         source,
     };
     let socket = reach(member, limit).await.map_err(failed)?;
-    let cut = Cut(socket.as_fd().try_clone_to_owned().map_err(failed)?.into());
+    let cut = ShutdownGuard(socket.as_fd().try_clone_to_owned().map_err(failed)?.into());
     let plain = Compat::new(socket);
     let Some(connector) = connector else {
         return Ok((Stream::Plain(Box::new(plain)), cut));

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::metrics::metrics;
 use crate::model::UtcTime;
-use crate::receiver::lately::Lately;
+use crate::receiver::ttl_map::TtlMap;
 
 /// Observers known at once: far above any fleet. Further ones are not counted until others have gone
 /// silent.
@@ -31,8 +31,8 @@ metrics! {
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     /// With our clock less theirs, in seconds.
-    heard: Lately<f64, OBSERVERS_MAX>,
-    conflicts: Lately<(), CONFLICTS_MAX>,
+    heard: TtlMap<f64, OBSERVERS_MAX>,
+    conflicts: TtlMap<(), CONFLICTS_MAX>,
 }
 
 impl Observers {
@@ -65,7 +65,7 @@ impl Observers {
 mod tests {
     use super::*;
     use crate::clock;
-    use crate::receiver::lately::LATELY;
+    use crate::receiver::ttl_map::TTL;
     use std::time::Duration;
 
     #[test]
@@ -81,7 +81,7 @@ mod tests {
             [&OBSERVERS, &CLOCK_AHEAD, &CLOCK_BEHIND].map(|gauge| gauge.one(&[]).get())
         };
         assert_eq!(shown(start + Duration::from_secs(2)), [2.0, 7.0, 2.0]);
-        assert_eq!(shown(start + LATELY), [1.0, 7.0, 0.0], "a has gone silent");
-        assert_eq!(shown(start + LATELY * 2), [0.0; 3]);
+        assert_eq!(shown(start + TTL), [1.0, 7.0, 0.0], "a has gone silent");
+        assert_eq!(shown(start + TTL * 2), [0.0; 3]);
     }
 }

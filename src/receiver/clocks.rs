@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::lately::Lately;
+use super::ttl_map::TtlMap;
 use crate::model::{ClockOff, Identity, Standing};
 
 /// Observers known to be off at once: far above what goes wrong in a fleet. Further ones are counted and
@@ -14,7 +14,7 @@ const NAMED_FOR: Duration = Duration::from_secs(5);
 
 /// Remembers who is off: which way, and in which epoch.
 #[derive(Debug, Default)]
-pub struct Clocks(Lately<(Standing, u64), CLOCKS_MAX>);
+pub struct Clocks(TtlMap<(Standing, u64), CLOCKS_MAX>);
 
 impl Clocks {
     /// What to tell of an observer's reading, if it differs from the one before.
@@ -76,7 +76,7 @@ impl Clocks {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lately::LATELY;
+    use super::super::ttl_map::TTL;
     use super::*;
     use crate::clock;
     use Standing::{Ancient, Backlog, Future, Live};
@@ -128,7 +128,7 @@ mod tests {
         let told = clocks.trouble(["a", "b", "c"].into_iter(), now).unwrap();
         assert!(told.starts_with("the time of 2 of 3 hosts"), "{told}");
         assert_eq!(clocks.trouble(["c", "d"].into_iter(), now), None);
-        assert_eq!(clocks.trouble([].into_iter(), now + LATELY), None);
+        assert_eq!(clocks.trouble([].into_iter(), now + TTL), None);
     }
 
     #[test]

@@ -16,10 +16,10 @@ const UNCONSUMED_AFTER: Duration = Duration::from_secs(1);
 
 /// The health of all receivers of one collector.
 #[derive(Debug, Default)]
-pub struct ReceiverHealth(Mutex<Facts>);
+pub struct ReceiverHealth(Mutex<HealthState>);
 
 #[derive(Debug, Default)]
-struct Facts {
+struct HealthState {
     queue_full: Option<Instant>,
     dropped_unread: Option<Instant>,
     /// When something was lost that had arrived.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::lines::Sender;
+use super::fair_queue::Sender;
 use super::newest::Arrived;
 use super::receipt::Receipt;
 use super::senders::Senders;
@@ -87,7 +87,7 @@ pub enum Work {
 #[derive(Debug, Default)]
 struct Intake {
     senders: Senders,
-    inside: Mutex<Inside>,
+    inside: Mutex<IntakeState>,
     /// Rung for the writer, when as many wait as it wants, or nothing comes any more.
     bell: Notify,
     /// Rung for those who wait for room, when a batch was taken.
@@ -95,7 +95,7 @@ struct Intake {
 }
 
 #[derive(Debug, Default)]
-struct Inside {
+struct IntakeState {
     waiting: Waiting,
     /// How many there are that may still hand something over.
     inlets: usize,
@@ -114,7 +114,7 @@ impl Intake {
     }
 
     /// Wakes the writer if as many wait as it wants.
-    fn ring(&self, inside: MutexGuard<'_, Inside>) {
+    fn ring(&self, inside: MutexGuard<'_, IntakeState>) {
         let is_wanted = inside.waiting.fills(inside.wanted);
         drop(inside);
         if is_wanted {

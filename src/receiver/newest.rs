@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::lines::{Load, Sender};
+use super::fair_queue::{Load, Sender};
 use super::receipt::Receipt;
 use crate::model::{Identity, Received, Standing};
 
@@ -26,7 +26,7 @@ type StateKey = (String, String, String);
 
 /// The newest reading of each state whose history found no room, of each sender apart.
 #[derive(Debug)]
-pub(super) struct LoneStates {
+pub(super) struct OverflowStates {
     /// How much there may be, and how much there is.
     most: Load,
     taken: Load,
@@ -41,10 +41,10 @@ struct OfSender {
     load: Load,
 }
 
-impl LoneStates {
+impl OverflowStates {
     /// With room for so much.
     pub(super) fn new(most: Load) -> Self {
-        LoneStates {
+        OverflowStates {
             most,
             taken: Load::default(),
             senders: HashMap::new(),

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 
-use super::lines::Sender;
+use super::fair_queue::Sender;
 use crate::model::{Proof, Received};
 
 /// Knows senders by a hash that nobody outside can foresee.

@@ -1,5 +1,5 @@
 //! Pure. The messages that wait to be stored, bounded by their number and by their bytes: all of
-//! them in a line for each sender ([`super::lines`]), and of those that found no room the newest of each state.
+//! them in a line for each sender ([`super::fair_queue`]), and of those that found no room the newest of each state.
 //!
 //! ```text
 //! message ── is there room? ──yes──► queue: history and state
@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::lines::{Lines, Load, Sender};
-use super::newest::{Arrived, LoneStates};
+use super::fair_queue::{FairQueue, Load, Sender};
+use super::newest::{Arrived, OverflowStates};
 use super::receipt::Receipt;
 use crate::model::{Received, ReceivedMeter, Value};
 
@@ -126,9 +126,9 @@ struct Bounds {
 pub(super) struct Waiting {
     bounds: Bounds,
     /// Messages whose history waits.
-    queued: Lines<Arrived>,
+    queued: FairQueue<Arrived>,
     /// States whose history is lost.
-    alone: LoneStates,
+    alone: OverflowStates,
     /// Messages that their sender keeps, with their bytes; they have no state to tell.
     backlog: VecDeque<(usize, Arrived)>,
     backlog_bytes: usize,
@@ -153,8 +153,8 @@ impl Default for Waiting {
 impl Waiting {
     fn within(bounds: Bounds) -> Self {
         Waiting {
-            queued: Lines::new(bounds.waiting, TURN),
-            alone: LoneStates::new(bounds.states),
+            queued: FairQueue::new(bounds.waiting, TURN),
+            alone: OverflowStates::new(bounds.states),
             bounds,
             backlog: VecDeque::new(),
             backlog_bytes: 0,

@@ -19,7 +19,7 @@ use ceilometer_ha::model::{
 use ceilometer_ha::publisher::notifier::undelivered::{Backlog, Undelivered};
 use ceilometer_ha::publisher::queue::Batch;
 use ceilometer_ha::publisher::spool::disk::{DiskFolder, folder_of};
-use ceilometer_ha::publisher::spool::news::{SpoolLoss, Spooling};
+use ceilometer_ha::publisher::spool::events::{SpoolEvent, SpoolLoss};
 use ceilometer_ha::publisher::spool::record::{
     Position, READINGS_BYTES_MAX, READINGS_MAX, Record, lines, read_line,
 };
@@ -737,13 +737,13 @@ impl Folder for Switchable {
 struct Running {
     spool: Arc<Spool>,
     switch: Switch,
-    told: Arc<Mutex<Vec<Spooling>>>,
+    told: Arc<Mutex<Vec<SpoolEvent>>>,
     worker: Option<JoinHandle<()>>,
 }
 
 impl Running {
     fn start(folder: &std::path::Path, rounds_max: usize) -> Self {
-        let told = Arc::<Mutex<Vec<Spooling>>>::default();
+        let told = Arc::<Mutex<Vec<SpoolEvent>>>::default();
         let hearer = Arc::clone(&told);
         let tell = move |spooling| hearer.lock().unwrap().push(spooling);
         let spool = Arc::new(Spool::new(rounds_max, Box::new(tell)));
@@ -820,7 +820,7 @@ impl Running {
         seqs
     }
 
-    fn wait_for(&self, what: impl Fn(&[Spooling]) -> bool) {
+    fn wait_for(&self, what: impl Fn(&[SpoolEvent]) -> bool) {
         let limit = clock::now() + Duration::from_secs(60);
         while !what(&self.told.lock().unwrap()) {
             assert!(clock::now() < limit, "{:?}", self.told);
@@ -828,15 +828,15 @@ impl Running {
         }
     }
 
-    fn count(&self, what: impl Fn(&Spooling) -> bool) -> usize {
+    fn count(&self, what: impl Fn(&SpoolEvent) -> bool) -> usize {
         let told = self.told.lock().unwrap();
         told.iter().filter(|told| what(told)).count()
     }
 
     fn written(&self) -> usize {
         let told = self.told.lock().unwrap();
-        let of = |told: &Spooling| match told {
-            Spooling::Written(readings) => *readings,
+        let of = |told: &SpoolEvent| match told {
+            SpoolEvent::Written(readings) => *readings,
             _ => 0,
         };
         told.iter().map(of).sum()
@@ -848,8 +848,8 @@ impl Running {
     }
 }
 
-fn failures(told: &Spooling) -> bool {
-    matches!(told, Spooling::Failed(_))
+fn failures(told: &SpoolEvent) -> bool {
+    matches!(told, SpoolEvent::Failed(_))
 }
 
 #[test]
@@ -865,7 +865,7 @@ fn nothing_is_accepted_before_it_is_synced_and_a_disk_that_hangs_delays_nobody()
     // Three hundred may wait, and the oldest that isn't being written goes first.
     assert_eq!(running.put(4..=310), 308 - 300);
     assert_eq!(running.written(), 2);
-    assert!(running.count(|told| *told == Spooling::Lost(SpoolLoss::Disk, 1)) == 8);
+    assert!(running.count(|told| *told == SpoolEvent::Lost(SpoolLoss::Disk, 1)) == 8);
 
     let seqs = |given: Vec<(u64, u64)>| given.into_iter().map(|(_, seq)| seq).collect::<Vec<u64>>();
     let given = seqs(running.peek(999, Duration::ZERO));
@@ -883,7 +883,7 @@ fn nothing_is_accepted_before_it_is_synced_and_a_disk_that_hangs_delays_nobody()
 
     running.switch.set(|state| state.hangs = false);
     running.settle();
-    running.wait_for(|told| told.contains(&Spooling::Works));
+    running.wait_for(|told| told.contains(&SpoolEvent::Works));
     assert_eq!(running.count(failures), 1, "told once");
     assert_eq!(running.drain(), [3, 311], "in order, and nothing twice");
     running.end();
@@ -924,7 +924,7 @@ fn a_full_disk_costs_nothing_that_memory_holds_and_is_used_again() {
     running.put(21..=80);
     running.switch.set(|state| state.error = None);
     running.settle();
-    running.wait_for(|told| told.contains(&Spooling::Works));
+    running.wait_for(|told| told.contains(&SpoolEvent::Works));
     assert_eq!(running.count(failures), 1, "told once");
     assert_eq!(running.drain(), (31..=80).collect::<Vec<_>>());
     running.end();
@@ -946,14 +946,14 @@ fn another_life_sends_what_this_one_left_and_nothing_that_was_sent() {
     // Two at once: the second one runs without a disk, and says so.
     let mut second = Running::start(&path, 50);
     second.wait_for(
-        |told| matches!(told, [Spooling::Failed(why), ..] if why.contains("another publisher")),
+        |told| matches!(told, [SpoolEvent::Failed(why), ..] if why.contains("another publisher")),
     );
     second.put(90..=91);
     assert_eq!(second.drain(), [90, 91]);
     first.put(21..=22);
     first.end();
     // It has the disk as soon as it is free, and what the first one left.
-    second.wait_for(|told| told.contains(&Spooling::Works));
+    second.wait_for(|told| told.contains(&SpoolEvent::Works));
     assert_eq!(second.drain(), (8..=22).collect::<Vec<_>>());
     second.end();
     assert_eq!(Running::again(&path).drain(), [0; 0]);
@@ -979,7 +979,7 @@ fn a_round_that_is_put_in_again_is_safe_before_the_disk_forgets_it() {
     first.wait_for(|told| told.iter().any(failures));
     first.end();
     assert_eq!(
-        first.count(|told| *told == Spooling::Lost(SpoolLoss::Disk, 1)),
+        first.count(|told| *told == SpoolEvent::Lost(SpoolLoss::Disk, 1)),
         1
     );
     assert_eq!(

@@ -5,7 +5,7 @@ use rustls_connector::RustlsConnector;
 use serde_json::Value;
 use thiserror::Error;
 
-use super::http::{self, Answer};
+use super::http::{self, Response};
 use super::{ceilometer, message};
 use crate::broker::{BrokerError, tls_connector};
 use crate::clock;
@@ -30,13 +30,13 @@ pub(super) enum SendError {
     Tls(#[from] BrokerError),
     /// There was no answer.
     #[error("asking {url}")]
-    NoAnswer {
+    NoResponse {
         url: String,
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The answer is no.
     #[error(transparent)]
-    No(Refused),
+    Refused(Refused),
 }
 
 /// An answer that says no.
@@ -57,7 +57,7 @@ impl SendError {
             StatusCode::PAYLOAD_TOO_LARGE,
             StatusCode::INTERNAL_SERVER_ERROR,
         ];
-        matches!(self, SendError::No(no) if answers.contains(&no.status))
+        matches!(self, SendError::Refused(no) if answers.contains(&no.status))
     }
 }
 
@@ -117,7 +117,7 @@ impl Gnocchi {
             shared.unwrap_or(&self.settings.archive_policy)
         });
         let refused = match self.post(MEASURES, &measures).await {
-            Err(SendError::No(refused)) => refused,
+            Err(SendError::Refused(refused)) => refused,
             done => return done,
         };
         let unknown = message::unknown_resources(&refused.body);
@@ -125,7 +125,7 @@ impl Gnocchi {
             // It may be about a policy that is gone, with all that Gnocchi had.
             self.has_policy = false;
             self.is_shared = false;
-            return Err(SendError::No(refused));
+            return Err(SendError::Refused(refused));
         }
         for id in unknown {
             self.make_resource(message::resources(id, &samples)).await?;
@@ -163,7 +163,7 @@ impl Gnocchi {
             Ok(true)
         };
         match preparing.await {
-            Err(SendError::No(no)) if no.status == StatusCode::FORBIDDEN => {
+            Err(SendError::Refused(no)) if no.status == StatusCode::FORBIDDEN => {
                 if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
                     tracing::warn!(
                         kept_back,
@@ -183,14 +183,14 @@ impl Gnocchi {
         }
         match self.post("/v1/archive_policy", policy).await {
             // Another client created it in the meantime.
-            Err(SendError::No(no)) if no.status == StatusCode::CONFLICT => Ok(()),
+            Err(SendError::Refused(no)) if no.status == StatusCode::CONFLICT => Ok(()),
             result => result,
         }
     }
 
     async fn exists(&mut self, path: &str) -> Result<bool, SendError> {
         match self.ask(Method::GET, path, None).await {
-            Err(SendError::No(no)) if no.status == StatusCode::NOT_FOUND => Ok(false),
+            Err(SendError::Refused(no)) if no.status == StatusCode::NOT_FOUND => Ok(false),
             result => result.map(|_| true),
         }
     }
@@ -202,9 +202,9 @@ impl Gnocchi {
             done = self.post(&format!("/v1/resource/{name}"), &resource).await;
             match &done {
                 // Somebody else made it just now.
-                Err(SendError::No(no)) if no.status == StatusCode::CONFLICT => return Ok(()),
+                Err(SendError::Refused(no)) if no.status == StatusCode::CONFLICT => return Ok(()),
                 // The type is missing or defined differently. A temporary error must not select the wrong type for good.
-                Err(SendError::No(no))
+                Err(SendError::Refused(no))
                     if matches!(no.status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) => {}
                 _ => break,
             }
@@ -222,7 +222,7 @@ impl Gnocchi {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Answer, SendError> {
+    ) -> Result<Response, SendError> {
         let url = format!("{}{path}", self.settings.url);
         loop {
             let kept = self.session.take();
@@ -234,7 +234,7 @@ impl Gnocchi {
             let (tls, token) = (session.tls.as_ref(), session.token.as_str());
             let answer = ask(tls, (method.clone(), &url), token, body).await;
             match &answer {
-                Err(SendError::No(no)) if no.status == StatusCode::UNAUTHORIZED => {
+                Err(SendError::Refused(no)) if no.status == StatusCode::UNAUTHORIZED => {
                     if is_new {
                         return answer;
                     }
@@ -283,13 +283,13 @@ async fn ask(
     (method, url): (Method, &str),
     token: &str,
     body: Option<&Value>,
-) -> Result<Answer, SendError> {
+) -> Result<Response, SendError> {
     let answer = http::ask(tls, (method, url), token, body).await;
     let url = || url.to_owned();
-    let answer = answer.map_err(|source| SendError::NoAnswer { url: url(), source })?;
+    let answer = answer.map_err(|source| SendError::NoResponse { url: url(), source })?;
     match answer.status.is_success() {
         true => Ok(answer),
-        false => Err(SendError::No(Refused {
+        false => Err(SendError::Refused(Refused {
             url: url(),
             status: answer.status,
             body: answer.body,

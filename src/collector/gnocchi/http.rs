@@ -26,7 +26,7 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// An answer.
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     /// The body; null if it isn't JSON.
@@ -39,7 +39,7 @@ pub(super) async fn ask(
     (method, url): (Method, &str),
     token: &str,
     body: Option<&Value>,
-) -> Result<Answer, Failure> {
+) -> Result<Response, Failure> {
     let url: Uri = url.parse()?;
     let authority = url.authority().ok_or("its URL has no host")?;
     let host = authority.host().trim_matches(['[', ']']);
@@ -68,7 +68,7 @@ pub(super) async fn ask(
     tokio::time::timeout(REQUEST_LIMIT, asking).await?
 }
 
-async fn exchange<S>(socket: S, request: Request<String>) -> Result<Answer, Failure>
+async fn exchange<S>(socket: S, request: Request<String>) -> Result<Response, Failure>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -78,7 +78,7 @@ where
     speaking.spawn(connection);
     let (head, body) = sender.send_request(request).await?.into_parts();
     let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?;
-    Ok(Answer {
+    Ok(Response {
         status: head.status,
         headers: head.headers,
         body: serde_json::from_slice(&body.to_bytes()).unwrap_or_default(),

@@ -16,7 +16,7 @@ const BODY_BYTES_MAX: usize = 128 << 10;
 const METER: &str = "counter_name";
 
 /// How bodies are made.
-pub(super) struct Maker<'a> {
+pub(super) struct BodyEncoder<'a> {
     /// The host that sends.
     pub(super) host: &'a str,
     /// Where to.
@@ -27,25 +27,25 @@ pub(super) struct Maker<'a> {
 
 /// Readings that are delivered together or not at all.
 #[derive(Debug, Clone)]
-pub(super) struct Parcel {
+pub(super) struct EncodedBatch {
     pub(super) batch: Batch,
     /// What brings them. None for a reading that no body holds.
     pub(super) bodies: Vec<Vec<u8>>,
 }
 
-impl Maker<'_> {
+impl BodyEncoder<'_> {
     /// The parcels of a round, in its order.
-    pub(super) fn parcels(&self, batch: &Batch, at: UtcTime) -> Vec<Parcel> {
+    pub(super) fn parcels(&self, batch: &Batch, at: UtcTime) -> Vec<EncodedBatch> {
         let mut parcels = Vec::new();
         let mut rest = vec![Batch::clone(batch)];
         while let Some(batch) = rest.pop() {
             let is_small = batch.len() <= READINGS_MAX;
             let bodies = is_small.then(|| self.bodies(&batch, at)).flatten();
             if let Some(bodies) = bodies {
-                parcels.push(Parcel { batch, bodies });
+                parcels.push(EncodedBatch { batch, bodies });
             } else if batch.len() == 1 {
                 let bodies = Vec::new();
-                parcels.push(Parcel { batch, bodies });
+                parcels.push(EncodedBatch { batch, bodies });
             } else {
                 let size = batch.len().div_ceil(2).min(READINGS_MAX);
                 rest.extend(batch.chunks(size).rev().map(Batch::from));
@@ -124,9 +124,9 @@ mod tests {
         readings.into()
     }
 
-    fn parcels(batch: &Batch, per_meter: bool) -> Vec<Parcel> {
+    fn parcels(batch: &Batch, per_meter: bool) -> Vec<EncodedBatch> {
         let signing = Signing::new("openstack", Secret::new("s".to_owned()));
-        let maker = Maker {
+        let maker = BodyEncoder {
             host: "n",
             target: &NotifierTarget {
                 topic: "t".to_owned(),

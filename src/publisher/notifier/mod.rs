@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use self::body::{Maker, Parcel};
+use self::body::{BodyEncoder, EncodedBatch};
 use self::delivery::{Delivery, Undeliverable};
 use self::session::Session;
 use self::undelivered::{Backlog, Memory, Undelivered};
@@ -247,9 +247,9 @@ impl NotifierPublisher {
     }
 
     /// A round as the bodies that bring it.
-    fn parcels(&self, batch: &Batch) -> Vec<Parcel> {
+    fn parcels(&self, batch: &Batch) -> Vec<EncodedBatch> {
         let signing = self.signing.get();
-        let maker = Maker {
+        let maker = BodyEncoder {
             host: &self.host,
             target: &self.target,
             signing: &signing,

@@ -10,7 +10,7 @@ use lapin::options::BasicPublishOptions;
 use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Event};
 
-use super::body::Parcel;
+use super::body::EncodedBatch;
 use super::delivery::{Delivery, Undeliverable};
 use super::undelivered::Undelivered;
 use super::{LOOK, Lost, NotifierPublisher, declare};
@@ -37,13 +37,13 @@ pub(super) struct Session<'a> {
 }
 
 /// A parcel that is being sent.
-struct Flight {
-    parcel: Parcel,
+struct InFlight {
+    parcel: EncodedBatch,
     tries: u32,
     is_live: bool,
 }
 
-impl Flight {
+impl InFlight {
     /// Whether one of its bodies is among these.
     fn is_among(&self, bodies: &[Vec<u8>]) -> bool {
         self.parcel.bodies.iter().any(|body| bodies.contains(body))
@@ -103,7 +103,7 @@ impl<'a> Session<'a> {
     }
 
     /// What is live, and behind it some of what waits, with the number of the last such round.
-    fn next_group(&mut self) -> (Vec<Flight>, Option<u64>) {
+    fn next_group(&mut self) -> (Vec<InFlight>, Option<u64>) {
         let (mut group, mut last) = (Vec::new(), None);
         if self.is_blocked {
             return (group, last);
@@ -124,7 +124,7 @@ impl<'a> Session<'a> {
         (group, last)
     }
 
-    fn add(&self, group: &mut Vec<Flight>, round: &Undelivered, is_live: bool) {
+    fn add(&self, group: &mut Vec<InFlight>, round: &Undelivered, is_live: bool) {
         for parcel in self.publisher.parcels(&round.batch) {
             if parcel.bodies.is_empty() {
                 // Nobody can send this, however often it is tried.
@@ -133,7 +133,7 @@ impl<'a> Session<'a> {
                 self.publisher.lost(readings);
                 continue;
             }
-            group.push(Flight {
+            group.push(InFlight {
                 parcel,
                 tries: round.tries,
                 is_live,
@@ -144,7 +144,7 @@ impl<'a> Session<'a> {
     /// Sends a group until the broker has all of it or has refused it; after an error what is left in it has neither.
     async fn deliver(
         &mut self,
-        group: &mut Vec<Flight>,
+        group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<(), Lost> {
         self.send(group, events).await?;
@@ -168,7 +168,7 @@ impl<'a> Session<'a> {
     /// Sends a group once. Only what no queue takes stays in it.
     async fn send(
         &mut self,
-        group: &mut Vec<Flight>,
+        group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<(), Lost> {
         let Unconfirmed { returned, refused } = self.answers(group, events).await?;
@@ -196,7 +196,7 @@ impl<'a> Session<'a> {
     /// Waits for the broker's answers; rounds grow old meanwhile.
     async fn answers(
         &mut self,
-        group: &[Flight],
+        group: &[InFlight],
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<Unconfirmed, Lost> {
         let declared = &self.publisher.broker.settings().declared;
@@ -230,9 +230,9 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn confirmed(&mut self, parcel: &Parcel) {
+    fn confirmed(&mut self, parcel: &EncodedBatch) {
         self.publisher.backoff.worked();
-        let Parcel { batch, bodies } = parcel;
+        let EncodedBatch { batch, bodies } = parcel;
         let bytes: usize = bodies.iter().map(Vec::len).sum();
         (self.publisher.tell)(&Delivery::Confirmed {
             readings: batch,
@@ -242,7 +242,7 @@ impl<'a> Session<'a> {
     }
 
     /// Nobody waits for answers any more: news is the policy's, and what waited goes on waiting.
-    fn give_up(&mut self, group: Vec<Flight>, reason: Undeliverable) {
+    fn give_up(&mut self, group: Vec<InFlight>, reason: Undeliverable) {
         for flight in group {
             let batch = flight.parcel.batch;
             if flight.is_live {
@@ -278,7 +278,7 @@ async fn publish(
     channel: &Channel,
     exchange: &str,
     queue: &str,
-    group: &[Flight],
+    group: &[InFlight],
 ) -> lapin::Result<Unconfirmed> {
     let options = BasicPublishOptions {
         mandatory: true,

@@ -7,12 +7,18 @@
 //! the oldest of those that the worker isn't writing just now goes first.
 
 pub mod disk;
+pub mod events;
 mod format1;
-pub mod news;
 pub mod record;
 pub mod store;
 mod version;
 pub mod worker;
+
+#[doc(hidden)]
+#[deprecated(note = "use `spool::events`")]
+pub mod news {
+    pub use super::events::{SpoolEvent as Spooling, *};
+}
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use self::news::{SpoolLoss, SpoolView, Spooling};
+use self::events::{SpoolEvent, SpoolLoss, SpoolView};
 use self::record::Position;
 use self::store::Stats;
 use super::notifier::undelivered::{Backlog, Undelivered};
@@ -37,7 +43,7 @@ pub const READY_MAX: usize = 64;
 pub const HANG_LIMIT: Duration = Duration::from_secs(2);
 
 /// Hears what is worth telling.
-pub type Tell = Box<dyn Fn(Spooling) + Send + Sync>;
+pub type Tell = Box<dyn Fn(SpoolEvent) + Send + Sync>;
 
 /// One publisher's spool.
 pub struct Spool {
@@ -145,7 +151,7 @@ impl Spool {
         state.failure_is_told = failure.is_some();
         drop(state);
         if is_news {
-            (self.tell)(failure.map_or(Spooling::Works, Spooling::Failed));
+            (self.tell)(failure.map_or(SpoolEvent::Works, SpoolEvent::Failed));
         }
     }
 
@@ -157,7 +163,7 @@ impl Spool {
         self.changed.notify_all();
         if hangs {
             let why = format!("it hasn't answered for {} s", HANG_LIMIT.as_secs());
-            (self.tell)(Spooling::Failed(why));
+            (self.tell)(SpoolEvent::Failed(why));
         }
     }
 }
@@ -176,7 +182,7 @@ impl Backlog for Arc<Spool> {
         }
         self.notice_hang(state, now);
         if dropped > 0 {
-            (self.tell)(Spooling::Lost(SpoolLoss::Disk, dropped));
+            (self.tell)(SpoolEvent::Lost(SpoolLoss::Disk, dropped));
         }
         dropped
     }

@@ -4,7 +4,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::news::{SpoolLoss, Spooling};
+use super::events::{SpoolEvent, SpoolLoss};
 use super::record::{Position, Record};
 use super::store::{Folder, Losses, Store, Stored};
 use super::{Spool, Task};
@@ -138,11 +138,11 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         }
         let written: usize = records.iter().map(|record| record.readings).sum();
         if written > 0 {
-            (self.spool.tell)(Spooling::Written(written));
+            (self.spool.tell)(SpoolEvent::Written(written));
         }
         self.tell_lost(SpoolLoss::TooLarge, too_large);
         for batch in group {
-            (self.spool.tell)(Spooling::Accepted(batch.clone()));
+            (self.spool.tell)(SpoolEvent::Accepted(batch.clone()));
         }
         Ok(())
     }
@@ -162,7 +162,7 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
 
     fn tell_lost(&self, reason: SpoolLoss, readings: usize) {
         if readings > 0 {
-            (self.spool.tell)(Spooling::Lost(reason, readings));
+            (self.spool.tell)(SpoolEvent::Lost(reason, readings));
         }
     }
 

@@ -33,7 +33,7 @@ pub struct Consumer {
 
 /// Why consuming ended although nobody asked for it.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Ended {
+pub(super) enum ConsumeError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
     #[error(

@@ -11,7 +11,7 @@
 //! What comes from `TOPIC.sample` may have waited there for hours and moves no state. So however long the
 //! backlog, the present doesn't stand behind it.
 
-mod answers;
+mod acks;
 mod consumer;
 pub mod events;
 pub mod notifications;

@@ -35,7 +35,7 @@ pub(super) struct Quarantine<'a> {
 
 /// Why a body could not be put aside.
 #[derive(Debug, thiserror::Error)]
-enum NotKept {
+enum QuarantineError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
     #[error("the broker has no queue {0}")]
@@ -84,7 +84,11 @@ impl<'a> Quarantine<'a> {
         }
     }
 
-    async fn publish(&mut self, delivery: &Delivery, reason: Refusal) -> Result<(), NotKept> {
+    async fn publish(
+        &mut self,
+        delivery: &Delivery,
+        reason: Refusal,
+    ) -> Result<(), QuarantineError> {
         let open = match self.connection.take() {
             Some(open) => open,
             None => self.connect().await?,
@@ -108,8 +112,10 @@ impl<'a> Quarantine<'a> {
         let doing = format!("publishing to queue {queue}");
         match in_time(doing, REPLY_LIMIT, publishing).await? {
             Confirmation::Ack(None) => Ok(()),
-            Confirmation::Ack(Some(_)) => Err(NotKept::NoQueue(queue)),
-            Confirmation::Nack(_) | Confirmation::NotRequested => Err(NotKept::Refused(queue)),
+            Confirmation::Ack(Some(_)) => Err(QuarantineError::NoQueue(queue)),
+            Confirmation::Nack(_) | Confirmation::NotRequested => {
+                Err(QuarantineError::Refused(queue))
+            }
         }
     }
 

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use super::super::delay::Delays;
 use super::super::intake::{DROPPED, Inlet};
 use super::super::receipt::{Receipt, Settled, Tickets, receipts};
-use super::answers::{Answer, Unanswered};
-use super::consumer::{Consumer, Ended, stopped};
+use super::acks::{Ack, Unacked};
+use super::consumer::{ConsumeError, Consumer, stopped};
 use super::quarantine::Quarantine;
 use super::queues;
 use crate::broker::{Backoff, BrokerError, Link, REPLY_LIMIT, in_time};
@@ -72,7 +72,7 @@ impl Subscription {
     }
 
     /// The next delivery. A broker that says nothing is asked whether it is there.
-    pub(super) async fn next(&mut self, link: &Link) -> Result<Delivery, Ended> {
+    pub(super) async fn next(&mut self, link: &Link) -> Result<Delivery, ConsumeError> {
         loop {
             match tokio::time::timeout(ASK_EVERY, self.deliveries.next()).await {
                 Ok(Some(Ok(delivery))) => return Ok(delivery),
@@ -96,11 +96,11 @@ impl Subscription {
 
     /// Says that this delivery and all before it are done with.
     pub(super) async fn acknowledge_up_to(&self, delivery: u64) -> Result<(), BrokerError> {
-        give(&self.channel, Answer::AcknowledgeUpTo(delivery)).await
+        give(&self.channel, Ack::AcknowledgeUpTo(delivery)).await
     }
 
-    fn cancelled(&self, link: &Link) -> Ended {
-        Ended::Cancelled {
+    fn cancelled(&self, link: &Link) -> ConsumeError {
+        ConsumeError::Cancelled {
             member: link.member().to_owned(),
             queue: self.queue.clone(),
         }
@@ -116,7 +116,7 @@ impl Session<'_> {
         quarantine: &mut Quarantine<'_>,
         backoff: &mut Backoff,
         stop: &mut watch::Receiver<bool>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), ConsumeError> {
         let Some(open) = inlet.as_ref() else {
             return Ok(());
         };
@@ -135,7 +135,7 @@ impl Session<'_> {
         let ended = tokio::select! {
             biased;
             () = stopped(stop) => None,
-            ended = &mut acknowledging => Some(ended.map_or_else(Ended::from, |()| history.cancelled(self.link))),
+            ended = &mut acknowledging => Some(ended.map_or_else(ConsumeError::from, |()| history.cancelled(self.link))),
             ended = self.take_live(&mut live, delays, open) => Some(ended),
             ended = self.take_history(&mut history, &tickets, &unanswered, open, quarantine) => Some(ended),
         };
@@ -147,7 +147,7 @@ impl Session<'_> {
                 drop(tickets);
                 cancel(&live).await?;
                 cancel(&history).await?;
-                acknowledging.await.map_err(Ended::from)
+                acknowledging.await.map_err(ConsumeError::from)
             }
         };
         events.disconnected();
@@ -173,10 +173,10 @@ impl Session<'_> {
         &self,
         from: &mut Subscription,
         tickets: &Tickets,
-        unanswered: &Mutex<Unanswered>,
+        unanswered: &Mutex<Unacked>,
         inlet: &Inlet,
         quarantine: &mut Quarantine<'_>,
-    ) -> Ended {
+    ) -> ConsumeError {
         let mut rebind_from = clock::now();
         loop {
             // Here others get their turn, and the end comes: no delivery is in hand.
@@ -272,7 +272,7 @@ impl Session<'_> {
         from: &mut Subscription,
         delays: &mut Delays,
         inlet: &Inlet,
-    ) -> Ended {
+    ) -> ConsumeError {
         loop {
             let mut delivery = match from.next(self.link).await {
                 Ok(delivery) => delivery,
@@ -315,7 +315,7 @@ impl Session<'_> {
         &self,
         channel: &Channel,
         mut told: UnboundedReceiver<Settled>,
-        unanswered: &Mutex<Unanswered>,
+        unanswered: &Mutex<Unacked>,
     ) -> Result<(), BrokerError> {
         let mut settled = Vec::new();
         while told.recv_many(&mut settled, usize::MAX).await > 0 {
@@ -332,11 +332,11 @@ impl Session<'_> {
 }
 
 /// Gives the broker an answer.
-async fn give(channel: &Channel, answer: Answer) -> Result<(), BrokerError> {
+async fn give(channel: &Channel, answer: Ack) -> Result<(), BrokerError> {
     let (delivery, multiple) = match answer {
-        Answer::Acknowledge(delivery) => (delivery, false),
-        Answer::AcknowledgeUpTo(delivery) => (delivery, true),
-        Answer::Reject(delivery) => {
+        Ack::Acknowledge(delivery) => (delivery, false),
+        Ack::AcknowledgeUpTo(delivery) => (delivery, true),
+        Ack::Reject(delivery) => {
             let rejecting = channel.basic_reject(delivery, BasicRejectOptions { requeue: false });
             return in_time("rejecting", REPLY_LIMIT, rejecting).await;
         }

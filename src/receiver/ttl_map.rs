@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 /// How long something counts after it was last noted: four scrapes of a usual Prometheus, and a node that died is gone
 /// from the count within a minute.
-pub const LATELY: Duration = Duration::from_secs(60);
+pub const TTL: Duration = Duration::from_secs(60);
 
 /// Names with what was last noted of each, of so many at most.
 #[derive(Debug, Default)]
-pub struct Lately<T, const MOST: usize>(HashMap<String, (Instant, T)>);
+pub struct TtlMap<T, const MOST: usize>(HashMap<String, (Instant, T)>);
 
-impl<T: PartialEq, const MOST: usize> Lately<T, MOST> {
+impl<T: PartialEq, const MOST: usize> TtlMap<T, MOST> {
     /// Notes something of a name. True if that is news; false if it was known lately, or there is no room.
     pub fn note(&mut self, name: &str, what: T, now: Instant) -> bool {
-        let is_past = |at: Instant| now.saturating_duration_since(at) >= LATELY;
+        let is_past = |at: Instant| now.saturating_duration_since(at) >= TTL;
         if let Some((at, known)) = self.0.get_mut(name) {
             let is_news = is_past(*at) || *known != what;
             (*at, *known) = (now, what);
@@ -46,7 +46,7 @@ impl<T: PartialEq, const MOST: usize> Lately<T, MOST> {
             let age = now.saturating_duration_since(*at);
             (name.as_str(), what, age)
         });
-        all.filter(|(_, _, age)| *age < LATELY)
+        all.filter(|(_, _, age)| *age < TTL)
     }
 }
 
@@ -59,7 +59,7 @@ mod tests {
     fn what_is_noted_is_news_once_and_counts_for_a_minute_after_it_was_last_noted() {
         let start = clock::now();
         let later = |seconds| start + Duration::from_secs(seconds);
-        let mut book = Lately::<(), 9>::default();
+        let mut book = TtlMap::<(), 9>::default();
         assert!(book.note("a", (), start));
         assert!(!book.note("a", (), later(40)));
         assert!(book.note("b", (), later(50)));
@@ -72,10 +72,10 @@ mod tests {
     #[test]
     fn more_than_the_book_holds_are_not_known_until_others_are_past() {
         let start = clock::now();
-        let mut book = Lately::<(), 9>::default();
+        let mut book = TtlMap::<(), 9>::default();
         let noted = (0..20).filter(|n| book.note(&n.to_string(), (), start));
         assert_eq!(noted.count(), 9);
-        assert!(book.note("new", (), start + LATELY));
-        assert_eq!(book.all(start + LATELY).count(), 1);
+        assert!(book.note("new", (), start + TTL));
+        assert_eq!(book.all(start + TTL).count(), 1);
     }
 }

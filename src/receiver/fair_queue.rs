@@ -41,13 +41,13 @@ impl Load {
 
 /// A line for each sender. None is empty.
 #[derive(Debug)]
-pub(super) struct Lines<T> {
+pub(super) struct FairQueue<T> {
     /// How much there may be in all lines, and how much there is.
     most: Load,
     taken: Load,
     /// How many items are taken from one line before it is the next one's turn.
     turn: usize,
-    lines: BTreeMap<Sender, Line<T>>,
+    lines: BTreeMap<Sender, SenderQueue<T>>,
     /// Each sender once, the next one first.
     turns: VecDeque<Sender>,
     /// How many turns have ended.
@@ -57,7 +57,7 @@ pub(super) struct Lines<T> {
 }
 
 #[derive(Debug)]
-struct Line<T> {
+struct SenderQueue<T> {
     /// Items with their bytes.
     items: VecDeque<(usize, T)>,
     load: Load,
@@ -67,10 +67,10 @@ struct Line<T> {
     shown: usize,
 }
 
-impl<T> Lines<T> {
+impl<T> FairQueue<T> {
     /// With room for so much, and turns of so many items.
     pub(super) fn new(most: Load, turn: usize) -> Self {
-        Lines {
+        FairQueue {
             most,
             taken: Load::default(),
             turn,
@@ -120,7 +120,7 @@ impl<T> Lines<T> {
         let turns = &mut self.turns;
         let line = self.lines.entry(sender).or_insert_with(|| {
             turns.push_back(sender);
-            Line {
+            SenderQueue {
                 items: VecDeque::new(),
                 load: Load::default(),
                 taken: 0,

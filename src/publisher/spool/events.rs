@@ -28,7 +28,7 @@ metrics! {
 
 /// One thing worth telling.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Spooling {
+pub enum SpoolEvent {
     /// The disk is used again.
     Works,
     /// It isn't, and why.
@@ -41,23 +41,23 @@ pub enum Spooling {
     Lost(SpoolLoss, usize),
 }
 
-impl Spooling {
+impl SpoolEvent {
     /// Logs and counts it.
     pub fn record(&self, publisher: &str, now: Instant) {
         match self {
-            Spooling::Works => {
+            SpoolEvent::Works => {
                 tracing::info!(publisher, "the spool's disk is used again");
             }
-            Spooling::Failed(why) => {
+            SpoolEvent::Failed(why) => {
                 tracing::warn!(
                     publisher,
                     why,
                     "the spool can't be used: undelivered rounds wait in memory, and don't outlive the agent"
                 );
             }
-            Spooling::Written(readings) => WRITTEN.add(&[publisher], *readings),
-            Spooling::Accepted(batch) => accepted(publisher, batch),
-            Spooling::Lost(loss, readings) => {
+            SpoolEvent::Written(readings) => WRITTEN.add(&[publisher], *readings),
+            SpoolEvent::Accepted(batch) => accepted(publisher, batch),
+            SpoolEvent::Lost(loss, readings) => {
                 let reason = loss.as_str();
                 LOST.add(&[publisher, reason], *readings);
                 if let Some(kept_back) =

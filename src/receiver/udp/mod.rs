@@ -1,0 +1,129 @@
+//! Receives metering messages over UDP.
+//!
+//! One thread reads datagrams (`socket`), buffers them per sender and drops some under overload (`shedding`), then
+//! authenticates them and queues them for the database writer (`verification`).
+
+mod shedding;
+mod socket;
+mod verification;
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use nix::sys::socket::MsgFlags;
+
+use self::shedding::LoadShedder;
+use self::socket::Socket;
+use self::verification::DatagramVerifier;
+use super::health::ReceiverHealth;
+use super::intake::Inlet;
+use crate::clock;
+use crate::metrics::metrics;
+use crate::model::Shared;
+use crate::wire::Verifier;
+
+/// The transport, in labels.
+pub const TRANSPORT: &str = "udp";
+
+metrics! {
+    /// What the UDP socket has.
+    METRICS:
+    DATAGRAMS = Counter::new("ceilometer_ha_datagrams_total", &["transport"], "Datagrams received");
+    DROPPED = Counter::new("ceilometer_ha_datagrams_dropped_total", &["transport"],
+        "Datagrams that were dropped unread: more came than can be read and stored, the kernel's buffer was full, or their address sent more than its share");
+    ERRORS = Counter::new("ceilometer_ha_receive_errors_total", &["transport"],
+        "Times that the kernel failed to hand a datagram over");
+    BUFFER = Gauge::new("ceilometer_ha_receive_buffer_bytes", &[],
+        "The receive buffer that the kernel granted");
+}
+
+/// The largest datagram there is.
+const DATAGRAM_MAX: usize = 65_536;
+/// How long, once it is time to stop, what the kernel has taken in already is still read. The whole
+/// buffer takes half a second; more comes only from somebody who doesn't stop sending, and is lost.
+const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// How many datagrams are read ahead before some are verified, so that the kernel drops none where more come than can be.
+const READ_AHEAD: usize = 256;
+/// How many are verified before more are read.
+const VERIFIED_AT_ONCE: usize = 16;
+
+/// The UDP receiver of a collector.
+pub struct UdpReceiver {
+    socket: Socket,
+}
+
+impl UdpReceiver {
+    /// Receives from a bound socket, and asks for the large buffer: with CAP_NET_ADMIN the kernel grants it, without it
+    /// gives up to `net.core.rmem_max`.
+    pub fn new(socket: UdpSocket) -> io::Result<Self> {
+        Socket::new(socket).map(|socket| UdpReceiver { socket })
+    }
+
+    /// A non-blocking socket for sending collector heartbeats to this receiver.
+    pub fn own_sender(&mut self) -> io::Result<UdpSocket> {
+        self.socket.own_sender()
+    }
+
+    /// The listening address.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    /// Logs the listening address and the size of the receive buffer.
+    pub fn tell(&self) {
+        self.socket.log_listening();
+    }
+
+    /// Receives until `stop`, and then what the kernel still holds. Blocks its thread. Each datagram is
+    /// verified with what holds when its turn comes.
+    pub fn run(
+        mut self,
+        verifier: &Shared<Verifier>,
+        out: &Inlet,
+        health: &ReceiverHealth,
+        stop: &AtomicBool,
+    ) {
+        let mut buffer = vec![0; DATAGRAM_MAX];
+        let mut pending = LoadShedder::new(out, health);
+        let mut verifier = DatagramVerifier::new(verifier, out, health);
+        let mut deadline = None;
+        while deadline.is_none_or(|deadline| clock::now() < deadline) {
+            if deadline.is_none() && stop.load(Ordering::Relaxed) {
+                deadline = Some(clock::now() + DRAIN_MAX);
+            }
+            let now = clock::now();
+            let is_congested = deadline.is_none() && out.is_congested(now);
+            for n in 0..READ_AHEAD {
+                let has_time = pending.is_empty() || is_congested;
+                let flags = match n == 0 && has_time && deadline.is_none() {
+                    true => MsgFlags::empty(),
+                    false => MsgFlags::MSG_DONTWAIT,
+                };
+                let Some(arrived) = self.socket.next(&mut buffer, flags, health) else {
+                    break;
+                };
+                pending.push(buffer.get(..arrived.length).unwrap_or_default(), arrived);
+            }
+            if pending.is_empty() && deadline.is_some() {
+                return;
+            }
+            if !is_congested {
+                for (arrived, datagram) in
+                    std::iter::from_fn(|| pending.pop()).take(VERIFIED_AT_ONCE)
+                {
+                    verifier.verify(&datagram, &arrived);
+                }
+            }
+        }
+        let datagrams = pending.len();
+        if datagrams > 0 {
+            DROPPED.add(&[TRANSPORT], datagrams);
+            tracing::error!(
+                datagrams,
+                "datagrams not read before the time to stop was up"
+            );
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Buffers unverified datagrams per sender and sheds load fairly when too many arrive.
+//!
+//! A full kernel buffer drops datagrams of all hosts alike. Here a flooding sender loses only its own, and under
+//! general overload the hosts take turns losing theirs.
+
+use std::time::{Duration, Instant};
+
+use super::socket::DatagramInfo;
+use super::{DROPPED, TRANSPORT};
+use crate::clock;
+use crate::log::now_and_then;
+use crate::receiver::fair_queue::{FairQueue, Load, Sender};
+use crate::receiver::health::ReceiverHealth;
+use crate::receiver::intake::Inlet;
+
+/// What a host says of its storage at once, if it has no more than eight gateways.
+const USUAL_MAX: usize = 16_384;
+/// How long a datagram may have waited unread among those of a crowd. Then more come than can be read or stored, and others
+/// are dropped.
+const LATE_AFTER: Duration = Duration::from_secs(1);
+/// Datagrams that may wait unverified, and their bytes: as much as the kernel's buffer holds. Who floods fills no more than a
+/// share of it; where all of it is full, whatever comes is lost.
+const UNREAD_MAX: usize = 65_536;
+/// Their bytes; beyond it likewise.
+const UNREAD_BYTES_MAX: usize = 16 << 20;
+/// How many of one address are verified before the next one's. What a host says in a second stays together: in several
+/// batches it would cost several times as much.
+const TURN: usize = 8;
+/// Who has more than so many datagrams unread floods: no agent says as much in several seconds. He waits for himself, and
+/// nobody is dropped for him.
+const FLOOD: usize = 256;
+/// How many addresses at least a crowd has. What fewer sent and waits came all at once, and is read all the same.
+const CROWD: usize = 16;
+
+/// The datagrams that were read from the socket and are not verified yet.
+pub(super) struct LoadShedder<'a> {
+    out: &'a Inlet,
+    health: &'a ReceiverHealth,
+    unread: FairQueue<(DatagramInfo, Vec<u8>)>,
+}
+
+impl<'a> LoadShedder<'a> {
+    pub(super) fn new(out: &'a Inlet, health: &'a ReceiverHealth) -> Self {
+        LoadShedder {
+            out,
+            health,
+            unread: unread(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.unread.load().count
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.unread.is_empty()
+    }
+
+    /// The next datagram to verify. Sheds load if it has waited too long.
+    pub(super) fn pop(&mut self) -> Option<(DatagramInfo, Vec<u8>)> {
+        let (arrived, datagram) = self.unread.pop()?;
+        let now = clock::now();
+        let is_late = now > arrived.read_at + LATE_AFTER && self.unread.senders() >= CROWD;
+        if is_late && !self.is_flooded_by(self.sender(&arrived)) {
+            self.shed(now);
+        }
+        Some((arrived, datagram))
+    }
+
+    /// Buffers a datagram. Sheds load if the buffer is full.
+    pub(super) fn push(&mut self, datagram: &[u8], arrived: DatagramInfo) {
+        let sender = self.sender(&arrived);
+        let free = self.unread.free();
+        // However small it is: where there is only room for small ones, every host loses what it says of its storage.
+        if (free.count == 0 || free.bytes < USUAL_MAX) && !self.is_flooded_by(sender) {
+            self.shed(arrived.read_at);
+        }
+        let kept = (arrived, datagram.to_vec());
+        if self.unread.push(sender, datagram.len(), kept).is_ok() {
+            return;
+        }
+        if !self.is_flooded_by(sender) {
+            return self.dropped(1, arrived.read_at);
+        }
+        DROPPED.inc(&[TRANSPORT]);
+        let kept_back = now_and_then("over_share", "", arrived.read_at);
+        if let (Some(kept_back), Some(from)) = (kept_back, arrived.from) {
+            tracing::warn!(
+                %from,
+                kept_back,
+                "datagrams dropped unread: this address sends more than its share"
+            );
+        }
+    }
+
+    fn sender(&self, arrived: &DatagramInfo) -> Sender {
+        arrived.from.map_or(0, |from| self.out.sender_at(from.ip()))
+    }
+
+    fn is_flooded_by(&self, sender: Sender) -> bool {
+        self.unread.count_of(sender) > FLOOD
+    }
+
+    /// Drops all that one address has sent and nobody has read yet, that of another each time. A host that loses what it said in
+    /// a second costs nothing, and is heard again in the next one.
+    fn shed(&mut self, now: Instant) {
+        let datagrams = self.unread.drop_one();
+        self.dropped(datagrams, now);
+    }
+
+    /// Somebody who doesn't flood wasn't heard.
+    fn dropped(&self, datagrams: usize, now: Instant) {
+        DROPPED.add(&[TRANSPORT], datagrams);
+        self.health.dropped_unread(now);
+        if let Some(kept_back) = now_and_then("dropped_unread", "", now) {
+            tracing::warn!(
+                datagrams,
+                kept_back,
+                "datagrams dropped unread: more come than can be read and stored"
+            );
+        }
+    }
+}
+
+/// Room for datagrams that nobody has verified yet. Each address gives some in its turn.
+fn unread<T>() -> FairQueue<T> {
+    let most = Load {
+        count: UNREAD_MAX,
+        bytes: UNREAD_BYTES_MAX,
+    };
+    FairQueue::new(most, TURN)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::receiver::intake::intake;
+
+    /// Some hosts have said something, the first of them long ago or very much.
+    #[test]
+    fn others_are_dropped_only_in_a_crowd_where_the_next_waited_long_and_its_sender_is_no_flood() {
+        let (inlet, _outlet) = intake();
+        let now = clock::now();
+        let long_ago = now.checked_sub(LATE_AFTER * 2).unwrap();
+        for (read_at, said, others, is_deaf) in [
+            (now, 1, CROWD, false),
+            (long_ago, 1, CROWD, true),
+            (long_ago, 1, CROWD - 1, false),
+            (long_ago, 10 * FLOOD, CROWD, false),
+        ] {
+            let health = ReceiverHealth::default();
+            let mut pending = LoadShedder::new(&inlet, &health);
+            let others = (1..=others).map(|_| (now, 1));
+            for (host, (read_at, said)) in (1..).zip([(read_at, said)].into_iter().chain(others)) {
+                let from = (Ipv4Addr::new(192, 0, 2, host), 1).into();
+                let arrived = DatagramInfo {
+                    length: 1,
+                    from: Some(from),
+                    is_own: false,
+                    to: from,
+                    at: None,
+                    read_at,
+                };
+                (0..said).for_each(|_| pending.push(&[0], arrived));
+            }
+            for _ in 0..super::super::VERIFIED_AT_ONCE {
+                pending.pop();
+            }
+            assert_eq!(health.lost().is_some(), is_deaf, "{said}");
+        }
+    }
+
+    /// Each second a hundred hosts speak, always in the same order, and there is room for ninety.
+    #[test]
+    fn everybody_is_dropped_as_often_as_others() {
+        let mut unread = unread();
+        let mut dropped = [0; 100];
+        for _ in 0..100 {
+            for sender in (0..100).chain(0..100) {
+                assert!(unread.push(sender, 1, sender).is_ok());
+            }
+            for _ in 0..10 {
+                assert_eq!(unread.drop_one(), 2);
+            }
+            unread.assert_bounds();
+            dropped.iter_mut().for_each(|times| *times += 2);
+            while let Some(sender) = unread.pop() {
+                dropped[usize::try_from(sender).unwrap()] -= 1;
+            }
+        }
+        assert_eq!(dropped, [20; 100]);
+    }
+
+    #[test]
+    fn who_floods_waits_in_his_own_line_and_leaves_room_for_everybody() {
+        let mut unread = unread();
+        let kept = (0..2 * UNREAD_MAX).filter(|_| unread.push(1, 100, 1).is_ok());
+        assert_eq!(kept.count(), UNREAD_MAX * 4 / 5 + 1);
+        for sender in 2..1000 {
+            assert!(unread.push(sender, 1000, sender).is_ok(), "{sender}");
+        }
+        let first: Vec<u64> = (0..1000).filter_map(|_| unread.pop()).collect();
+        assert_eq!(first.iter().filter(|sender| **sender == 1).count(), TURN);
+        while unread.pop().is_some() {}
+        assert!(unread.is_empty());
+        let large = (0..1000).filter(|_| unread.push(1, 65_000, 1).is_ok());
+        assert_eq!(large.count(), (UNREAD_BYTES_MAX * 4 / 5).div_ceil(65_000));
+    }
+}
