@@ -1,4 +1,6 @@
-//! Pure. How long to wait before a broker is tried again.
+//! Exponential backoff with jitter for reconnecting to RabbitMQ.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;

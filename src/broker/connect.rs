@@ -1,4 +1,4 @@
-//! Connections: to the members of a cluster in turn, with or without TLS.
+//! Connects to the nodes of a RabbitMQ cluster in turn, with or without TLS.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -72,7 +72,7 @@ impl Broker {
         let turn = self.next.load(Ordering::Relaxed) % members.len().max(1);
         let Some(member) = members.get(turn) else {
             return Err(BrokerError::TooLate {
-                doing: "connecting to no broker".to_owned(),
+                doing: "failed to connect to RabbitMQ: no host is configured".to_owned(),
                 limit: Duration::ZERO,
             });
         };
@@ -86,18 +86,18 @@ impl Broker {
     async fn connect_to(&self, member: &BrokerMember) -> Result<Link, BrokerError> {
         let deadline = clock::now() + CONNECT_LIMIT;
         let too_late = |doing: &str| BrokerError::TooLate {
-            doing: format!("{doing} the broker {member}"),
+            doing: format!("failed to {doing} RabbitMQ at {member}"),
             limit: CONNECT_LIMIT,
         };
         let opening = socket::open(member, self.settings.tls.as_ref(), CONNECT_LIMIT);
         let (stream, cut) = timeout(CONNECT_LIMIT, opening)
             .await
-            .map_err(|_| too_late("connecting to"))??;
+            .map_err(|_| too_late("connect to"))??;
         let left = deadline.saturating_duration_since(clock::now());
         // A failure drops `cut`, and the thread that waits for an answer ends.
         let connection = timeout(left, self.log_in(member, stream))
             .await
-            .map_err(|_| too_late("logging in at"))??;
+            .map_err(|_| too_late("log in to"))??;
         Ok(Link {
             connection,
             member: member.to_string(),
@@ -152,7 +152,7 @@ impl Broker {
                 source: source.into(),
             },
             (_, None) => BrokerError::Failed {
-                doing: format!("logging in at the broker {member}"),
+                doing: format!("failed to log in to RabbitMQ at {member}"),
                 source,
             },
         }
@@ -194,7 +194,7 @@ impl Link {
     /// Opens a channel.
     pub async fn channel(&self) -> Result<Channel, BrokerError> {
         in_time(
-            "opening a channel",
+            "failed to open an AMQP channel",
             REPLY_LIMIT,
             self.connection.create_channel(),
         )
@@ -205,7 +205,7 @@ impl Link {
     pub async fn confirming_channel(&self) -> Result<Channel, BrokerError> {
         let channel = self.channel().await?;
         let select = channel.confirm_select(ConfirmSelectOptions::default());
-        in_time("asking for confirmations", REPLY_LIMIT, select).await?;
+        in_time("failed to enable publisher confirms", REPLY_LIMIT, select).await?;
         Ok(channel)
     }
 
@@ -218,10 +218,10 @@ impl Link {
     ) -> Result<(Channel, Consumer), BrokerError> {
         let channel = self.channel().await?;
         let bounding = channel.basic_qos(prefetch, BasicQosOptions::default());
-        in_time("bounding what comes", REPLY_LIMIT, bounding).await?;
+        in_time("failed to set the prefetch count", REPLY_LIMIT, bounding).await?;
         let consuming =
             channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
-        let doing = format!("consuming from queue {queue}");
+        let doing = format!("failed to consume from queue {queue}");
         let deliveries = in_time(doing, REPLY_LIMIT, consuming).await?;
         Ok((channel, deliveries))
     }
@@ -230,16 +230,25 @@ impl Link {
     pub async fn purge(&self, queue: &str) -> Result<(), BrokerError> {
         let channel = self.channel().await?;
         let purging = channel.queue_purge(queue.into(), QueuePurgeOptions::default());
-        in_time(format!("purging queue {queue}"), REPLY_LIMIT, purging)
-            .await
-            .map(drop)
+        in_time(
+            format!("failed to purge queue {queue}"),
+            REPLY_LIMIT,
+            purging,
+        )
+        .await
+        .map(drop)
     }
 
     /// Says goodbye, for as long as a reply may take.
     pub async fn close(&self) {
         let closing = self.connection.close(200, "bye".into());
         // Who doesn't answer a goodbye is gone as well.
-        let _ = in_time("closing the connection", REPLY_LIMIT, closing).await;
+        let _ = in_time(
+            "failed to close the RabbitMQ connection",
+            REPLY_LIMIT,
+            closing,
+        )
+        .await;
     }
 }
 

@@ -184,7 +184,12 @@ impl Link {
         // A refusal closes the channel, so each declaration has its own.
         let (channel, name) = (self.channel().await?, queue.name.as_str());
         let declaring = channel.queue_declare(name.into(), options, arguments);
-        let result = in_time(format!("declaring queue {name}"), REPLY_LIMIT, declaring).await;
+        let result = in_time(
+            format!("failed to declare queue {name}"),
+            REPLY_LIMIT,
+            declaring,
+        )
+        .await;
         if result
             .as_ref()
             .is_err_and(BrokerError::is_transient_queue_refusal)
@@ -208,7 +213,7 @@ impl Link {
                 QueueBindOptions::default(),
                 FieldTable::default(),
             );
-            in_time(format!("binding queue {name}"), REPLY_LIMIT, binding).await?;
+            in_time(format!("failed to bind queue {name}"), REPLY_LIMIT, binding).await?;
         }
         Ok(())
     }
@@ -242,7 +247,7 @@ fn warn_differing(names: &[String]) {
     for name in names.iter().filter(|name| told.insert((*name).clone())) {
         tracing::warn!(
             name,
-            "the broker has it with other properties than are configured: it is used as it is"
+            "RabbitMQ queue or exchange already exists with different properties; using it unchanged"
         );
     }
 }
@@ -281,7 +286,7 @@ mod tests {
             warn_differing(&names);
         });
         let text = std::fs::read_to_string(file.path()).unwrap();
-        let told = text.matches("with other properties than are configured");
+        let told = text.matches("exists with different properties");
         assert_eq!(told.count(), 2, "{text}");
         assert!(text.contains("a.sample") && text.contains("b.sample"));
     }

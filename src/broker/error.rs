@@ -1,4 +1,6 @@
-//! Pure. Why something couldn't be done with a message broker. No word of it holds a password.
+//! Errors of RabbitMQ operations. No message contains a password.
+//!
+//! Pure: no I/O and no clock.
 
 use std::io;
 use std::time::Duration;
@@ -26,7 +28,7 @@ pub enum BrokerError {
         source: lapin::Error,
     },
     /// No connection to it could be made.
-    #[error("connecting to the broker {member}")]
+    #[error("failed to connect to RabbitMQ at {member}")]
     Unreachable {
         /// Where it is.
         member: String,
@@ -34,7 +36,7 @@ pub enum BrokerError {
         source: io::Error,
     },
     /// TLS with it failed.
-    #[error("connecting to the broker {member}: {why}")]
+    #[error("failed to connect to RabbitMQ at {member}: {why}")]
     Tls {
         /// Where it is.
         member: String,
@@ -44,7 +46,7 @@ pub enum BrokerError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// It doesn't know the user, or not with this password.
-    #[error("logging in at the broker {member}: it refuses the user {user} or the password")]
+    #[error("failed to log in to RabbitMQ at {member}: wrong password or unknown user {user}")]
     Login {
         /// Where it is.
         member: String,
@@ -55,7 +57,7 @@ pub enum BrokerError {
     },
     /// It knows the user, but not there.
     #[error(
-        "logging in at the broker {member}: the virtual host {virtual_host:?} isn't there, or the user {user} may not use it"
+        "failed to log in to RabbitMQ at {member}: virtual host {virtual_host:?} does not exist, or user {user} has no access to it"
     )]
     VirtualHost {
         /// Where it is.
@@ -68,7 +70,7 @@ pub enum BrokerError {
         source: Box<lapin::Error>,
     },
     /// No answer came in time.
-    #[error("{doing}: no answer within {} s", .limit.as_secs_f64())]
+    #[error("{doing}: timed out after {} s", .limit.as_secs_f64())]
     TooLate {
         /// What was being done.
         doing: String,
@@ -76,7 +78,7 @@ pub enum BrokerError {
         limit: Duration,
     },
     /// A file that TLS needs can't be read, or not be used.
-    #[error("reading {path}")]
+    #[error("failed to read {path}")]
     File {
         /// Its path.
         path: String,

@@ -117,7 +117,12 @@ impl Link {
         let channel = self.channel().await?;
         let declaring =
             channel.exchange_declare(name.into(), ExchangeKind::Topic, options, arguments);
-        in_time(format!("declaring exchange {name}"), REPLY_LIMIT, declaring).await
+        in_time(
+            format!("failed to declare exchange {name}"),
+            REPLY_LIMIT,
+            declaring,
+        )
+        .await
     }
 
     async fn bind_exchange(&self, from: &str, to: &str, key: &str) -> Result<(), BrokerError> {
@@ -125,7 +130,7 @@ impl Link {
         let (options, arguments) = (ExchangeBindOptions::default(), FieldTable::default());
         let binding = channel.exchange_bind(to.into(), from.into(), key.into(), options, arguments);
         in_time(
-            format!("binding exchange {to} to {from}"),
+            format!("failed to bind exchange {to} to {from}"),
             REPLY_LIMIT,
             binding,
         )

@@ -1,5 +1,4 @@
-//! Looks at a broker and changes nothing there: whether queues are there, how much waits in
-//! them, and whether it takes messages at all.
+//! Read-only RabbitMQ checks: whether a queue exists, its length, and whether publishers are blocked.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -37,7 +36,7 @@ impl Link {
             ..QueueDeclareOptions::default()
         };
         let looking = channel.queue_declare(name.into(), options, FieldTable::default());
-        let doing = format!("looking at queue {name}");
+        let doing = format!("failed to inspect queue {name}");
         let found = in_time(doing, REPLY_LIMIT, looking).await;
         Ok(unless_refused(NOT_FOUND, found)?.map(|queue| QueueState {
             messages: queue.message_count(),
@@ -81,7 +80,7 @@ async fn publish_for_nobody(channel: &Channel) -> Result<(), BrokerError> {
         let sent = channel.basic_publish("".into(), NOWHERE.into(), options, &[], properties);
         sent.await?.await
     };
-    let doing = "publishing a message that is for nobody";
+    let doing = "failed to publish a test message";
     in_time(doing, HANDED_BACK_LIMIT, publishing)
         .await
         .map(drop)

@@ -1,8 +1,6 @@
-//! The message broker, as publishers and the collector share it: one connection to one member of the
-//! cluster, with a deadline on each wait, and the declaration of exchange and queues.
+//! The RabbitMQ client shared by publishers and the collector: connections, timeouts and declarations.
 //!
-//! Nothing here is tried again: whoever uses a connection decides what its end means, and asks for
-//! another one.
+//! Callers decide when to reconnect after a failure.
 
 mod backoff;
 mod connect;

@@ -1,8 +1,7 @@
-//! Sockets as lapin takes them, with TLS of our own.
+//! Adapts tokio's reactor so that lapin accepts our own TLS streams.
 //!
-//! lapin accepts a connection only as the socket type of its runtime. Its own feature for TLS would bring parsers of
-//! PKCS#12 and X.509 that nobody here needs, so this is tokio's reactor with another type of socket: any that reads and
-//! writes.
+//! lapin only accepts the socket type of its runtime, and its TLS feature would add PKCS#12 and X.509 parsers that we
+//! don't need. This reactor's socket type is any stream that can be read and written.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

@@ -1,5 +1,4 @@
-//! The socket below a connection: TCP to an address of a member, TLS if it is asked for, and a hand on
-//! it by which it can be cut whatever the protocol above waits for.
+//! Opens the TCP or TLS stream to a RabbitMQ node, with a guard that shuts it down even if AMQP is stuck.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -68,7 +67,7 @@ pub(crate) async fn connector(
     };
     let reading = tokio::task::spawn_blocking(move || tls::connector(&settings));
     let connector = reading.await.map_err(|error| BrokerError::File {
-        path: "the files of TLS".to_owned(),
+        path: "the TLS certificate and key files".to_owned(),
         source: error.into(),
     })?;
     connector.map(Some)
@@ -78,7 +77,10 @@ async fn reach(member: &BrokerMember, limit: Duration) -> io::Result<TcpStream> 
     let found = lookup_host((member.host.as_str(), member.port)).await?;
     let addresses: Vec<SocketAddr> = found.collect();
     let share = limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let mut last = io::Error::new(
+        io::ErrorKind::NotFound,
+        "the host name resolves to no address",
+    );
     for address in addresses {
         match tokio::time::timeout(share, TcpStream::connect(address)).await {
             Ok(Ok(socket)) => {

@@ -1,4 +1,4 @@
-//! TLS with a broker: whom we trust, who we are, and what went wrong in words that help.
+//! Loads CA and client certificates for RabbitMQ, and explains TLS errors.
 
 use std::error::Error;
 use std::fs::File;
@@ -27,7 +27,7 @@ pub(super) fn connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError>
         }
         None => {
             RustlsConnectorConfig::new_with_native_certs().map_err(|source| BrokerError::File {
-                path: "the system's certificates".to_owned(),
+                path: "the system's CA certificates".to_owned(),
                 source,
             })?
         }
@@ -50,26 +50,25 @@ pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String
     Some(match causes.find_map(|error| error.downcast_ref::<TlsError>())? {
         TlsError::InvalidCertificate(problem) => match problem {
             CertificateError::UnknownIssuer => {
-                "its certificate is signed by nobody who is trusted here: see [oslo_messaging_rabbit] \
-                 ssl_ca_file"
+                "the server certificate is not signed by a trusted CA; check [oslo_messaging_rabbit] ssl_ca_file"
                     .to_owned()
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                format!("its certificate is not for {host}")
+                format!("the server certificate is not valid for {host}")
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "its certificate has expired".to_owned()
+                "the server certificate has expired".to_owned()
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "its certificate is not valid yet".to_owned()
+                "the server certificate is not valid yet".to_owned()
             }
-            _ => "its certificate can't be used".to_owned(),
+            _ => "the server certificate is invalid".to_owned(),
         },
         TlsError::AlertReceived(alert) if is_about_us(*alert) => {
-            "it wants another certificate of ours: see [oslo_messaging_rabbit] ssl_cert_file".to_owned()
+            "the client certificate is missing or was rejected; check [oslo_messaging_rabbit] ssl_cert_file".to_owned()
         }
-        TlsError::InvalidMessage(_) => "it doesn't speak TLS on this port".to_owned(),
-        _ => "TLS failed".to_owned(),
+        TlsError::InvalidMessage(_) => "the server does not use TLS on this port".to_owned(),
+        _ => "TLS handshake failed".to_owned(),
     })
 }
 
@@ -87,8 +86,8 @@ pub(super) fn closed(error: &(dyn Error + 'static)) -> Option<String> {
     };
     let mut ends = causes(error).filter_map(|error| error.downcast_ref::<io::Error>());
     ends.any(|error| is_end(error.kind())).then(|| {
-        "it closed the connection, as one does that wants another certificate of ours: see \
-         [oslo_messaging_rabbit] ssl_cert_file"
+        "the server closed the connection, probably because the client certificate is missing or was rejected; \
+         check [oslo_messaging_rabbit] ssl_cert_file"
             .to_owned()
     })
 }
@@ -122,7 +121,9 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, BrokerError
     let pem = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match found {
-        Ok(found) if found.is_empty() => Err(unusable(path, "it holds no certificate in PEM")),
+        Ok(found) if found.is_empty() => {
+            Err(unusable(path, "the file contains no PEM certificate"))
+        }
         Ok(found) => Ok(found),
         Err(error) => Err(unusable(path, error)),
     }

@@ -1,5 +1,6 @@
-//! Takes readings to where a sink's URLs say. Each publisher has a thread and a queue of its own,
-//! so that none waits for another.
+//! Sends readings to the publisher URLs of the pipeline's sinks.
+//!
+//! Each publisher has its own thread and queue, so a slow one cannot delay the others.
 
 pub mod notifier;
 pub mod queue;
@@ -12,9 +13,9 @@ metrics! {
     /// What every publisher has.
     METRICS:
     pub(crate) PUBLISHED = Counter::new("ceilometer_ha_readings_published_total", &["publisher", "result"],
-        "Readings handed to a publisher, by what became of them").last_label_is(|| vec!["sent", "failed"]);
+        "Readings passed to a publisher, by outcome").last_label_is(|| vec!["sent", "failed"]);
     pub(crate) SENT_BYTES = Counter::new("ceilometer_ha_publisher_sent_bytes_total", &["publisher"],
-        "Bytes of the datagrams that a publisher sent, without headers of IP and UDP, or of the bodies that the message broker confirmed");
+        "Payload bytes that a publisher sent over UDP or that RabbitMQ confirmed");
     pub(crate) SENT_AGE = Age::new("ceilometer_ha_publisher_sent_age_seconds", &["publisher"],
-        "How long ago a publisher last sent something, or it started if it never has");
+        "Seconds since a publisher last sent a reading, or since it started if it has sent none");
 }

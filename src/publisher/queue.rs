@@ -1,5 +1,6 @@
-//! Pure but for waiting. The hand-off between pollsters and one publisher: bounded, and when it is
-//! full the oldest goes, because the newest state is what must arrive.
+//! The bounded queue between the pollsters and one publisher.
+//!
+//! When it is full the oldest round is dropped, because the newest state matters most.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `udp://host:port`: signed messages in datagrams that fit the path.
+//! The `udp://host:port` publisher: sends signed messages in datagrams that fit the path MTU.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -27,9 +27,9 @@ metrics! {
     /// What publishers by UDP have beside those of every publisher.
     METRICS:
     DATAGRAMS = Counter::new("ceilometer_ha_publisher_datagrams_total", &["publisher"],
-        "Datagrams that a publisher sent");
+        "UDP datagrams sent by a publisher");
     REFUSED = Counter::new("ceilometer_ha_publisher_refused_total", &["publisher"],
-        "Times that the other end was heard not to take a datagram, such as a host without a collector; UDP tells of some, never of all");
+        "ICMP errors received for a publisher's datagrams, such as port unreachable; not every loss causes one");
 }
 
 /// What became of the readings of one call.
@@ -62,12 +62,12 @@ impl Outcome {
         if let Some(error) = &self.error
             && let Some(kept_back) = now_and_then("failed", publisher, now)
         {
-            tracing::warn!(publisher, readings = self.failed, %error, kept_back, "publishing failed");
+            tracing::warn!(publisher, readings = self.failed, %error, kept_back, "failed to send readings over UDP");
         }
         if let Some(error) = &self.refused {
             REFUSED.inc(&[publisher]);
             if let Some(kept_back) = now_and_then("refused", publisher, now) {
-                tracing::warn!(publisher, %error, kept_back, "the other end takes nothing: is the collector running?");
+                tracing::warn!(publisher, %error, kept_back, "UDP destination unreachable; check that the collector is running");
             }
         }
     }
@@ -166,7 +166,10 @@ impl UdpPublisher {
 
 impl Connection {
     fn open(host: &str, port: u16) -> io::Result<Self> {
-        let mut last = io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address"));
+        let mut last = io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("{host} resolves to no address"),
+        );
         for address in (host, port).to_socket_addrs()? {
             match Connection::to(address) {
                 Ok(connection) => return Ok(connection),

@@ -1,4 +1,6 @@
-//! Pure. Whose readings have a time that is too far off: told when it begins and when it is over.
+//! Tracks hosts whose timestamps show clock skew, and reports when the skew starts and ends.
+//!
+//! Pure: no I/O and no clock.
 
 use std::time::{Duration, Instant};
 
@@ -28,16 +30,17 @@ impl Clocks {
         let words = match standing {
             Standing::Live => {
                 let was_off = self.0.forget(observer);
-                return was_off.then_some("the observer's readings have a time about now again");
+                return was_off
+                    .then_some("the host's timestamps are within the allowed clock skew again");
             }
             // It says nothing about a clock.
             Standing::Backlog => return None,
             Standing::Ancient => {
-                "the observer's readings are too old to be about now, and move no state: its clock is \
-                 behind, they were long on their way, or somebody sends them again"
+                "the host's readings are too old to update its current state: its clock is behind, \
+                 or they were delayed or replayed"
             }
             Standing::Future => {
-                "the observer's readings are from the future, and move no state: its clock is ahead"
+                "the host's readings are dated in the future and do not update its current state: its clock is ahead; check NTP"
             }
         };
         let off = (standing, identity.epoch);
@@ -68,7 +71,7 @@ impl Clocks {
         (off > others).then(|| {
             let all = off + others;
             format!(
-                "the time of {off} of {all} hosts that send is too far from this machine's: set its clock"
+                "the clocks of {off} of {all} reporting hosts differ too much from this collector's; check NTP on this machine"
             )
         })
     }
@@ -126,7 +129,10 @@ mod tests {
         }
         // What was heard of them before their time was off doesn't count.
         let told = clocks.trouble(["a", "b", "c"].into_iter(), now).unwrap();
-        assert!(told.starts_with("the time of 2 of 3 hosts"), "{told}");
+        assert!(
+            told.starts_with("the clocks of 2 of 3 reporting hosts"),
+            "{told}"
+        );
         assert_eq!(clocks.trouble(["c", "d"].into_iter(), now), None);
         assert_eq!(clocks.trouble([].into_iter(), now + TTL), None);
     }

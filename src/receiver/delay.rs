@@ -1,9 +1,10 @@
-//! Pure. How long a reading was on its way. What waited in a socket is known by the kernel's stamp; what
-//! waited before, in a network or a broker, by the sender's clock, once it is known how far that is off.
+//! Estimates how long a reading was in transit.
 //!
-//! The least delay that was seen in a life of an agent is taken for the difference of the clocks, and whatever
-//! took longer for having waited. All is measured by the steady clock, so that nobody's readings grow old when
-//! ours is set.
+//! Time in the socket buffer comes from the kernel's timestamp. Time in the network or broker comes from the sender's
+//! timestamp: the minimum delay seen during one run of an agent is taken as its clock offset, and any excess as transit
+//! time. The monotonic clock is used throughout, so stepping the collector's clock does not age readings.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::HashMap;
 use std::time::Instant;

@@ -1,8 +1,9 @@
-//! Pure. What waits, in a line for each sender, and whose turn it is: who sends much waits longer himself, and nobody else
-//! does.
+//! A bounded round-robin queue with one sub-queue per sender, so that a busy sender delays only itself.
 //!
-//! Room is shared out without counting senders: a line may be [`SHARE`] times as long as there are places free. So one
-//! sender alone can have most of the room, several have less each, and something is left for the next one.
+//! A sub-queue may grow to [`SHARE`] times the remaining free space. A single sender can therefore use most of the
+//! capacity, several get less each, and some is always left for a new sender.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};

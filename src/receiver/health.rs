@@ -1,4 +1,4 @@
-//! What keeps the receivers from hearing everybody, why, and since when; and whose time is off.
+//! Tracks receiver problems for `/readyz`: dropped messages, topics without a consumer, and clock skew.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -128,7 +128,7 @@ impl ReceiverHealth {
             if lasted >= UNCONSUMED_AFTER {
                 let lasted = lasted.as_secs();
                 troubles.push(format!(
-                    "topic {topic} is not consumed for {lasted} s: {why}"
+                    "topic {topic} has not been consumed for {lasted} s: {why}"
                 ));
             }
         }
@@ -136,12 +136,12 @@ impl ReceiverHealth {
             (
                 facts.queue_full,
                 "messages",
-                "the queue to the database was full",
+                "the database write queue was full",
             ),
             (
                 facts.dropped_unread,
                 "datagrams",
-                "more came than could be read and stored",
+                "the collector was overloaded",
             ),
         ] {
             let ago = at.map(|at| now.saturating_duration_since(at));
@@ -174,7 +174,7 @@ mod tests {
         assert!(!health.unconsumed("t", "no route", start + SECOND));
         assert_eq!(
             health.troubles(start + SECOND * 2),
-            ["topic t is not consumed for 2 s: no route"]
+            ["topic t has not been consumed for 2 s: no route"]
         );
         health.consumed("t");
         assert!(health.troubles(start + SECOND * 2).is_empty());
@@ -194,8 +194,8 @@ mod tests {
         assert_eq!(
             health.troubles(start + SECOND * 3),
             [
-                "messages were dropped 3 s ago: the queue to the database was full",
-                "datagrams were dropped 2 s ago: more came than could be read and stored"
+                "messages were dropped 3 s ago: the database write queue was full",
+                "datagrams were dropped 2 s ago: the collector was overloaded"
             ]
         );
         assert_eq!(health.troubles(start + LOSS_FOR).len(), 1);

@@ -1,6 +1,7 @@
-//! Where receivers hand messages over and the writer takes them. Who receives what nobody keeps never waits;
-//! who consumes from a broker waits until there is room; and the writer waits until a batch or some states
-//! are due.
+//! The queue between the receivers and the database writer.
+//!
+//! The UDP receiver never blocks on it. RabbitMQ consumers wait for free space, and the writer waits until a batch or a
+//! state update is due.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -24,9 +25,9 @@ metrics! {
     /// What waits for the writer, and what doesn't any more.
     METRICS:
     QUEUED = Gauge::new("ceilometer_ha_queued_messages", &[],
-        "Messages that wait to be stored now, of 20,000 that may, and 10,000 more from a message broker");
+        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ");
     pub(crate) DROPPED = Counter::new("ceilometer_ha_messages_dropped_total", &["reason"],
-        "Accepted messages dropped before they were stored, by why")
+        "Accepted messages dropped before they were stored, by reason")
         .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);
 }
 

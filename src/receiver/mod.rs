@@ -1,5 +1,6 @@
-//! Takes metering messages in: receives, verifies, reads, and hands them on in batches. Nothing a
-//! peer sends can stop it, and a slow database never makes it wait.
+//! Receives, authenticates and decodes metering messages, and batches them for the database writer.
+//!
+//! Invalid input cannot stop a receiver, and a slow database never blocks the UDP socket.
 
 pub mod amqp;
 pub mod clocks;

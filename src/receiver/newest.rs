@@ -1,4 +1,6 @@
-//! Pure. Which of many readings are the newest of their states, and a store of those whose history is lost.
+//! Selects the newest reading per meter and resource, and keeps it when a full queue drops its history.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Receipts: whoever hands messages over learns when the last of them is stored, and is told of nothing
-//! that isn't.
+//! Tracks when all messages of an AMQP delivery are stored, so that it can be acknowledged.
 //!
 //! ```text
 //! delivery 7 ── ticket ─┬─ receipt of message a ── stored ──┐
@@ -7,7 +6,7 @@
 //!                       └─ ticket itself ───────── settled ─┘
 //! ```
 //!
-//! A receipt that is dropped was not settled, and then its delivery never is.
+//! Dropping a receipt without settling it leaves its delivery unacknowledged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

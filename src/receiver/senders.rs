@@ -1,4 +1,6 @@
-//! Pure. Who sent something, as far as that is sure: a host that proves it by a key of its own, or else an address.
+//! Identifies a message's sender for fair queueing: the host if it used its own key, otherwise the source address.
+//!
+//! Pure: no I/O and no clock.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;

@@ -1,4 +1,6 @@
-//! Pure. What is known of those who were heard lately: names from the network, so a book with a bound.
+//! A map whose entries expire. Its size is bounded because the keys come from the network.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What becomes of the messages that come in, by how they came.
+//! Counts accepted and refused messages per transport.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,10 +14,10 @@ metrics! {
     /// What each transport has.
     METRICS:
     MESSAGES = Counter::new("ceilometer_ha_messages_total", &["transport", "verdict"],
-        "Metering messages received, by verdict: accepted, or why not")
+        "Metering messages received, by verdict: accepted, or the reason for refusal")
         .last_label_is(|| ["accepted"].into_iter().chain(Refusal::ALL.map(Refusal::as_str)).collect());
     RECEIVED_BYTES = Counter::new("ceilometer_ha_received_bytes_total", &["transport"],
-        "Bytes of the datagrams and bodies received, without what the network and the broker put around them");
+        "Payload bytes received over UDP or from RabbitMQ");
 }
 
 /// How many messages were refused since the start, by why: what the collector tells the database of it.

@@ -1,15 +1,18 @@
-//! Pure. The messages that wait to be stored, bounded by their number and by their bytes: all of
-//! them in a line for each sender ([`super::fair_queue`]), and of those that found no room the newest of each state.
+//! Buffers messages until they are stored, bounded by count and by bytes.
+//!
+//! Messages are queued per sender. When the queue is full, only the newest reading of each meter and resource is kept:
 //!
 //! ```text
-//! message ── is there room? ──yes──► queue: history and state
+//! message ── free space? ──yes──► queue: history and current state
 //!              │ no
 //!              ▼
-//!            the newest of its state? ──yes──► states: state alone
+//!            newest reading? ──yes──► overflow: current state only
 //!              │ no
 //!              ▼
-//!            gone, for one that is newer is here
+//!            dropped
 //! ```
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Gnocchi's API, with a token of Keystone's.
+//! A client for Gnocchi's REST API, authenticated with a Keystone token.
 
 use hyper::{Method, StatusCode};
 use rustls_connector::RustlsConnector;
@@ -29,7 +29,7 @@ pub(super) enum SendError {
     #[error(transparent)]
     Tls(#[from] BrokerError),
     /// There was no answer.
-    #[error("asking {url}")]
+    #[error("request to {url} failed")]
     NoResponse {
         url: String,
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -41,7 +41,7 @@ pub(super) enum SendError {
 
 /// An answer that says no.
 #[derive(Debug, Error)]
-#[error("{url} answers {status}: {:.SHOWN_CHARS_MAX$}", .body.to_string())]
+#[error("{url} returned {status}: {:.SHOWN_CHARS_MAX$}", .body.to_string())]
 pub(super) struct Refused {
     url: String,
     status: StatusCode,

@@ -1,4 +1,4 @@
-//! One request of HTTP, on a connection of its own: whatever OpenStack's services run behind closes idle ones as it likes.
+//! Sends one HTTP request per connection, because proxies in front of OpenStack services close idle connections.
 
 use std::error::Error;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(super) async fn ask(
     body: Option<&Value>,
 ) -> Result<Response, Failure> {
     let url: Uri = url.parse()?;
-    let authority = url.authority().ok_or("its URL has no host")?;
+    let authority = url.authority().ok_or("the URL has no host")?;
     let host = authority.host().trim_matches(['[', ']']);
     let path = url.path_and_query().map_or("/", |path| path.as_str());
     let request = Request::builder()

@@ -1,4 +1,6 @@
-//! Pure. What Keystone and Gnocchi are told, and what they answer.
+//! Builds the JSON requests for Keystone and Gnocchi, and parses their responses.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,7 @@
-//! Sending history to Gnocchi. The database is the queue: nothing waits in memory, and what was sent is noted there, so that
-//! the next start, or another collector, goes on behind it.
+//! Forwards stored samples to Gnocchi.
+//!
+//! The database serves as the queue. It also records the last sample sent, so a restarted or different collector
+//! resumes from there.
 
 mod api;
 mod ceilometer;
@@ -22,12 +24,12 @@ metrics! {
     /// What is counted of samples on their way to Gnocchi.
     METRICS:
     SAMPLES = Counter::new("ceilometer_ha_gnocchi_samples_total", &["outcome"],
-        "Samples that Gnocchi took, that it refused for what they say, and that were deleted before they were sent")
+        "Samples for Gnocchi by outcome: taken (accepted), refused as invalid, or deleted before they were sent")
         .last_label_is(|| OUTCOMES.into());
     ERRORS = Counter::new("ceilometer_ha_gnocchi_errors_total", &[],
-        "Times that samples couldn't be sent to Gnocchi; they are sent later");
+        "Failed attempts to send samples to Gnocchi; the samples are retried");
     WAITING = Gauge::new("ceilometer_ha_gnocchi_waiting_samples", &[],
-        "Samples that Gnocchi doesn't have yet, of the collector that sends them");
+        "Stored samples not yet sent to Gnocchi; reported only by the collector that sends them");
 }
 
 const TAKEN: &str = "taken";
@@ -76,14 +78,16 @@ impl Sender {
             match self.round().await {
                 Ok(()) => {
                     if std::mem::replace(&mut pause, PAUSE) > PAUSE {
-                        tracing::info!("samples are sent to Gnocchi again");
+                        tracing::info!("resumed sending samples to Gnocchi");
                     }
                 }
                 Err(error) => {
                     ERRORS.inc(&[]);
                     pause = PAUSE_AFTER_FAILURE;
                     let why = Chain(&error);
-                    tracing::warn!("samples for Gnocchi wait in the database: {why}");
+                    tracing::warn!(
+                        "failed to send samples to Gnocchi: {why}; they stay in the database and will be retried"
+                    );
                 }
             }
         }
@@ -101,7 +105,9 @@ impl Sender {
         let (mut sent, deleted) = position(sent, until, (first, last));
         if deleted > 0 {
             SAMPLES.add(&[DELETED], deleted);
-            tracing::error!("{deleted} samples were deleted before Gnocchi took them");
+            tracing::error!(
+                "{deleted} samples were deleted from the database before they could be sent to Gnocchi"
+            );
         }
         WAITING.set(&[], last - sent);
         while sent < until {
@@ -143,7 +149,7 @@ impl Sender {
                         kept_back,
                         meter,
                         resource,
-                        "Gnocchi refuses a sample: {why}"
+                        "skipping a sample that Gnocchi rejected: {why}"
                     );
                 }
             }

@@ -1,4 +1,6 @@
-//! Pure. Rounds as bodies: one round is one body, unless it is large.
+//! Encodes the readings of a polling round as one AMQP message body, or several if the round is large.
+//!
+//! Pure: no I/O and no clock.
 
 use std::hash::{BuildHasher, RandomState};
 

@@ -1,4 +1,4 @@
-//! What a publisher tells of its message broker, as metrics and log lines.
+//! Logs and counts the connection and delivery events of a RabbitMQ publisher.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -14,16 +14,16 @@ metrics! {
     /// What a publisher has for having a message broker.
     METRICS:
     MESSAGES = Counter::new("ceilometer_ha_publisher_messages_total", &["publisher"],
-        "Messages that the message broker confirmed to a publisher");
+        "Published messages that RabbitMQ confirmed");
     UNDELIVERED = Counter::new("ceilometer_ha_publisher_undelivered_total", &["publisher", "reason"],
-        "Readings that a try didn't deliver to the message broker; the publisher's policy says whether they are tried again")
+        "Readings in failed attempts to publish to RabbitMQ; the publisher's policy decides whether they are retried")
         .last_label_is(|| Undeliverable::ALL.map(Undeliverable::as_str).into());
     CONNECTED = Gauge::new("ceilometer_ha_publisher_connected", &["publisher"],
-        "1 if a publisher has a connection to the message broker");
+        "1 if the publisher is connected to RabbitMQ");
     BLOCKED = Gauge::new("ceilometer_ha_publisher_blocked", &["publisher"],
-        "1 if the message broker has said that it takes nothing for now");
+        "1 while RabbitMQ blocks the publisher because of a memory or disk alarm");
     BACKLOG = Gauge::new("ceilometer_ha_publisher_backlog_rounds", &["publisher"],
-        "Rounds that couldn't be delivered and wait until there is a way again");
+        "Undelivered polling rounds waiting to be retried");
 }
 
 /// A publisher with a message broker begins.
@@ -90,7 +90,7 @@ impl Delivery<'_> {
             Delivery::Connected { member } => {
                 CONNECTED.set(&[publisher], true);
                 was_connected(publisher, true);
-                tracing::info!(publisher, member, "connected to the message broker");
+                tracing::info!(publisher, member, "connected to RabbitMQ");
             }
             Delivery::Disconnected { why } => {
                 CONNECTED.set(&[publisher], false);
@@ -98,29 +98,29 @@ impl Delivery<'_> {
                 match was_connected(publisher, false) {
                     // Nobody needs a line for every attempt while a broker is away.
                     Some(false) => {
-                        tracing::debug!(
-                            publisher,
-                            why,
-                            "still no connection to the message broker"
-                        );
+                        tracing::debug!(publisher, why, "RabbitMQ is still unavailable");
                     }
                     Some(true) => {
                         tracing::warn!(
                             publisher,
                             why,
-                            "the connection to the message broker ended"
+                            "lost the connection to RabbitMQ; reconnecting"
                         );
                     }
-                    None => tracing::warn!(publisher, why, "no connection to the message broker"),
+                    None => tracing::warn!(publisher, why, "RabbitMQ is unavailable; retrying"),
                 }
             }
             Delivery::Blocked { why } => {
                 BLOCKED.set(&[publisher], true);
-                tracing::warn!(publisher, why, "the message broker takes nothing for now");
+                tracing::warn!(
+                    publisher,
+                    why,
+                    "RabbitMQ has blocked publishing; check its memory and disk alarms"
+                );
             }
             Delivery::Unblocked => {
                 BLOCKED.set(&[publisher], false);
-                tracing::info!(publisher, "the message broker takes messages again");
+                tracing::info!(publisher, "RabbitMQ has unblocked publishing");
             }
             Delivery::Confirmed {
                 readings,
@@ -141,7 +141,7 @@ impl Delivery<'_> {
                         publisher,
                         readings,
                         kept_back,
-                        "not delivered to the message broker: {why}"
+                        "failed to deliver readings to RabbitMQ: {why}"
                     );
                 }
             }
@@ -171,14 +171,14 @@ closed_list! {
     /// Why readings were not delivered.
     pub Undeliverable {
         /// It was deleted.
-        NoRoute = "no_route", "no queue takes what is sent: it was deleted";
+        NoRoute = "no_route", "the message is unroutable because its queue was deleted";
         /// The broker said no.
-        Refused = "refused", "the broker refuses what is sent, as for a full queue";
+        Refused = "refused", "the broker rejected the message; its queue may be full";
         /// It took too long.
-        Late = "late", "not sent or not confirmed in time";
+        Late = "late", "timed out waiting to send the message or for its confirmation";
         /// Nobody knows whether the broker has them.
-        Disconnected = "disconnected", "the connection ended before it was confirmed";
+        Disconnected = "disconnected", "the connection closed before the message was confirmed";
         /// It will never be sent.
-        TooLarge = "too_large", "a reading is too large for a body";
+        TooLarge = "too_large", "a reading exceeds the maximum message size";
     }
 }

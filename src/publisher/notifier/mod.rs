@@ -1,9 +1,8 @@
-//! `notifier://`: signed messages to a topic of the message broker, each confirmed by it.
+//! The `notifier://` publisher: sends signed messages to a RabbitMQ topic, with publisher confirms.
 //!
-//! A thread of its own serves one publisher ([`NotifierPublisher::run`]). It lives from connection to
-//! connection, each with a tokio runtime of its own: whatever a connection that is given up leaves behind
-//! ends with that. What is live goes first, to the exchange; what waited too long, or couldn't be delivered
-//! and is kept by the policy, goes behind it and straight to the queue, so that nobody takes it for news.
+//! Each publisher runs on its own thread ([`NotifierPublisher::run`]). Each connection gets a new tokio runtime, so an
+//! abandoned connection leaks no tasks. Fresh readings are sent first, to the exchange. Delayed and retried readings
+//! follow, directly to the history queue, so that no collector mistakes them for current state.
 
 mod body;
 pub mod delivery;
@@ -143,7 +142,9 @@ impl NotifierPublisher {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| Lost::new(&format_args!("starting a runtime: {error}")))?;
+            .map_err(|error| {
+                Lost::new(&format_args!("failed to start the async runtime: {error}"))
+            })?;
         let end = runtime.block_on(self.connected(pause));
         runtime.shutdown_background();
         end

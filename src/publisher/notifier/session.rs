@@ -1,5 +1,7 @@
-//! The life of one connection. Messages are sent in groups, what is live before what waits; the next group follows
-//! once the broker has answered for all of this one.
+//! Publishes over one RabbitMQ connection.
+//!
+//! Messages are sent in groups, fresh readings before the backlog. The next group is sent once the broker has confirmed
+//! or rejected the whole previous one.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -160,7 +162,9 @@ impl<'a> Session<'a> {
         }
         let queue = Queue::of_topic(&self.publisher.target.topic).name;
         Err(Lost {
-            why: format!("the broker has no way to {queue}, which was declared just now"),
+            why: format!(
+                "RabbitMQ cannot route messages to queue {queue}, even after it was declared again"
+            ),
             reason: Undeliverable::NoRoute,
         })
     }
@@ -220,12 +224,14 @@ impl<'a> Session<'a> {
             if now.saturating_duration_since(since) >= CONFIRM_LIMIT {
                 let (member, seconds) = (self.link.member(), CONFIRM_LIMIT.as_secs());
                 return Err(Lost {
-                    why: format!("the broker {member} confirmed nothing for {seconds} s"),
+                    why: format!("RabbitMQ at {member} sent no publisher confirm for {seconds} s"),
                     reason: Undeliverable::Late,
                 });
             }
             if !self.publisher.has_time() {
-                return Err(Lost::new(&"it is time to end"));
+                return Err(Lost::new(
+                    &"shutdown timed out while waiting for publisher confirms",
+                ));
             }
         }
     }
@@ -266,7 +272,7 @@ impl<'a> Session<'a> {
             }
             Some(Event::Error(error)) => return Err(error.into()),
             Some(_) => {}
-            None => return Err(Lost::new(&"the connection ended")),
+            None => return Err(Lost::new(&"the connection was closed")),
         }
         Ok(())
     }

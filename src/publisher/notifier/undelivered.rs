@@ -1,5 +1,8 @@
-//! Pure. What becomes of rounds that couldn't be delivered: the place where they wait until there is a
-//! way again, as the URL's policy says. Whatever waits here is no news any more.
+//! The backlog of undelivered polling rounds, kept or dropped according to the publisher URL's `policy`.
+//!
+//! Readings sent from the backlog become history only, never current state.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -1,5 +1,6 @@
-//! The spool's folder on a disk: `state_path/spool/NAME`, for the owner alone. Who has its lock is the only
-//! one to use it; the lock is the kernel's and ends with its process.
+//! Stores spool files in `state_path/spool/NAME`, accessible only to the owner.
+//!
+//! An exclusive `flock` keeps other publishers out; the kernel releases it when the process exits.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -93,7 +94,7 @@ impl DiskFolder {
         let lock = lock.map_err(|(_, error)| match error {
             Errno::EWOULDBLOCK => io::Error::new(
                 io::ErrorKind::ResourceBusy,
-                "another publisher or agent uses this spool",
+                "the spool is locked by another publisher or agent",
             ),
             other => other.into(),
         })?;
@@ -163,7 +164,7 @@ impl Folder for DiskFolder {
             sync_folder(&self.path)?;
         }
         if file.metadata()?.nlink() == 0 {
-            let error = "somebody deleted the file of the spool that was being written";
+            let error = "the spool file was deleted while it was being written";
             return Err(io::Error::new(io::ErrorKind::NotFound, error));
         }
         // Only a file whose last write was safe is appended to.

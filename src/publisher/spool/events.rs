@@ -1,4 +1,4 @@
-//! What a publisher's spool tells, as metrics and log lines.
+//! Logs and counts the events of a publisher's spool.
 
 use std::time::{Duration, Instant};
 
@@ -12,18 +12,18 @@ metrics! {
     /// What a publisher has for having a spool.
     METRICS:
     WRITTEN = Counter::new("ceilometer_ha_publisher_spool_written_readings_total", &["publisher"],
-        "Readings that a publisher's spool accepted: they were synced to the disk");
+        "Readings written and synced to a publisher's disk spool");
     LOST = Counter::new("ceilometer_ha_publisher_spool_lost_readings_total", &["publisher", "reason"],
-        "Readings that a publisher's spool gave up, or couldn't take")
+        "Readings that a publisher's disk spool discarded or failed to write, by reason")
         .last_label_is(|| SpoolLoss::ALL.map(SpoolLoss::as_str).into());
     BYTES = Gauge::new("ceilometer_ha_publisher_spool_bytes", &["publisher"],
-        "Bytes of a publisher's spool on the disk");
+        "Size of a publisher's disk spool in bytes");
     READINGS = Gauge::new("ceilometer_ha_publisher_spool_readings", &["publisher"],
-        "Readings in a publisher's spool that wait to be sent");
+        "Unsent readings in a publisher's disk spool");
     OLDEST = Gauge::new("ceilometer_ha_publisher_spool_oldest_age_seconds", &["publisher"],
-        "How long ago the oldest reading in a publisher's spool was written; absent while there is none");
+        "Age of the oldest reading in a publisher's disk spool; absent while the spool is empty");
     USABLE = Gauge::new("ceilometer_ha_publisher_spool_usable", &["publisher"],
-        "1 if a publisher's spool can be written, 0 while its disk fails or hangs");
+        "1 if a publisher's disk spool is writable; 0 if its disk fails or hangs, or its format is unsupported");
 }
 
 /// One thing worth telling.
@@ -46,13 +46,13 @@ impl SpoolEvent {
     pub fn record(&self, publisher: &str, now: Instant) {
         match self {
             SpoolEvent::Works => {
-                tracing::info!(publisher, "the spool's disk is used again");
+                tracing::info!(publisher, "the disk spool is available again");
             }
             SpoolEvent::Failed(why) => {
                 tracing::warn!(
                     publisher,
                     why,
-                    "the spool can't be used: undelivered rounds wait in memory, and don't outlive the agent"
+                    "the disk spool is unavailable; undelivered readings are kept in memory and will be lost if the agent stops"
                 );
             }
             SpoolEvent::Written(readings) => WRITTEN.add(&[publisher], *readings),
@@ -68,7 +68,7 @@ impl SpoolEvent {
                         readings,
                         reason,
                         kept_back,
-                        "readings of the spool are lost"
+                        "the disk spool discarded undelivered readings"
                     );
                 }
             }

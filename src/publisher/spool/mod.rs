@@ -1,10 +1,10 @@
-//! Readings that couldn't be delivered, on disk until they can: a bounded queue of files for each publisher.
+//! A bounded on-disk queue of undelivered readings, one per publisher.
 //!
-//! [`Spool`] is the publisher's side, which never waits for the disk: memory under a lock that nobody holds while the disk
-//! works. [`worker`] is the only one who waits for it.
+//! [`Spool`] is the publisher's side and never blocks on the disk. All disk I/O happens in [`worker`], without holding
+//! the shared lock.
 //!
-//! While the disk fails or hangs, rounds wait in memory, as many as in any queue, and are sent from there. Then
-//! the oldest of those that the worker isn't writing just now goes first.
+//! While the disk fails or hangs, a bounded number of rounds is kept in memory and sent from there. On overflow, the
+//! oldest round that is not being written is dropped.
 
 pub mod disk;
 pub mod events;
@@ -15,7 +15,6 @@ mod version;
 pub mod worker;
 
 #[doc(hidden)]
-#[deprecated(note = "use `spool::events`")]
 pub mod news {
     pub use super::events::{SpoolEvent as Spooling, *};
 }
@@ -162,7 +161,7 @@ impl Spool {
         drop(state);
         self.changed.notify_all();
         if hangs {
-            let why = format!("it hasn't answered for {} s", HANG_LIMIT.as_secs());
+            let why = format!("disk I/O has been blocked for {} s", HANG_LIMIT.as_secs());
             (self.tell)(SpoolEvent::Failed(why));
         }
     }

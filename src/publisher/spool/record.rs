@@ -1,8 +1,10 @@
-//! Pure. What the spool's files hold: one line of text for each record, which docs/delivery.md explains.
+//! Encodes and decodes spool format 2: one line of text per record.
 //!
-//! A line begins with a checksum, which covers where the line stands (segment and offset) beside the line itself. So
-//! blocks of a deleted file that a disk brings back after a power failure are never taken for records of this one.
-//! Each line has a line break before it as well: one that is damaged costs no neighbour.
+//! Each line starts with a checksum that also covers its segment and offset, so stale blocks that reappear after a
+//! power failure are never read as records. Each line is also preceded by a newline, so a corrupt record cannot damage
+//! its neighbours.
+//!
+//! Pure: no I/O and no clock.
 
 use std::iter;
 

@@ -1,8 +1,11 @@
-//! Pure. The spool as a queue of records on a disk: what waits there, what was read of it, what is given up. Whoever holds
-//! the files is a [`Folder`], so that a disk can lie, fail or lose power in a test.
+//! Manages the spool's queue of records: appending, reading, expiry and deletion.
 //!
-//! Only the life that made a segment appends to it, and never after a write that failed. So whatever a crash leaves at a
-//! segment's end, nothing stands behind it. A segment is deleted when nothing in it waits any more.
+//! File access goes through [`Folder`], so tests can simulate disk faults and power loss.
+//!
+//! Only the process that created a segment appends to it, and never after a failed write, so no record follows a torn
+//! one. A segment is deleted once it has no pending records.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::VecDeque;
 use std::io;
@@ -162,7 +165,8 @@ impl<F: Folder> Store<F> {
         let least = records.first().map_or(0, Record::bytes);
         self.make_room(least);
         if !self.has_room(least) {
-            let error = "what was sent can't be deleted and takes all the room there may be";
+            let error =
+                "the spool is full because files that were already delivered cannot be deleted";
             return Err(io::Error::new(io::ErrorKind::StorageFull, error));
         }
         let full = usize::try_from(self.bytes_max / SEGMENTS_MIN).unwrap_or(usize::MAX);

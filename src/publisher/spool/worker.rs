@@ -1,5 +1,4 @@
-//! The only one who waits for the spool's disk: writes what waits, reads back what is to be sent, and tries
-//! again where something failed.
+//! The spool's I/O thread: writes undelivered readings, reads them back for sending, and retries after disk errors.
 
 use std::io;
 use std::time::{Duration, Instant};

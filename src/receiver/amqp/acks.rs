@@ -1,5 +1,6 @@
-//! Pure. What the broker is told of deliveries that are settled, in as few words as do: each one wakes a thread
-//! here and a queue there.
+//! Combines AMQP acknowledgements into as few frames as possible, since each costs a wake-up on both sides.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Who consumes a topic, and why that may end.
+//! The settings and errors of a RabbitMQ topic consumer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(super) enum ConsumeError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
     #[error(
-        "the broker {member} cancelled consuming from queue {queue}: it was deleted, or its node is gone"
+        "RabbitMQ at {member} cancelled the consumer of queue {queue}: the queue was deleted or its node is down"
     )]
     Cancelled { member: String, queue: String },
 }

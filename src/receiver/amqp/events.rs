@@ -1,4 +1,4 @@
-//! What is logged and counted of a topic that is consumed.
+//! Logs and counts the events of a RabbitMQ topic consumer.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -14,20 +14,20 @@ metrics! {
     /// What each topic has.
     METRICS:
     DELIVERIES = Counter::new("ceilometer_ha_deliveries_total", &["topic"],
-        "Deliveries of history that the message broker made");
+        "Messages delivered by RabbitMQ from the queue TOPIC.sample");
     REDELIVERED = Counter::new("ceilometer_ha_deliveries_redelivered_total", &["topic"],
-        "Deliveries among them that were made before and not acknowledged");
+        "RabbitMQ messages that were redelivered because they had not been acknowledged");
     ACKNOWLEDGED = Counter::new("ceilometer_ha_deliveries_acknowledged_total", &["topic"],
-        "Deliveries that were acknowledged: all that is good in them is stored, and what isn't is in quarantine");
+        "RabbitMQ messages acknowledged after their valid samples were stored and any invalid ones quarantined");
     QUARANTINED = Counter::new("ceilometer_ha_deliveries_quarantined_total", &["topic", "reason"],
-        "Bodies that went into the broker's quarantine for something in them, by the first reason")
+        "RabbitMQ messages copied to the quarantine queue, by the first reason for refusal")
         .last_label_is(|| Refusal::ALL.map(Refusal::as_str).into());
     LOST = Counter::new("ceilometer_ha_deliveries_lost_total", &["topic"],
-        "Deliveries with something bad in them that the broker would not put into quarantine: what is good in them is stored, the rest is lost");
+        "RabbitMQ messages with invalid content that could not be quarantined; their valid samples are stored");
     UNACKNOWLEDGED = Gauge::new("ceilometer_ha_deliveries_unacknowledged", &["topic"],
-        "Deliveries that are being stored or put into quarantine now");
+        "RabbitMQ messages currently being stored or quarantined");
     CONNECTED = Gauge::new("ceilometer_ha_broker_connected", &["topic"],
-        "1 while the topic is being consumed");
+        "1 while the collector is consuming the topic from RabbitMQ");
 }
 
 /// Logs and counts what comes of one topic.
@@ -58,7 +58,7 @@ impl ConsumerEvents {
         tracing::info!(
             topic = self.topic,
             broker = member,
-            "consuming from the message broker"
+            "consuming from RabbitMQ"
         );
     }
 
@@ -70,13 +70,10 @@ impl ConsumerEvents {
         if self.health.unconsumed(&self.topic, &why, now) {
             tracing::warn!(
                 topic = self.topic,
-                "nothing is consumed, to be tried again and again: {why}"
+                "cannot consume from RabbitMQ: {why}; retrying"
             );
         } else {
-            tracing::debug!(
-                topic = self.topic,
-                "the message broker is still away: {why}"
-            );
+            tracing::debug!(topic = self.topic, "RabbitMQ is still unavailable: {why}");
         }
     }
 
@@ -126,7 +123,7 @@ impl ConsumerEvents {
                 reason = reason.as_str(),
                 topic = self.topic,
                 kept_back,
-                "a body with refused messages is lost, for it could not be put into quarantine: {}",
+                "failed to quarantine an invalid RabbitMQ message, so it was discarded: {}",
                 Chain(error)
             );
         }

@@ -1,15 +1,15 @@
-//! Consumes what notifier:// publishers send to a message broker.
+//! Consumes the messages that `notifier://` publishers send to RabbitMQ.
 //!
-//! Each topic has two queues, which get the same bodies:
+//! Each topic has two queues, which receive the same messages, and a quarantine:
 //!
 //! ```text
-//! TOPIC.sample ─ history ─► intake ─► stored ─► acknowledged     waits for room, loses nothing
-//! TOPIC.live ─── states ──► intake's states, at once acknowledged   holds 30 s, never waits
-//!      a body with anything bad in it ─► TOPIC.quarantine, confirmed ─► acknowledged
+//! TOPIC.sample      history        acknowledged once stored; applies backpressure
+//! TOPIC.live        current state  acknowledged at once; messages expire after 30 s
+//! TOPIC.quarantine  copies of messages that failed decoding or authentication
 //! ```
 //!
-//! What comes from `TOPIC.sample` may have waited there for hours and moves no state. So however long the
-//! backlog, the present doesn't stand behind it.
+//! Messages in `TOPIC.sample` may be hours old and never update current state. A backlog there therefore cannot delay
+//! state updates.
 
 mod acks;
 mod consumer;

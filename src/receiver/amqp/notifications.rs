@@ -1,4 +1,4 @@
-//! Listens to Nova's notifications. The queue is the collectors' own, so nobody else's listener misses one.
+//! Consumes Nova notifications from a dedicated queue, so that other listeners still receive all of them.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -26,7 +26,7 @@ metrics! {
     /// What is counted of them.
     METRICS:
     NOTIFICATIONS = Counter::new("ceilometer_ha_notifications_total", &["result"],
-        "Notifications of Nova by what became of them: stored, ignored because they tell nothing that is kept, refused because they can't be read")
+        "Nova notifications by result: stored, ignored as irrelevant, or refused as malformed")
         .last_label_is(|| vec!["stored", "ignored", "refused"]);
 }
 
@@ -73,7 +73,7 @@ impl NotificationListener {
             {
                 tracing::warn!(
                     kept_back,
-                    "nobody listens to Nova's notifications, to be tried again and again: {}",
+                    "cannot consume Nova notifications: {}; retrying",
                     Chain(&*error)
                 );
             }
@@ -148,7 +148,7 @@ fn read(delivery: &Delivery) -> Option<NovaNotification> {
             NOTIFICATIONS.inc(&["refused"]);
             if let Some(kept_back) = now_and_then("notification_refused", "", clock::now()) {
                 let reason = refusal.as_str();
-                tracing::warn!(reason, kept_back, "notification refused: {refusal}");
+                tracing::warn!(reason, kept_back, "Nova notification refused: {refusal}");
             }
         }
     }

@@ -1,8 +1,9 @@
-//! Puts bodies aside in which something can't be read or verified: into a bounded queue of the broker's, with
-//! the reason in their headers. The delivery is answered when the broker has confirmed that.
+//! Moves messages that fail decoding or authentication to a bounded quarantine queue.
 //!
-//! It has a connection of its own. A broker that is short of memory or disk blocks connections that publish,
-//! with all that they say, and the one that acknowledges must not be one of them.
+//! The reason goes into a header. The original is acknowledged once RabbitMQ has confirmed the copy.
+//!
+//! It uses a separate connection: during a memory or disk alarm RabbitMQ blocks every connection that publishes, which
+//! would also block acknowledgements.
 
 use std::sync::Arc;
 
@@ -38,9 +39,9 @@ pub(super) struct Quarantine<'a> {
 enum QuarantineError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    #[error("the broker has no queue {0}")]
+    #[error("queue {0} does not exist")]
     NoQueue(String),
-    #[error("the broker refused it for queue {0}")]
+    #[error("RabbitMQ rejected the message for queue {0}")]
     Refused(String),
 }
 
@@ -109,7 +110,7 @@ impl<'a> Quarantine<'a> {
         let properties = properties.with_headers(headers);
         let publishing = channel.basic_publish("".into(), key, options, data, properties);
         let publishing = async { publishing.await?.await };
-        let doing = format!("publishing to queue {queue}");
+        let doing = format!("failed to publish to queue {queue}");
         match in_time(doing, REPLY_LIMIT, publishing).await? {
             Confirmation::Ack(None) => Ok(()),
             Confirmation::Ack(Some(_)) => Err(QuarantineError::NoQueue(queue)),

@@ -1,4 +1,6 @@
-//! Pure. The queues of a topic, and how the collector's own are declared.
+//! Defines the names, limits and arguments of the collector's RabbitMQ queues.
+//!
+//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 

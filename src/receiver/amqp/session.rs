@@ -1,4 +1,4 @@
-//! Consuming over one connection, until it ends or it is time to stop.
+//! Consumes a topic over one RabbitMQ connection, until it fails or the collector stops.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -77,7 +77,7 @@ impl Subscription {
             match tokio::time::timeout(ASK_EVERY, self.deliveries.next()).await {
                 Ok(Some(Ok(delivery))) => return Ok(delivery),
                 Ok(Some(Err(source))) => {
-                    let doing = format!("consuming from queue {}", self.queue);
+                    let doing = format!("failed to consume from queue {}", self.queue);
                     return Err(BrokerError::Failed { doing, source }.into());
                 }
                 Ok(None) => return Err(self.cancelled(link)),
@@ -338,11 +338,21 @@ async fn give(channel: &Channel, answer: Ack) -> Result<(), BrokerError> {
         Ack::AcknowledgeUpTo(delivery) => (delivery, true),
         Ack::Reject(delivery) => {
             let rejecting = channel.basic_reject(delivery, BasicRejectOptions { requeue: false });
-            return in_time("rejecting", REPLY_LIMIT, rejecting).await;
+            return in_time(
+                "failed to reject a RabbitMQ message",
+                REPLY_LIMIT,
+                rejecting,
+            )
+            .await;
         }
     };
     let acknowledging = channel.basic_ack(delivery, BasicAckOptions { multiple });
-    in_time("acknowledging", REPLY_LIMIT, acknowledging).await
+    in_time(
+        "failed to acknowledge a RabbitMQ message",
+        REPLY_LIMIT,
+        acknowledging,
+    )
+    .await
 }
 
 async fn cancel(subscription: &Subscription) -> Result<(), BrokerError> {
@@ -350,6 +360,9 @@ async fn cancel(subscription: &Subscription) -> Result<(), BrokerError> {
     let cancelling = subscription
         .channel
         .basic_cancel(tag, BasicCancelOptions::default());
-    let doing = format!("ceasing to consume from queue {}", subscription.queue);
+    let doing = format!(
+        "failed to cancel the consumer of queue {}",
+        subscription.queue
+    );
     in_time(doing, REPLY_LIMIT, cancelling).await
 }

@@ -30,13 +30,13 @@ pub const TRANSPORT: &str = "udp";
 metrics! {
     /// What the UDP socket has.
     METRICS:
-    DATAGRAMS = Counter::new("ceilometer_ha_datagrams_total", &["transport"], "Datagrams received");
+    DATAGRAMS = Counter::new("ceilometer_ha_datagrams_total", &["transport"], "UDP datagrams received");
     DROPPED = Counter::new("ceilometer_ha_datagrams_dropped_total", &["transport"],
-        "Datagrams that were dropped unread: more came than can be read and stored, the kernel's buffer was full, or their address sent more than its share");
+        "UDP datagrams dropped before verification because of overload, a full socket buffer or a flooding sender");
     ERRORS = Counter::new("ceilometer_ha_receive_errors_total", &["transport"],
-        "Times that the kernel failed to hand a datagram over");
+        "Errors reading from the UDP socket");
     BUFFER = Gauge::new("ceilometer_ha_receive_buffer_bytes", &[],
-        "The receive buffer that the kernel granted");
+        "Size of the UDP socket's receive buffer in bytes");
 }
 
 /// The largest datagram there is.
@@ -122,7 +122,7 @@ impl UdpReceiver {
             DROPPED.add(&[TRANSPORT], datagrams);
             tracing::error!(
                 datagrams,
-                "datagrams not read before the time to stop was up"
+                "shutdown timed out; dropping unprocessed UDP datagrams"
             );
         }
     }

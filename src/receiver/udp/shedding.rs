@@ -88,7 +88,7 @@ impl<'a> LoadShedder<'a> {
             tracing::warn!(
                 %from,
                 kept_back,
-                "datagrams dropped unread: this address sends more than its share"
+                "dropped UDP datagrams from a sender that exceeds its share of the receive queue"
             );
         }
     }
@@ -116,7 +116,7 @@ impl<'a> LoadShedder<'a> {
             tracing::warn!(
                 datagrams,
                 kept_back,
-                "datagrams dropped unread: more come than can be read and stored"
+                "dropped UDP datagrams because the collector is overloaded"
             );
         }
     }

@@ -103,7 +103,7 @@ impl Socket {
                 ERRORS.inc(&[TRANSPORT]);
                 if let Some(kept_back) = now_and_then("receive_failed", "", clock::now()) {
                     let error = io::Error::from(errno);
-                    tracing::warn!(%error, kept_back, "receiving failed");
+                    tracing::warn!(%error, kept_back, "failed to read from the UDP socket");
                 }
                 None
             }

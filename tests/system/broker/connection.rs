@@ -74,7 +74,7 @@ fn who_is_not_let_in_learns_what_is_wrong() {
         let (error, words) = refusal(&broker(&wrong_password, "")).await;
         assert!(matches!(error, BrokerError::Login { .. }), "{error:?}");
         assert!(
-            words.contains("refuses the user ceilometer or the password"),
+            words.contains("wrong password or unknown user ceilometer"),
             "{words}"
         );
 
@@ -84,7 +84,7 @@ fn who_is_not_let_in_learns_what_is_wrong() {
             "{error:?}"
         );
         assert!(
-            words.contains("virtual host \"nowhere\" isn't there"),
+            words.contains("virtual host \"nowhere\" does not exist"),
             "{words}"
         );
 
@@ -120,7 +120,7 @@ fn a_member_that_is_dead_or_hangs_costs_its_limit_and_the_next_one_serves() {
         let begun = clock::now();
         let (error, words) = refusal(&members).await;
         took_its_limit(begun, &words);
-        assert!(words.contains("logging in"), "{words}");
+        assert!(words.contains("failed to log in"), "{words}");
         assert!(matches!(error, BrokerError::TooLate { .. }), "{error:?}");
         let link = members.connect().await.unwrap();
         assert_eq!(link.member(), format!("127.0.0.1:{}", server.port()));
@@ -179,7 +179,7 @@ fn tls_trusts_whom_it_is_told_to_and_nobody_else() {
             (
                 &url,
                 section(&tls.other_ca, Some(own)),
-                "signed by nobody who is trusted",
+                "not signed by a trusted CA",
             ),
             (
                 &url,
@@ -188,39 +188,35 @@ fn tls_trusts_whom_it_is_told_to_and_nobody_else() {
                     own.0.display(),
                     own.1.display()
                 ),
-                "signed by nobody who is trusted",
+                "not signed by a trusted CA",
             ),
             (
                 &mapped,
                 good.clone(),
-                "its certificate is not for ::ffff:127.0.0.1",
+                "certificate is not valid for ::ffff:127.0.0.1",
             ),
             (
                 &url,
                 section(&tls.ca, None),
-                "wants another certificate of ours",
+                "client certificate is missing or was rejected",
             ),
             (
                 &url,
                 section(&tls.ca, Some(other)),
-                "wants another certificate of ours",
+                "client certificate is missing or was rejected",
             ),
             (&url, section(&tls.ca, Some(mixed)), "client.pem"),
             (
                 &url,
                 section(Path::new("/no/such/file"), None),
-                "reading /no/such/file",
+                "failed to read /no/such/file",
             ),
             (
                 &url,
                 section(&tls.client_key, Some(own)),
-                "it holds no certificate",
+                "contains no PEM certificate",
             ),
-            (
-                &server.url(),
-                good.clone(),
-                "doesn't speak TLS on this port",
-            ),
+            (&server.url(), good.clone(), "does not use TLS on this port"),
         ] {
             let (error, said) = refusal(&broker(url, &section)).await;
             assert!(said.contains(words), "{words}: {said}");
@@ -276,7 +272,7 @@ fn an_expired_certificate_is_called_so() {
         TcpStream::connect(("127.0.0.1", port)).ok()
     });
     let (_, words) = runtime().block_on(refusal(&broker));
-    assert!(words.contains("its certificate has expired"), "{words}");
+    assert!(words.contains("server certificate has expired"), "{words}");
 }
 
 /// What is there already is used as it is, and named; and it works.

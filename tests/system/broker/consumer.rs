@@ -333,7 +333,9 @@ fn at_its_end_it_acknowledges_what_it_stored_and_gives_the_rest_back() {
 /// Whether `/readyz` says this about the topic.
 fn is_unready(site: &Site, words: &str) -> bool {
     let (code, text) = site.get(Daemon::Collector, "/readyz").expect("an answer");
-    code == 503 && text.contains(&format!("topic {TOPIC} is not consumed")) && text.contains(words)
+    code == 503
+        && text.contains(&format!("topic {TOPIC} has not been consumed"))
+        && text.contains(words)
 }
 
 /// Stores a reading that comes by UDP, as if there was no broker.
@@ -347,11 +349,14 @@ fn a_broker_that_is_away_or_goes_away_keeps_nothing_else_from_its_work() {
     server.stop();
     let running = collector(&site, &server, "");
     store_by_udp(&site, 1);
-    let name = format!("connecting to the broker 127.0.0.1:{}", server.port());
+    let name = format!(
+        "failed to connect to RabbitMQ at 127.0.0.1:{}",
+        server.port()
+    );
     wait_for("the broker to be missed", || {
         is_unready(&site, &name).then_some(())
     });
-    let told = "nothing is consumed";
+    let told = "cannot consume from RabbitMQ";
     running.wait_for_log(told);
     assert_eq!(running.log().matches(told).count(), 1, "it is told once");
 
@@ -413,7 +418,7 @@ fn a_queue_that_was_deleted_is_declared_again() {
         wait_for("the end to be told", || {
             running
                 .log()
-                .contains(&format!("cancelled consuming from queue {queue}"))
+                .contains(&format!("cancelled the consumer of queue {queue}"))
                 .then_some(())
         });
         wait_until_consuming(&site);
@@ -439,8 +444,8 @@ fn a_queue_that_somebody_declared_otherwise_is_used_as_it_is() {
     wait_until_consuming(&site);
     client.publish(&[body(&[reading("node-1", 11)])]);
     wait_until_stored(&site, 11);
-    running.wait_for_log("other properties");
-    let told = running.log().matches("other properties").count();
+    running.wait_for_log("different properties");
+    let told = running.log().matches("different properties").count();
     assert_eq!(told, 1, "{}", running.log());
 }
 

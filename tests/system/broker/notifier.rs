@@ -325,7 +325,7 @@ fn a_broker_that_hangs_is_given_up_and_gets_all_when_it_goes_on() {
     publishing.push(3);
     let told = publishing.wait("to be noticed", |told| !told.disconnected.is_empty());
     assert!(
-        told.disconnected[0].contains("confirmed nothing for 5 s"),
+        told.disconnected[0].contains("sent no publisher confirm for 5 s"),
         "{told:?}"
     );
     assert_eq!(told.undelivered[&Undeliverable::Late], 3);
@@ -591,10 +591,10 @@ fn a_broker_that_hangs_delays_no_round_no_udp_and_no_end_and_is_told() {
         |name: &str| site.metric(Daemon::Agent, &format!("{name}{{publisher=\"{PATH}\"}}"));
     assert_eq!(of_path("publisher_connected"), 0);
     assert!(of_path("publisher_backlog_rounds") > 0);
-    agent.wait_for_log("the connection to the message broker ended");
+    agent.wait_for_log("lost the connection to RabbitMQ");
     let told = agent
         .log()
-        .matches("the connection to the message broker ended")
+        .matches("lost the connection to RabbitMQ")
         .count();
     assert_eq!(told, 1, "{}", agent.log());
     let begin = since.elapsed();

@@ -246,7 +246,8 @@ fn a_disk_that_is_frozen_or_full_delays_nothing_live_and_is_used_again() {
     wait_for_metric(&site, "publisher_backlog_rounds", |rounds| rounds > 3);
     wait_until("the hung disk to be told", || {
         let log = agent.log();
-        let told = log.contains("the spool can't be used") && log.contains("hasn't answered");
+        let told =
+            log.contains("the disk spool is unavailable") && log.contains("has been blocked");
         told.then_some(()).ok_or(log)
     });
     assert_eq!(of_path(&site, "publisher_spool_usable"), 0);
@@ -268,7 +269,7 @@ fn a_disk_that_is_frozen_or_full_delays_nothing_live_and_is_used_again() {
     server.stop();
     wait_until("the full disk to be told", || {
         let log = agent.log();
-        let told = log.matches("the spool can't be used").count() >= 2;
+        let told = log.matches("the disk spool is unavailable").count() >= 2;
         told.then_some(()).ok_or(log)
     });
     wait_for_udp(&site);
@@ -281,8 +282,11 @@ fn a_disk_that_is_frozen_or_full_delays_nothing_live_and_is_used_again() {
     assert_eq!(lost(&site, "disk"), 0);
     wait_until("each trouble and its end to be told once", || {
         let log = agent.log();
-        let told = ["the spool can't be used", "the spool's disk is used again"]
-            .map(|words| log.matches(words).count());
+        let told = [
+            "the disk spool is unavailable",
+            "the disk spool is available again",
+        ]
+        .map(|words| log.matches(words).count());
         (told == [2, 2]).then_some(()).ok_or(log)
     });
     assert!(agent.terminate().success());
@@ -304,7 +308,7 @@ fn a_disk_that_is_read_only_from_the_start_delays_nothing_live_and_is_told() {
     wait_for_udp(&site);
     wait_for_live(&server);
     assert_eq!(of_path(&site, "publisher_spool_usable"), 0);
-    agent.wait_for_log("the spool can't be used");
+    agent.wait_for_log("the disk spool is unavailable");
     remount("rw");
     wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
     assert!(agent.terminate().success());

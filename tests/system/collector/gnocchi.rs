@@ -110,12 +110,12 @@ fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
     bad.sample.resource_id = "node-1/\u{1f600}".to_owned();
     site.store_one(&bad);
     send(23..=24);
-    collector.wait_for_log("samples for Gnocchi wait in the database");
+    collector.wait_for_log("failed to send samples to Gnocchi");
     gnocchi.start_again();
     wait_for_taken(24);
     assert_eq!(samples_in(&gnocchi), 24.0);
     assert_eq!(site.metric(Daemon::Collector, &outcome("refused")), 1);
-    collector.wait_for_log("samples are sent to Gnocchi again");
+    collector.wait_for_log("resumed sending samples to Gnocchi");
     // Part of this test because starting Gnocchi and Keystone is slow.
     assert_shared_meters_match_ceilometer(&site, &gnocchi, |count| wait_for_taken(24 + count));
     assert!(collector.terminate().success());

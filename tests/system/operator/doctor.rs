@@ -138,7 +138,7 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
     told.expect(
         ("broker", ""),
         "fail",
-        "refuses the user",
+        "wrong password or unknown user",
         "correct user and password",
     );
 

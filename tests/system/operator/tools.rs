@@ -208,7 +208,7 @@ fn what_cant_be_sent_is_an_error_and_wrong_words_are_explained() {
         (
             &["--publisher", "notifier://?topic=t"],
             1,
-            "connecting to the broker 127.0.0.1:1",
+            "failed to connect to RabbitMQ at 127.0.0.1:1",
         ),
         (
             &["--publisher", "file:///x"],
