@@ -76,6 +76,7 @@ impl SharedRound {
             && run.order.seq == self.first.seq + at.place
             && state.ours.believed_for == self.believed_for
             && state.after.paths == self.paths
+            && !needs_refresh(state.meter, before.run, run)
             && state.after.tags == before.tags
             && state.after.in_history == before.in_history;
         if does && !goes_on {
@@ -241,6 +242,15 @@ pub(crate) fn write_round(
         states: states.collect(),
         row: is_written.then_some(row),
     })
+}
+
+/// Whether an unchanged state's own row must be rewritten. The `present` query documented by release
+/// 3bc7489 reads `storage_connectivity` from `ha_state` and ignores rows older than 15 s.
+fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
+    const PERIOD_MICROS: i64 = 10_000_000;
+    let period = |run: ValueRun| (run.received_at - run.since) / PERIOD_MICROS;
+    let is_slow = after.received_at - before.received_at > PERIOD_MICROS / 2;
+    meter == meters::STORAGE_CONNECTIVITY.name && (is_slow || period(before) != period(after))
 }
 
 /// The round that most of these states stand in, and how many these are.
