@@ -77,7 +77,8 @@ impl Database {
         Ok(database)
     }
 
-    fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
+    /// Creates a handle that connects on first use.
+    pub(crate) fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
         let writer = is_written.then(|| Mutex::new(Writer::new(target.clone(), history.clone())));

@@ -17,6 +17,16 @@ impl Database {
         schema::dbsync(&DbTarget::of(connection)?).await
     }
 
+    /// Migrates an outdated schema. Unlike [`Database::dbsync`], it never creates or adopts one.
+    pub(crate) async fn upgrade(connection: &Secret) -> Result<Vec<String>, StoreError> {
+        schema::upgrade(&DbTarget::of(connection)?).await
+    }
+
+    /// The hosts of a migrated 3bc7489 database that have not authenticated since.
+    pub(crate) async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
+        with_reader!(self, |session| schema::legacy::hosts(session))
+    }
+
     /// Widens `sample.id` of an adopted database to 64 bits, reporting progress. This can take
     /// hours, during which no readings are stored.
     pub async fn widen(
@@ -26,7 +36,7 @@ impl Database {
         schema::widen(&DbTarget::of(connection)?, progress).await
     }
 
-    /// Whether the database was adopted from Ceilometer.
+    /// Whether the database was adopted from Ceilometer or migrated from release 3bc7489.
     pub async fn is_taken_over(&self) -> Result<bool, StoreError> {
         with_reader!(self, |session| schema::is_taken_over(session))
     }

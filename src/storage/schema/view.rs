@@ -1,4 +1,6 @@
-//! Pure. The views `ha_clock` and `ha_present`. Whether a reading still says something is decided here and nowhere else.
+//! Defines the views `ha_clock` and `ha_present`, which alone decide whether a reading is current.
+//!
+//! Pure: no I/O and no clock.
 
 use crate::storage::plan::rounds::BEAT;
 use crate::storage::session::Engine;
@@ -40,13 +42,20 @@ fn is_unheard(last: &str, believed: &str) -> String {
     )
 }
 
-/// Makes both views anew.
+/// Creates or replaces both views. Readers never find one missing: MySQL replaces a view atomically,
+/// and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
+///
+/// Only rows migrated from release 3bc7489 have no `tags`.
 ///
 /// Of the reasons for `unknown` the first that holds is given. Whether an instance is there is said by the newest
 /// round of its host, and so is its age: the row of one that is gone stays as it is.
 pub(crate) fn views(engine: Engine) -> String {
     // Who reads a view of MySQL's needs the right to read its tables, so that it outlives the user who made it.
-    let create = engine.choose("CREATE VIEW", "CREATE SQL SECURITY INVOKER VIEW");
+    let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");
+    let drop = engine.choose(
+        "DROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
+        "",
+    );
     let joined = |texts: &[&str]| match engine {
         Engine::Sqlite => format!("({})", texts.join(" || ")),
         Engine::Mysql => format!("CONCAT({})", texts.join(", ")),
@@ -80,16 +89,14 @@ pub(crate) fn views(engine: Engine) -> String {
     );
     let failed = joined(&["state.observer", "'/'", &pollster]);
     format!(
-        "DROP VIEW IF EXISTS ha_present;
-DROP VIEW IF EXISTS ha_clock;
-{create} ha_clock AS SELECT {now} AS now;
+        "{drop}{create} ha_clock AS SELECT {now} AS now;
 {create} ha_present AS
 SELECT observer, host, cluster, meter, resource, value, since, rounds, age,
     CASE WHEN reason IS NOT NULL THEN 'unknown'
         WHEN is_switch AND value = 0 THEN 'down'
         WHEN is_switch OR meter = 'compute.heartbeat' THEN 'up'
         ELSE 'known' END AS verdict,
-    reason, place, epoch, seq, quality, observed_at, confirmed_age, metadata, paths
+    reason, place, epoch, seq, quality, observed_at, confirmed_age, metadata, paths, fit_for_fencing
 FROM (
     SELECT state.observer AS observer,
         CASE WHEN state.meter IN ('host.connectivity', 'host.power') THEN state.resource_id
@@ -130,7 +137,8 @@ FROM (
         coalesce(shared.observed_at, state.observed_at) AS observed_at,
         (clock.now - state.confirmed_at) / 1e6 AS confirmed_age,
         state.metadata AS metadata,
-        coalesce(shared.paths, state.paths) AS paths
+        coalesce(shared.paths, state.paths) AS paths,
+        state.quality <> 'legacy' AND state.tags IS NOT NULL AS fit_for_fencing
     FROM ha_clock AS clock
     CROSS JOIN ha_state AS state
     LEFT JOIN ha_round AS shared ON shared.observer = state.observer AND shared.round = state.round
