@@ -1,5 +1,6 @@
 //! The collector: a thread that receives, a task that stores, and a bounded hand-off between them.
 
+mod database;
 pub mod expire;
 mod fleet;
 mod gnocchi;
@@ -25,8 +26,7 @@ use self::signs::Signs;
 use self::storing::BatchWriter;
 use self::watches::KEYS_EVERY_AT_FIRST;
 use crate::clock;
-use crate::config::{CollectorSettings, Connection, Loaded, Purpose, Settings, TrustSettings};
-use crate::log::Chain;
+use crate::config::{CollectorSettings, LegacySettings, Loaded, Purpose, Settings, TrustSettings};
 use crate::metrics::{self, Metrics};
 use crate::model::{NovaNotification, Secret, Shared};
 use crate::program::instance::Role;
@@ -46,9 +46,9 @@ use crate::receiver::intake::{self, Inlet};
 use crate::receiver::udp::{self, UdpReceiver};
 use crate::receiver::verdicts;
 use crate::receiver::waiting::Limits;
-use crate::storage::{Database, ListeningCollector, StoreError};
+use crate::storage::{Database, ListeningCollector};
 use crate::web::Health;
-use crate::wire::{KeyOwners, Policy, Signing, Verifier};
+use crate::wire::{KeyOwners, LegacyHosts, Policy, Signing, Verifier};
 
 /// What the collector serves under `/metrics`.
 pub const METRICS: &[Metrics] = &[
@@ -152,6 +152,7 @@ pub struct Collector {
 struct Live {
     verifier: Shared<Verifier>,
     owners: KeyOwners,
+    legacy_hosts: LegacyHosts,
     signs: Signs,
     signing: Shared<Signing>,
     limits: Shared<Limits>,
@@ -163,8 +164,11 @@ impl Part for Live {
         self.limits.set(limits(&configuration.settings.collector));
         self.database
             .set_history(configuration.settings.database.history());
-        self.verifier
-            .set(verifier(configuration, secret, (&self.owners, &self.signs)));
+        self.verifier.set(verifier(
+            configuration,
+            secret,
+            (&self.owners, &self.legacy_hosts, &self.signs),
+        ));
         self.signing.set(self.signs.signing(configuration, secret));
         Ok(())
     }
@@ -181,19 +185,23 @@ impl Collector {
         let health = Arc::new(CollectorHealth::new(METRICS, outlet.clone()));
         metrics::begin(METRICS, &[("transport", udp::TRANSPORT)]);
         let name = signs::name(settings);
-        let database = open_database(settings).await?.of_collector(&name);
+        let database = database::open(settings).await?.of_collector(&name);
         database.set_history(settings.database.history());
         let database = Arc::new(database);
         watches::headroom(Arc::clone(&database)).await;
         let gnocchi = gnocchi::spawn(settings, Arc::clone(&database)).await;
         tokio::spawn(watches::fleet(Arc::clone(&database)));
-        let owners = KeyOwners::default();
-        watches::key_owners(Arc::clone(&database), owners.clone()).await;
+        let (owners, legacy_hosts) = watches::authentication(Arc::clone(&database)).await;
         let signs = Signs::of(&settings.host)
             .map_err(|error| DaemonError::failed("making a key of its own", error))?;
         let live = Live {
-            verifier: Shared::new(verifier(configuration, secret, (&owners, &signs))),
+            verifier: Shared::new(verifier(
+                configuration,
+                secret,
+                (&owners, &legacy_hosts, &signs),
+            )),
             owners,
+            legacy_hosts,
             signing: Shared::new(signs.signing(configuration, secret)),
             signs,
             limits: Shared::new(limits(&settings.collector)),
@@ -218,14 +226,13 @@ impl Collector {
         } else {
             transport = Some(signs::SignSender::Queue(inlet.clone()));
         }
-        let owners = (!configuration.keys.ring.is_empty()).then(|| live.owners.clone());
         let (stop_consuming, stopped) = watch::channel(false);
         let listener = listen(settings, &database, stopped.clone());
         let mut consumers = consume(
             settings,
             &live.verifier,
             &health.receivers,
-            (inlet, owners, stopped),
+            (inlet, live.owners.clone(), stopped),
         );
         consumers.extend(listener);
         let retention = retention::spawn(Arc::clone(&database));
@@ -298,13 +305,13 @@ impl Collector {
     }
 }
 
-/// Consumes topics, once it is known who has keys, where that is asked: a broker keeps what waits, and what it handed out
-/// is put aside for good if it is refused.
+/// Consumes topics once the database has reported how each host authenticates. Until then the broker
+/// keeps the messages, whereas a wrongly refused one would be quarantined for good.
 fn consume(
     settings: &Settings,
     verifier: &Shared<Verifier>,
     health: &Arc<ReceiverHealth>,
-    (inlet, owners, stopped): (Inlet, Option<KeyOwners>, watch::Receiver<bool>),
+    (inlet, owners, stopped): (Inlet, KeyOwners, watch::Receiver<bool>),
 ) -> Vec<JoinHandle<()>> {
     let broker = Arc::new(settings.broker.clone());
     let topics = settings.collector.topics.iter();
@@ -319,7 +326,7 @@ fn consume(
         };
         let (inlet, mut stopped, owners) = (inlet.clone(), stopped.clone(), owners.clone());
         tokio::spawn(async move {
-            while owners.as_ref().is_some_and(|owners| !owners.are_loaded()) {
+            while !owners.are_loaded() {
                 let pause = tokio::time::timeout(KEYS_EVERY_AT_FIRST, stopped.changed());
                 if pause.await.is_ok() {
                     return;
@@ -354,48 +361,11 @@ fn listen(
     Some(tokio::spawn(listener.run(store, stopped)))
 }
 
-/// The embedded database makes its own tables: there is nobody to ask for a `dbsync` first. Of a server
-/// whoever looks after it is asked, as Ceilometer does, because its tables may be somebody's Ceilometer's; those
-/// that are ours already follow an upgrade by themselves. A server that is away just now is waited for, while
-/// what is received gathers.
-async fn open_database(settings: &Settings) -> Result<Database, DaemonError> {
-    files::make_state_path(settings);
-    let connection = &settings.database.connection;
-    if let Ok(Connection::Sqlite(_)) = Connection::parse(connection.expose()) {
-        prepare(connection).await?;
-    }
-    let failed = |error| DaemonError::failed("opening the database", error);
-    let opened = match Database::open_or_wait(connection).await {
-        Err(StoreError::OlderSchema { .. }) => {
-            prepare(connection).await?;
-            Database::open_or_wait(connection).await
-        }
-        opened => opened,
-    };
-    let (database, away) = opened.map_err(failed)?;
-    if let Some(error) = away {
-        let why = Chain(&error);
-        tracing::warn!("the database is away, and is tried with each batch: {why}");
-    }
-    Ok(database)
-}
-
-/// Brings the tables to the version of this program.
-async fn prepare(connection: &Secret) -> Result<(), DaemonError> {
-    let done = Database::dbsync(connection)
-        .await
-        .map_err(|error| DaemonError::failed("preparing the database", error))?;
-    for line in done {
-        tracing::info!("dbsync: {line}");
-    }
-    Ok(())
-}
-
 /// What messages are held to.
 fn verifier(
     configuration: &Configuration,
     secret: &Secret,
-    (owners, signs): (&KeyOwners, &Signs),
+    (owners, legacy_hosts, signs): (&KeyOwners, &LegacyHosts, &Signs),
 ) -> Verifier {
     let TrustSettings {
         host_keys_file: _,
@@ -411,7 +381,10 @@ fn verifier(
         accept_paths: accept_paths.iter().cloned().collect(),
         clock_tolerance: *clock_tolerance,
     };
-    Verifier::with(secret.clone(), policy, owners)
+    let name = LegacySettings::accept_legacy_agents.name;
+    let option = configuration.options.iter().find(|it| it.spec.name == name);
+    let accept = option.and_then(|it| it.value.expose().parse().ok());
+    Verifier::with(secret.clone(), policy, owners).accepting_legacy(accept, legacy_hosts)
 }
 
 fn limits(settings: &CollectorSettings) -> Limits {

@@ -8,7 +8,7 @@ use super::signs::Signs;
 use crate::clock;
 use crate::log::{Chain, now_and_then};
 use crate::metrics::metrics;
-use crate::model::{Received, Shared, Standing};
+use crate::model::{Proof, Received, Shared, Standing};
 use crate::program::Stop;
 use crate::receiver::intake::{DROPPED, Outlet, Work};
 use crate::receiver::newest::newest_of;
@@ -251,6 +251,7 @@ fn tell(
     COMMIT_AGE.restart(&[], now);
     stored(health, now);
     heard(messages, health, now);
+    warn_of_legacy_agent(messages, now);
     tell_report(report, messages, health, now);
     tracing::debug!(size = messages.len(), ?lag, ?report, "batch stored");
 }
@@ -266,6 +267,20 @@ fn heard(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
             let arrived_at = message.arrived_at.unwrap_or(wall);
             observers.heard(&identity.observer, observed, arrived_at, now);
         }
+    }
+}
+
+fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
+    let legacy = messages
+        .iter()
+        .find(|it| it.evidence.proof == Proof::LEGACY);
+    if let Some(identity) = legacy.and_then(|message| message.identity.as_ref())
+        && now_and_then("legacy_agent", "", now).is_some()
+    {
+        tracing::warn!(
+            host = identity.observer,
+            "stored readings of a 3bc7489 agent as unfit for fencing ([collector] accept_legacy_agents); upgrade the agent"
+        );
     }
 }
 

@@ -9,7 +9,7 @@ use crate::clock;
 use crate::metrics::metrics;
 use crate::status;
 use crate::storage::Database;
-use crate::wire::KeyOwners;
+use crate::wire::{KeyOwners, LegacyHosts};
 
 metrics! {
     /// What is looked up.
@@ -66,24 +66,58 @@ pub(super) async fn fleet(database: Arc<Database>) {
     }
 }
 
-/// Learns which hosts have keys of their own: those of which the database knows that they once proved themselves by one,
-/// also to another collector. Looks once before it returns.
-pub(super) async fn key_owners(database: Arc<Database>, owners: KeyOwners) {
-    load(&database, &owners).await;
+/// Tracks which hosts have their own keys and which still run a legacy agent, including what other
+/// collectors have seen. Polls once before it returns.
+pub(super) async fn authentication(database: Arc<Database>) -> (KeyOwners, LegacyHosts) {
+    let mut poller = AuthenticationPoller::default();
+    let shared = (poller.owners.clone(), poller.legacy_hosts.clone());
+    poller.poll(&database).await;
     tokio::spawn(async move {
         loop {
-            let pause = match owners.are_loaded() {
+            let pause = match poller.owners.are_loaded() {
                 true => KEYS_EVERY,
                 false => KEYS_EVERY_AT_FIRST,
             };
             tokio::time::sleep(pause).await;
-            load(&database, &owners).await;
+            poller.poll(&database).await;
         }
     });
+    shared
 }
 
-async fn load(database: &Database, owners: &KeyOwners) {
-    if let Ok(uses) = database.host_key_uses().await {
-        owners.load(uses.iter().map(|one| one.host.as_str()));
+#[derive(Default)]
+struct AuthenticationPoller {
+    owners: KeyOwners,
+    legacy_hosts: LegacyHosts,
+    /// The number of legacy hosts at the previous poll.
+    legacy_count: usize,
+}
+
+impl AuthenticationPoller {
+    async fn poll(&mut self, database: &Database) {
+        let Ok(legacy) = database.legacy_hosts().await else {
+            return;
+        };
+        // Before the key owners, because loading those releases the consumers.
+        self.legacy_hosts.load(&legacy);
+        if std::mem::replace(&mut self.legacy_count, legacy.len()) != legacy.len() {
+            log_legacy_hosts(&legacy);
+        }
+        if let Ok(uses) = database.host_key_uses().await {
+            self.owners.load(uses.iter().map(|one| one.host.as_str()));
+        }
     }
+}
+
+fn log_legacy_hosts(hosts: &[String]) {
+    const NAMED: usize = 10;
+    if hosts.is_empty() {
+        return tracing::info!("all agents of release 3bc7489 have been upgraded");
+    }
+    tracing::warn!(
+        count = hosts.len(),
+        hosts = hosts.get(..NAMED).unwrap_or(hosts).join(", "),
+        "agents of release 3bc7489 need upgrading: until then their readings are unfit for fencing, \
+         and are accepted unless [collector] accept_legacy_agents is false"
+    );
 }

@@ -89,6 +89,12 @@ pub enum Proof {
     HostKey(u32),
 }
 
+impl Proof {
+    /// Marks a reading of a 3bc7489 agent, which is unfit for fencing. Match it before `HostKey`: the
+    /// released enum cannot gain a variant, so it uses key number 0, which is never issued.
+    pub(crate) const LEGACY: Proof = Proof::HostKey(0);
+}
+
 /// Whether a message speaks of now. What doesn't is history, and moves no state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -11,6 +11,7 @@
 pub mod envelope;
 mod json;
 pub mod keys;
+mod legacy;
 mod message;
 pub mod msgpack;
 pub mod nova;
@@ -21,6 +22,7 @@ mod refusal;
 pub mod signature;
 mod verifier;
 
+pub(crate) use self::legacy::LegacyHosts;
 pub use self::origin::Via;
 pub use self::verifier::{KeyOwners, Policy, Verifier};
 pub use message::{

@@ -9,9 +9,9 @@ use hmac::Mac;
 use rmp::encode::{self, ByteBuf};
 
 use super::keys::{HostKey, SHARED, read_number};
-use super::msgpack;
 use super::signature::HmacSha256;
 use super::signature::{self, from_hex};
+use super::{legacy, msgpack};
 use crate::model::Value;
 
 /// The key that holds the proof.
@@ -53,14 +53,28 @@ impl Claimed {
         // This comparison takes the same time wherever the two differ.
         summed(message, key.mac()).verify_slice(&self.sum).is_ok()
     }
+
+    /// Like [`Claimed::is_by`], for the MAC format of release 3bc7489.
+    pub(super) fn is_legacy_by<K: AsRef<str>>(
+        &self,
+        key: &HostKey,
+        message: &[(K, Value)],
+    ) -> bool {
+        let mac = legacy::digest(covered(message), key.mac());
+        mac.verify_slice(&self.sum).is_ok()
+    }
+}
+
+fn covered<K: AsRef<str>>(message: &[(K, Value)]) -> Vec<(&str, &Value)> {
+    let entries = message.iter().map(|(key, value)| (key.as_ref(), value));
+    let mut covered: Vec<(&str, &Value)> = entries.collect();
+    covered.retain(|(key, _)| *key != KEY && *key != signature::KEY);
+    covered
 }
 
 fn summed<K: AsRef<str>>(message: &[(K, Value)], mut mac: HmacSha256) -> HmacSha256 {
     let mut encoded = ByteBuf::with_capacity(USUAL_BYTES);
-    let entries = message.iter().map(|(key, value)| (key.as_ref(), value));
-    let mut covered: Vec<(&str, &Value)> = entries.collect();
-    covered.retain(|(key, _)| *key != KEY && *key != signature::KEY);
-    write_map(&mut encoded, covered);
+    write_map(&mut encoded, covered(message));
     mac.update(encoded.as_slice());
     mac
 }
@@ -122,7 +136,13 @@ mod tests {
             (signature::KEY, "not covered".into()),
         ];
         assert_eq!(proof(&message), CONTRACT);
+        let legacy = Claimed::read(LEGACY_CONTRACT).unwrap();
+        assert!(legacy.is_legacy_by(&key(), &message));
+        assert!(!legacy.is_legacy_by(&key(), &message[1..]));
     }
+    /// The value that this test had in release 3bc7489.
+    const LEGACY_CONTRACT: &str =
+        "7:ae8dc2d8773250f854a42d5acedf9eca9d2ee2e1481efe110798642037145a14";
     const CONTRACT: &str = "7:24de19632f743756e937a36980d6f2e5ff587a7419e8f8f5aea7b0094c52664e";
 
     #[test]

@@ -71,7 +71,8 @@ refusals! {
     /// A proof that its observer's key doesn't yield for this message.
     BadProof, "bad_proof", "the message's proof is wrong";
     /// An observer and no proof of it.
-    NoProof, "no_proof", "the message names an observer and has no proof of it";
+    NoProof, "no_proof",
+        "the message has no current MAC (ha_proof): upgrade the 3bc7489 agent that sent it, or set [collector] accept_legacy_agents = true";
     /// A proof that every host of the fleet can make, where the observer has a key of its own, or may have one: a collector
     /// with keys that has not read yet who has takes no other proofs.
     SharedProof, "shared_proof",

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 
 use super::keys::{self, HostKey, KeyRing};
+use super::legacy::LegacyHosts;
 use super::origin::{self, Via};
 use super::proof::{self, Claimed};
 use super::{Refusal, entry, signature};
@@ -44,6 +45,8 @@ pub struct Verifier {
     policy: Arc<Policy>,
     ready: Arc<RwLock<HashMap<String, HostKey>>>,
     owners: KeyOwners,
+    accept_legacy: Option<bool>,
+    legacy_hosts: LegacyHosts,
 }
 
 impl Verifier {
@@ -59,6 +62,17 @@ impl Verifier {
             policy: Arc::new(policy),
             ready: Arc::default(),
             owners: owners.clone(),
+            accept_legacy: None,
+            legacy_hosts: LegacyHosts::default(),
+        }
+    }
+
+    /// Accepts agents of release 3bc7489 on all hosts, on none, or by default on `hosts`.
+    pub(crate) fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
+        Verifier {
+            accept_legacy: accept,
+            legacy_hosts: hosts.clone(),
+            ..self
         }
     }
 
@@ -72,14 +86,44 @@ impl Verifier {
         };
         let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
         let text = entry(message, proof::KEY).and_then(Value::as_str);
-        let text = text.filter(|text| !text.is_empty());
-        let claimed = Claimed::read(text.ok_or(Refusal::NoProof)?).ok_or(Refusal::BadProof)?;
-        self.check_claim(observer, &claimed, message)?;
-        match claimed.number {
-            keys::SHARED if self.has_own_key(observer) => Err(Refusal::SharedProof),
-            keys::SHARED => Ok(Proof::SharedSecret),
-            number => Ok(Proof::HostKey(number)),
+        let Some(text) = text.filter(|text| !text.is_empty()) else {
+            return match self.has_own_key(observer) {
+                true => Err(Refusal::NoProof),
+                false => self.admit_legacy(observer),
+            };
+        };
+        let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
+        match self.check_claim(observer, &claimed, message) {
+            Err(Refusal::BadProof) => return self.check_legacy_claim(observer, &claimed, message),
+            result => result?,
         }
+        let proof = match claimed.number {
+            keys::SHARED if self.has_own_key(observer) => return Err(Refusal::SharedProof),
+            keys::SHARED => Proof::SharedSecret,
+            number => Proof::HostKey(number),
+        };
+        self.legacy_hosts.remove(observer);
+        Ok(proof)
+    }
+
+    fn check_legacy_claim<K: AsRef<str>>(
+        &self,
+        observer: &str,
+        claimed: &Claimed,
+        message: &[(K, Value)],
+    ) -> Result<Proof, Refusal> {
+        let key = self.policy.keys.find(observer, claimed.number);
+        if !key.is_some_and(|key| claimed.is_legacy_by(&key, message)) {
+            return Err(Refusal::BadProof);
+        }
+        self.owners.add([observer]);
+        self.admit_legacy(observer)
+    }
+
+    fn admit_legacy(&self, observer: &str) -> Result<Proof, Refusal> {
+        let is_listed = || self.legacy_hosts.contains(observer);
+        let is_accepted = self.accept_legacy.unwrap_or_else(is_listed);
+        is_accepted.then_some(Proof::LEGACY).ok_or(Refusal::NoProof)
     }
 
     fn check_claim<K: AsRef<str>>(
@@ -263,6 +307,54 @@ mod tests {
             assert!(!verifier.owners.have(host));
         }
         assert!(verifier.ready.read().is_empty());
+    }
+
+    /// A message as release 3bc7489 sends it, with or without host key 1.
+    fn legacy(host: &str, key: Option<[u8; 32]>) -> Vec<(&'static str, Value)> {
+        let observer = Value::from(host);
+        let proof = key.map_or(String::new(), |key| {
+            let mac = HostKey::new(host, 1, key).mac();
+            let mac = crate::wire::legacy::digest(vec![("ha_observer", &observer)], mac);
+            let sum = hmac::Mac::finalize(mac).into_bytes();
+            format!("1:{}", base16ct::lower::encode_string(&sum))
+        });
+        let mut message = vec![("ha_observer", observer), (proof::KEY, proof.into())];
+        let signature = signature::sign(&message, &Secret::new("s"));
+        message.push((signature::KEY, signature.into()));
+        message
+    }
+
+    #[test]
+    fn the_option_overrides_the_list_of_legacy_hosts() {
+        let hosts = LegacyHosts::default();
+        hosts.load(&["listed".to_owned()]);
+        let (accepted, refused) = (Ok(Proof::LEGACY), Err(Refusal::NoProof));
+        for (option, expected) in [
+            (None, [accepted, refused]),
+            (Some(true), [accepted, accepted]),
+            (Some(false), [refused, refused]),
+        ] {
+            let verifier = Verifier::new(Secret::new("s")).accepting_legacy(option, &hosts);
+            let found = ["listed", "other"].map(|host| verifier.check(&legacy(host, None)));
+            assert_eq!(found, expected, "{option:?}");
+        }
+    }
+
+    #[test]
+    fn a_legacy_host_needs_its_key_and_is_accepted_until_it_authenticates() {
+        let (hosts, listed) = (LegacyHosts::default(), ["a".to_owned()]);
+        hosts.load(&listed);
+        let verifier = verifier(&format!("key a 1 {}", hex(1))).accepting_legacy(None, &hosts);
+        verifier.owners.load(["a"]);
+        let check = |key| verifier.check(&legacy("a", key));
+        assert_eq!(check(None), Err(Refusal::NoProof));
+        assert_eq!(check(Some([2; 32])), Err(Refusal::BadProof));
+        assert_eq!(check(Some([1; 32])), Ok(Proof::LEGACY));
+
+        assert!(verifier.check(&proved("a", 1, [1; 32])).is_ok());
+        // The database has not recorded the authentication yet.
+        hosts.load(&listed);
+        assert_eq!(check(Some([1; 32])), Err(Refusal::NoProof));
     }
 
     #[test]

@@ -401,6 +401,8 @@ impl Transaction {
     async fn put_key_uses(&mut self, sorted: &Sorted<'_>) -> Result<(), StoreError> {
         let used = sorted.new.iter().filter_map(|row| {
             let number = match row.received.evidence.proof {
+                // A row here would mark the host as upgraded.
+                Proof::LEGACY => return None,
                 Proof::SharedSecret => 0,
                 Proof::HostKey(number) => number,
             };
@@ -505,6 +507,7 @@ fn state_row(
     }: &KnownState,
 ) -> Vec<SqlColumn> {
     let quality = match row.received.evidence.proof {
+        Proof::LEGACY => "legacy",
         Proof::SharedSecret => "shared_secret",
         Proof::HostKey(_) => "host_key",
     };

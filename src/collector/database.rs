@@ -1,0 +1,88 @@
+//! Opens the collector's database and migrates its schema, in the background if the server is down.
+
+use std::time::Duration;
+
+use crate::clock;
+use crate::config::{Connection, Settings};
+use crate::log::{Chain, now_and_then};
+use crate::model::Secret;
+use crate::program::{DaemonError, files};
+use crate::storage::{Database, StoreError, StoreErrorKind};
+
+/// The pause between migration attempts after a transient error.
+const RETRY_TRANSIENT: Duration = Duration::from_secs(1);
+/// The pause after an error that an operator has to fix, such as a missing privilege.
+const RETRY_PERMANENT: Duration = Duration::from_secs(10);
+
+/// Opens the database. An SQLite file is created if missing. On a server the first `dbsync` is left
+/// to the operator, because the database may belong to a running Ceilometer.
+pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
+    files::make_state_path(settings);
+    let connection = &settings.database.connection;
+    let failed = |error| DaemonError::failed("opening the database", error);
+    let migrated = match Connection::parse(connection.expose()) {
+        Ok(Connection::Sqlite(_)) => {
+            let failed = |error| DaemonError::failed("preparing the database", error);
+            Ok(Database::dbsync(connection).await.map_err(failed)?)
+        }
+        _ => Database::upgrade(connection).await,
+    };
+    let error = match migrated {
+        Ok(actions) => {
+            log_actions(&actions);
+            let (database, outage) = Database::open_or_wait(connection).await.map_err(failed)?;
+            outage.inspect(log_outage);
+            return Ok(database);
+        }
+        Err(error) => error,
+    };
+    let database = match error.kind() {
+        StoreErrorKind::Passing => {
+            log_outage(&error);
+            Database::new(connection, true).map_err(failed)?
+        }
+        // A failed additive migration leaves the schema usable and must not stop monitoring.
+        StoreErrorKind::Lasting => Database::open(connection)
+            .await
+            .map_err(|_| failed(error))?,
+    };
+    tokio::spawn(retry_migration(connection.clone()));
+    Ok(database)
+}
+
+async fn retry_migration(connection: Secret) {
+    let mut pause = RETRY_TRANSIENT;
+    loop {
+        tokio::time::sleep(pause).await;
+        let error = match Database::upgrade(&connection).await {
+            Ok(actions) => return log_actions(&actions),
+            Err(error) => error,
+        };
+        log_failure(&error);
+        pause = match error.kind() {
+            StoreErrorKind::Passing => RETRY_TRANSIENT,
+            StoreErrorKind::Lasting => RETRY_PERMANENT,
+        };
+    }
+}
+
+fn log_actions(actions: &[String]) {
+    for action in actions {
+        tracing::info!("dbsync: {action}");
+    }
+}
+
+fn log_outage(error: &StoreError) {
+    let why = Chain(error);
+    tracing::warn!("the database is unavailable: {why}; buffering readings and retrying");
+}
+
+fn log_failure(error: &StoreError) {
+    if let Some(kept_back) = now_and_then("migration_failed", "", clock::now()) {
+        let why = Chain(error);
+        tracing::warn!(
+            kept_back,
+            "failed to check or migrate the database schema: {why}; retrying"
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! Decides which agents of release 3bc7489 are still accepted, and verifies their MAC format.
+//!
+//! Those agents send an empty `ha_proof` unless they have a host key. With one, the MAC covers a
+//! different encoding of the message than it does today.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use hmac::Mac;
+use parking_lot::RwLock;
+
+use super::signature::HmacSha256;
+use crate::model::Value;
+
+/// The hosts of a migrated 3bc7489 database that have not authenticated yet. Clones share the set.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LegacyHosts(Arc<RwLock<Option<BTreeSet<String>>>>);
+
+impl LegacyHosts {
+    /// Takes the list from the database. After the first call the set only shrinks, because the
+    /// database learns of an authentication later than the verifier does.
+    pub(crate) fn load(&self, hosts: &[String]) {
+        let mut current = self.0.write();
+        let is_left = |host: &&String| current.as_ref().is_none_or(|set| set.contains(*host));
+        *current = Some(hosts.iter().filter(is_left).cloned().collect());
+    }
+
+    pub(super) fn contains(&self, host: &str) -> bool {
+        self.0.read().as_ref().is_some_and(|set| set.contains(host))
+    }
+
+    /// Called for every authenticated message, so it takes the write lock only when needed.
+    pub(super) fn remove(&self, host: &str) {
+        if self.contains(host)
+            && let Some(set) = &mut *self.0.write()
+        {
+            set.remove(host);
+        }
+    }
+}
+
+/// Feeds the entries of a message to a MAC as release 3bc7489 did.
+pub(super) fn digest(entries: Vec<(&str, &Value)>, mut mac: HmacSha256) -> HmacSha256 {
+    mac.update(b"ceilometer-ha proof 1\0");
+    write_map(&mut mac, entries);
+    mac
+}
+
+fn write_map(mac: &mut HmacSha256, mut entries: Vec<(&str, &Value)>) {
+    entries.sort_unstable_by_key(|(key, _)| *key);
+    write_header(mac, b"m", entries.len());
+    for (key, value) in entries {
+        write_text(mac, b"", key);
+        write_value(mac, value);
+    }
+}
+
+fn write_value(mac: &mut HmacSha256, value: &Value) {
+    match value {
+        Value::Null => mac.update(b"n"),
+        Value::Bool(false) => mac.update(b"f"),
+        Value::Bool(true) => mac.update(b"t"),
+        Value::Int(number) => write_text(mac, b"i", &number.to_string()),
+        Value::Float(number) => {
+            let number = if number.is_nan() { f64::NAN } else { *number };
+            mac.update(b"d");
+            mac.update(&number.to_be_bytes());
+        }
+        Value::Text(text) => write_text(mac, b"s", text),
+        Value::List(items) => {
+            write_header(mac, b"l", items.len());
+            items.iter().for_each(|item| write_value(mac, item));
+        }
+        Value::Map(entries) => {
+            let entries = entries.iter().map(|(key, value)| (key.as_str(), value));
+            write_map(mac, entries.collect());
+        }
+    }
+}
+
+fn write_text(mac: &mut HmacSha256, tag: &[u8], text: &str) {
+    write_header(mac, tag, text.len());
+    mac.update(text.as_bytes());
+}
+
+fn write_header(mac: &mut HmacSha256, tag: &[u8], length: usize) {
+    mac.update(tag);
+    mac.update(&(length as u64).to_be_bytes());
+}
