@@ -21,3 +21,4 @@ mod libvirt;
 mod network;
 mod operator;
 mod storage;
+mod upgrade;

@@ -1,0 +1,126 @@
+//! A collector's handling of outdated databases and of messages in the format of release 3bc7489.
+
+use ceilometer_ha::model::{Reading, Secret};
+use ceilometer_ha::wire::{self, Signing, msgpack, proof, signature};
+use nix::sys::signal::Signal;
+
+use super::{connection, restore, wait_for_rows};
+use crate::support::site::{SECRET, Site, reading, signed};
+use crate::support::store::{Scratch, on_each_engine};
+use crate::support::wait_for;
+
+/// The dumps' epochs are dates, which may be ahead of this machine's clock.
+const ANY_CLOCK: &str = "clock_tolerance = 0";
+
+/// A reading that is newer than those in the dumps.
+fn newer(host: &str, seq: u64) -> Reading {
+    let mut reading = reading(host, seq);
+    reading.identity.epoch = 1_900_000_000_000;
+    reading
+}
+
+/// A datagram with a signature and an empty `ha_proof`.
+fn legacy(host: &str, seq: u64) -> Vec<u8> {
+    let secret = Secret::new(SECRET);
+    let signing = Signing::new("openstack", secret.clone());
+    let mut message = wire::signed(&newer(host, seq), "udp://test", &signing);
+    message.retain(|(key, _)| ![proof::KEY, signature::KEY].contains(key));
+    message.push((proof::KEY, "".into()));
+    message.push((signature::KEY, signature::sign(&message, &secret).into()));
+    let mut bytes = rmp::encode::ByteBuf::new();
+    msgpack::write_map(&mut bytes, &message);
+    bytes.into_vec()
+}
+
+#[track_caller]
+fn wait_for_state(scratch: &Scratch, host: &str, expected: &str) {
+    let query = format!(
+        "SELECT seq, quality, fit_for_fencing FROM ha_present WHERE meter = 'storage_connectivity' AND host = '{host}'"
+    );
+    wait_for_rows(scratch, &query, &[expected]);
+}
+
+#[track_caller]
+fn assert_refused(site: &Site, datagram: &[u8]) {
+    let before = site.messages("no_proof");
+    site.send(datagram);
+    wait_for("a refusal", || {
+        (site.messages("no_proof") > before).then_some(())
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
+    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
+    let collector = site.collector_with(&lines);
+    assert_refused(&site, &legacy("node-1", 1));
+    collector.wait_for_log("set [collector] accept_legacy_agents = true");
+
+    site.collector_config(&format!("accept_legacy_agents = true\n{lines}"));
+    collector.signal(Signal::SIGHUP);
+    wait_for("the reload", || {
+        site.send(&legacy("node-1", 2));
+        (site.readings("stored") > 0).then_some(())
+    });
+    wait_for_state(&scratch, "node-1", "2|legacy|0");
+    collector.wait_for_log("unfit for fencing");
+}
+
+on_each_engine! {
+    async fn a_migrated_host_is_accepted_until_it_first_authenticates(scratch: Scratch) {
+        let (site, mut scratch) = (Site::new(), scratch);
+        restore(&mut scratch, "3bc7489").await;
+        let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
+        let collector = site.collector_with(&lines);
+        collector.wait_for_log("node-1, node-2");
+        assert_refused(&site, &legacy("node-3", 1));
+        for host in ["node-1", "node-2"] {
+            site.send(&legacy(host, 1));
+            wait_for_state(&scratch, host, "1|legacy|0");
+        }
+        site.send(&signed(&newer("node-1", 2)));
+        wait_for_state(&scratch, "node-1", "2|shared_secret|1");
+        assert_refused(&site, &legacy("node-1", 3));
+
+        assert!(collector.terminate().success());
+        let _collector = site.collector_with(&lines);
+        assert_refused(&site, &legacy("node-1", 4));
+        site.send(&legacy("node-2", 2));
+        wait_for_state(&scratch, "node-2", "2|legacy|0");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_skipped_migration_is_retried_on_mariadb() {
+    let (site, mut scratch) = (Site::new(), Scratch::mariadb());
+    let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
+
+    restore(&mut scratch, "3bc7489").await;
+    scratch.server().stop();
+    let collector = site.collector_with(&lines);
+    site.send(&signed(&newer("node-1", 1)));
+    scratch.server().start_again();
+    collector.wait_for_log("migrated the database of release 3bc7489");
+    wait_for_state(&scratch, "node-1", "1|shared_secret|1");
+    assert!(collector.terminate().success());
+
+    // An additive migration that lacks a privilege does not keep readings from being stored.
+    restore(&mut scratch, "f54a2a6").await;
+    scratch
+        .server()
+        .sql("REVOKE CREATE VIEW ON ceilometer.* FROM ceilometer@localhost");
+    let collector = site.collector_with(&lines);
+    site.send(&signed(&newer("node-3", 1)));
+    wait_for_rows(
+        &scratch,
+        "SELECT seq FROM ha_present WHERE host = 'node-3'",
+        &["1"],
+    );
+    collector.wait_for_log("CREATE VIEW command denied");
+    scratch
+        .server()
+        .sql("GRANT ALL ON ceilometer.* TO ceilometer@localhost");
+    collector.wait_for_log("applied migration 1");
+    wait_for_state(&scratch, "node-3", "1|shared_secret|1");
+}

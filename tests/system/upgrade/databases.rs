@@ -1,0 +1,339 @@
+//! Migration of the databases of released commits.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ceilometer_ha::clock;
+use ceilometer_ha::log::Chain;
+use ceilometer_ha::model::{Received, UtcTime};
+use ceilometer_ha::storage::{Database, StoreError};
+
+use super::{RELEASES, fixture, restore};
+use crate::support::store::{Scratch, on_each_engine, reading, reading_of};
+
+/// Rows for tables and columns that the recorded runs left empty.
+const MORE_ROWS: &str = "INSERT INTO ha_host_key VALUES ('node-9', 3, 10, 20);
+    INSERT INTO ha_seen_message VALUES ('m-1', 30);
+    INSERT INTO ha_seen VALUES ('node-9', 5, X'01010A', 40, 7);
+    INSERT INTO ha_quarantine VALUES (17, 50, 'd', 'volume_missing', '', 'node-9', 'm', 'r', 'm-2', '{}');
+    UPDATE ha_observer SET rival_epoch = 60, rival_at = 70";
+
+/// Columns, indexes, views and recorded versions.
+async fn schema(scratch: &Scratch) -> Vec<String> {
+    let catalog = if scratch.is_sqlite() {
+        "SELECT t.name, t.wr, c.* FROM pragma_table_list AS t JOIN pragma_table_info(t.name) AS c ORDER BY 1, 3;
+         SELECT name, sql FROM sqlite_master WHERE name <> 'ha_schema' ORDER BY name"
+    } else {
+        "SELECT table_name, ordinal_position, column_name, column_type, is_nullable, column_default, collation_name, extra
+         FROM information_schema.columns WHERE table_schema = DATABASE() ORDER BY 1, 2;
+         SELECT table_name, index_name, seq_in_index, column_name, non_unique
+         FROM information_schema.statistics WHERE table_schema = DATABASE() ORDER BY 1, 2, 3;
+         SELECT table_name, engine, table_collation
+         FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY 1;
+         SELECT view_definition, security_type
+         FROM information_schema.views WHERE table_schema = DATABASE() ORDER BY table_name"
+    };
+    let versions = "SELECT version, what FROM ha_schema WHERE version > 0 ORDER BY 1;
+         SELECT version, what FROM ha_migration ORDER BY 1";
+    scratch.look(&format!("{catalog}; {versions}")).await
+}
+
+async fn fresh_schema(scratch: &Scratch) -> Vec<String> {
+    Database::dbsync(&scratch.url).await.unwrap();
+    schema(scratch).await
+}
+
+#[track_caller]
+fn assert_same_lines(found: &[String], expected: &[String], context: &str) {
+    for (found, expected) in found.iter().zip(expected) {
+        assert_eq!(found, expected, "{context}");
+    }
+    assert_eq!(found.len(), expected.len(), "{context}");
+}
+
+/// Every cell of a database, with the query that must find it after the migration.
+struct Content {
+    query: String,
+    rows: Vec<String>,
+}
+
+impl Content {
+    async fn read(scratch: &Scratch) -> Self {
+        let tables = if scratch.is_sqlite() {
+            "SELECT m.name, group_concat('`' || c.name || '`') FROM sqlite_master AS m
+             JOIN pragma_table_info(m.name) AS c WHERE m.type = 'table' GROUP BY 1"
+        } else {
+            "SELECT table_name, group_concat('`', column_name, '`' ORDER BY ordinal_position)
+             FROM information_schema.columns
+             WHERE table_schema = DATABASE() AND table_name NOT IN ('ha_present', 'ha_clock') GROUP BY 1"
+        };
+        let tables = scratch.look(tables).await;
+        let tables = tables.iter().map(|row| row.split_once('|').unwrap());
+        let queries: Vec<String> = tables
+            .filter(|(table, _)| *table != "ha_schema")
+            .map(|(table, columns)| format!("SELECT '{table}', {columns} FROM {table}"))
+            .collect();
+        let query = queries
+            .join(";")
+            .replace("`runs`", "hex(runs)")
+            .replace("`began_observed_at`,", "");
+        let mut rows = scratch.look(&query).await;
+        rows.sort();
+        assert!(rows.len() > 100, "the dump is populated");
+        let query = query.replace("began_received_at", "began_at").replace(
+            "`completed_at` FROM ha_round",
+            "received_at FROM ha_instance_round",
+        );
+        Content { query, rows }
+    }
+
+    async fn assert_kept(&self, scratch: &Scratch, context: &str) {
+        let mut rows = scratch.look(&self.query).await;
+        rows.sort();
+        assert_same_lines(&rows, &self.rows, context);
+    }
+}
+
+/// Runs a query with the database's clock stopped just after the last reading.
+async fn at_last_reading(scratch: &Scratch, query: &str) -> Vec<String> {
+    let last = scratch.look("SELECT max(received_at) FROM ha_path").await;
+    let seconds = last[0].parse::<i64>().unwrap() / 1_000_000 + 1;
+    let query = if scratch.is_sqlite() {
+        format!(
+            "BEGIN; DROP VIEW IF EXISTS ha_clock; CREATE VIEW ha_clock AS SELECT {seconds}000000 AS now; {}; ROLLBACK",
+            query.replace("'now'", &format!("{seconds}, 'unixepoch'"))
+        )
+    } else {
+        format!("SET timestamp = {seconds}; {query}")
+    };
+    scratch.look(&query).await
+}
+
+/// The answer to one of the queries that a release documented.
+async fn answer(scratch: &Scratch, release: &str, name: &str) -> Vec<String> {
+    let file = if scratch.is_sqlite() {
+        "queries.sql"
+    } else {
+        "queries-mysql.sql"
+    };
+    let queries = fixture(release, file);
+    let (_, query) = queries.split_once(&format!("-- name: {name}\n")).unwrap();
+    let rows = at_last_reading(scratch, query.split_once(";\n").unwrap().0).await;
+    assert!(!rows.is_empty(), "{release}: {name}");
+    rows
+}
+
+async fn answers(scratch: &Scratch, release: &str) -> Vec<String> {
+    let mut rows = Vec::new();
+    let queries = fixture(release, "queries.sql");
+    for name in queries
+        .lines()
+        .filter_map(|line| line.strip_prefix("-- name: "))
+    {
+        rows.extend(answer(scratch, release, name).await);
+    }
+    rows
+}
+
+async fn assert_up_to_date(scratch: &Scratch) {
+    let done = Database::dbsync(&scratch.url).await.unwrap();
+    assert!(done[0].starts_with("nothing to do"), "{done:?}");
+}
+
+/// Lets the server stop `dbsync` after 1, 2, 3, … statements until it finishes. With `isolated`, each
+/// interruption starts from the dump and is resumed to the end; otherwise they accumulate.
+pub(super) async fn interrupt_migration(release: &str, isolated: bool) {
+    let mut scratch = Scratch::mariadb();
+    let fresh = fresh_schema(&scratch).await;
+    restore(&mut scratch, release).await;
+    let content = Content::read(&scratch).await;
+    let allow = |scratch: &mut Scratch, statements: u32| {
+        scratch.server().sql(&format!(
+            "ALTER USER ceilometer@localhost WITH MAX_QUERIES_PER_HOUR {statements}; FLUSH USER_RESOURCES"
+        ));
+    };
+    for statements in 1..500 {
+        let context = format!("{release}, stopped after {statements} statements");
+        allow(&mut scratch, statements);
+        let result = Database::dbsync(&scratch.url).await;
+        if isolated || result.is_ok() {
+            allow(&mut scratch, 0);
+            Database::dbsync(&scratch.url).await.expect(&context);
+            assert_same_lines(&schema(&scratch).await, &fresh, &context);
+            content.assert_kept(&scratch, &context).await;
+        }
+        let Err(error) = result else {
+            return assert!(statements > 10, "the limit had no effect");
+        };
+        let error = Chain(&error).to_string();
+        assert!(error.contains("has exceeded"), "{context}: {error}");
+        if isolated {
+            restore(&mut scratch, release).await;
+        }
+    }
+    panic!("dbsync never finished");
+}
+
+on_each_engine! {
+    async fn a_migrated_release_equals_a_fresh_database_and_keeps_rows_and_answers(scratch: Scratch) {
+        let mut scratch = scratch;
+        let fresh = fresh_schema(&scratch).await;
+        for release in RELEASES {
+            restore(&mut scratch, release).await;
+            scratch.run(MORE_ROWS).await;
+            let content = Content::read(&scratch).await;
+            let before = answers(&scratch, release).await;
+
+            Database::dbsync(&scratch.url).await.unwrap();
+            assert_same_lines(&schema(&scratch).await, &fresh, release);
+            content.assert_kept(&scratch, release).await;
+            assert_same_lines(&answers(&scratch, release).await, &before, release);
+            assert_up_to_date(&scratch).await;
+            let version = scratch.look("SELECT max(version) FROM ha_schema").await;
+            assert_eq!(version, ["1"], "f54a2a6 refuses any other version");
+
+            let is_legacy = release == "3bc7489";
+            let fit = u8::from(!is_legacy);
+            let present = "SELECT host, cluster, verdict, place, fit_for_fencing FROM ha_present
+                 WHERE meter IN ('storage_connectivity', 'instance.state') ORDER BY meter, host";
+            let expected = ["node-1|rack-a|known|there", "node-1|rack-a|up|NULL", "node-2|NULL|down|NULL"];
+            let expected = expected.map(|row| format!("{row}|{fit}"));
+            assert_eq!(at_last_reading(&scratch, present).await, expected, "{release}");
+            let validity = "SELECT believed_for FROM ha_state UNION SELECT believed_for FROM ha_observer";
+            assert_eq!(scratch.look(validity).await, ["3000000"], "{release}");
+
+            let db = Database::open(&scratch.url).await.unwrap();
+            assert_eq!(db.is_taken_over().await.unwrap(), is_legacy, "3bc7489 expired no history");
+            let states = db.fleet().await.unwrap().states;
+            let epoch = states.iter().find(|state| state.observer == "node-2").unwrap().epoch;
+            let report = db.store(&[1, 1000].map(|seq| reading_of("node-2", epoch, seq))).await.unwrap();
+            assert_eq!((report.duplicates, report.moved), (1, 1), "{release}");
+            db.close().await;
+        }
+    }
+
+    async fn colliding_version_numbers_are_told_apart(scratch: Scratch) {
+        let mut scratch = scratch;
+        let fresh = fresh_schema(&scratch).await;
+        let to_2 = "DELETE FROM ha_schema WHERE version = 3; DROP TABLE ha_host_key;
+             ALTER TABLE ha_seen DROP COLUMN retired_seq";
+        let to_1 = format!(
+            "{to_2}; DELETE FROM ha_schema WHERE version = 2;
+             DROP TABLE ha_observer; DROP TABLE ha_round; DROP TABLE ha_quarantine;
+             ALTER TABLE ha_seen DROP COLUMN seen_at; ALTER TABLE ha_state DROP COLUMN confirmed_at"
+        );
+        for downgrade in [to_2, &to_1] {
+            restore(&mut scratch, "3bc7489").await;
+            scratch.run(downgrade).await;
+            let content = Content::read(&scratch).await;
+            let error = Database::open(&scratch.url).await.unwrap_err();
+            assert!(matches!(error, StoreError::OlderSchema { .. }), "{error}");
+            Database::dbsync(&scratch.url).await.unwrap();
+            assert_same_lines(&schema(&scratch).await, &fresh, downgrade);
+            content.assert_kept(&scratch, downgrade).await;
+        }
+
+        // What 3bc7489's dbsync adds to a migrated database.
+        let stray = "INSERT INTO ha_schema VALUES (3, 'keys that hosts prove themselves by, and retired epochs', 0)";
+        let content = Content::read(&scratch).await;
+        scratch.run(stray).await;
+        Database::dbsync(&scratch.url).await.unwrap();
+        assert_same_lines(&schema(&scratch).await, &fresh, stray);
+
+        scratch.run("INSERT INTO ha_schema VALUES (3, 'a later release', 0)").await;
+        let error = Database::dbsync(&scratch.url).await.unwrap_err();
+        assert!(matches!(error, StoreError::NewerSchema { found: 3, .. }), "{error}");
+
+        scratch.run(&format!("DELETE FROM ha_schema; {stray}")).await;
+        let error = Database::dbsync(&scratch.url).await.unwrap_err();
+        assert!(error.to_string().contains("but ha_state is not"), "{error}");
+        content.assert_kept(&scratch, "refused").await;
+    }
+
+    async fn views_are_replaced_without_a_gap_and_never_downgraded(scratch: Scratch) {
+        let mut scratch = scratch;
+        restore(&mut scratch, "f54a2a6").await;
+        let db = Database::open(&scratch.url).await.unwrap();
+        let states = db.states_of("node-2").await.unwrap().len();
+        let is_done = AtomicBool::new(false);
+        let read = async {
+            while !is_done.load(Ordering::Relaxed) {
+                assert_eq!(db.states_of("node-2").await.unwrap().len(), states);
+            }
+        };
+        let migrate = async {
+            for _ in 0..10 {
+                let done = Database::dbsync(&scratch.url).await.unwrap();
+                assert!(done[0].starts_with("applied migration 1"), "{done:?}");
+                scratch.run("DELETE FROM ha_migration; DROP TABLE ha_legacy_host").await;
+            }
+            is_done.store(true, Ordering::Relaxed);
+        };
+        tokio::join!(read, migrate);
+
+        let newer = "INSERT INTO ha_migration VALUES (1000, 'a later release', 0);
+             DROP VIEW ha_present; CREATE VIEW ha_present AS SELECT 'newer' AS origin";
+        scratch.run(newer).await;
+        assert_up_to_date(&scratch).await;
+        assert_eq!(scratch.look("SELECT * FROM ha_present").await, ["newer"]);
+        assert_eq!(scratch.open().await.store(&[reading(1)]).await.unwrap().stored, 1);
+    }
+}
+
+#[tokio::test]
+async fn damaged_metadata_open_rounds_and_operator_views_survive() {
+    let mut scratch = Scratch::sqlite();
+    restore(&mut scratch, "3bc7489").await;
+    let changes = "UPDATE ha_state SET metadata = '{' WHERE observer = 'node-2';
+         UPDATE ha_round SET completed_at = NULL;
+         CREATE VIEW mine AS SELECT count(*) FROM ha_state";
+    scratch.run(changes).await;
+    Database::dbsync(&scratch.url).await.unwrap();
+    assert_eq!(scratch.look("SELECT * FROM mine").await, ["12"]);
+    let round = "SELECT missing, received_at FROM ha_instance_round";
+    assert_eq!(scratch.look(round).await, ["1|1798194856809000"]);
+}
+
+#[tokio::test]
+async fn the_present_query_of_3bc7489_stays_current_while_nothing_changes() {
+    for interval in [1, 9] {
+        let scratch = Scratch::sqlite();
+        let db = scratch.open().await;
+        let start = clock::utc().unix_micros() - 600_000_000;
+        for seq in 1..25_u32 {
+            let at = Some(UtcTime::from_unix_micros(
+                start + i64::from(seq * interval) * 1_000_000,
+            ));
+            let reading = Received {
+                timestamp: at,
+                arrived_at: at,
+                ..reading(seq.into())
+            };
+            db.store(&[reading]).await.unwrap();
+            let rows = answer(&scratch, "3bc7489", "present").await;
+            let age: f64 = rows[0].split('|').nth(3).unwrap().parse().unwrap();
+            assert!(
+                rows[0].ends_with("|up") && age + f64::from(interval) < 15.0,
+                "{rows:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_migration_resumes_on_mariadb() {
+    interrupt_migration("3bc7489", false).await;
+}
+
+/// Percona XtraDB Cluster refuses the statement in its default strict mode.
+#[tokio::test]
+async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
+    let mut scratch = Scratch::mariadb();
+    scratch
+        .server()
+        .sql("SET GLOBAL log_output = 'TABLE'; SET GLOBAL general_log = 1");
+    Database::dbsync(&scratch.url).await.unwrap();
+    let log = "SELECT argument FROM mysql.general_log WHERE argument LIKE 'CREATE TABLE%'";
+    let statements = scratch.server().sql(log);
+    assert!(statements.iter().any(|text| text.contains("ha_host_key")));
+    assert_eq!(statements.iter().find(|text| text.contains("SELECT")), None);
+}

@@ -1,0 +1,151 @@
+//! Rolling upgrades with the real programs of each release, built from the git history.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::databases::interrupt_migration;
+use super::{RELEASES, connection, wait_for_rows};
+use crate::support::process::Process;
+use crate::support::site::{Daemon, HOST, Site};
+use crate::support::store::{Scratch, on_each_engine};
+use crate::support::{program, run, wait_for};
+
+/// The directory with one build's programs.
+struct Build(PathBuf);
+
+impl Build {
+    fn current() -> Self {
+        Build(program("compute-ha").parent().unwrap().to_owned())
+    }
+
+    fn release(commit: &str) -> Self {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        run(Command::new(root.join("scripts/build-release")).arg(commit));
+        Build(root.join("target/releases").join(commit).join("bin"))
+    }
+
+    fn command(&self, program: &str, config: &Path) -> Command {
+        let mut command = Command::new(self.0.join(program));
+        command.arg("--config-file").arg(config);
+        command
+    }
+
+    fn dbsync(&self, site: &Site, lines: &str) {
+        run(self
+            .command("ceilometer-collector-ha", &site.collector_config(lines))
+            .arg("dbsync"));
+    }
+
+    fn collector(&self, site: &Site, lines: &str) -> Process {
+        let mut command = self.command("ceilometer-collector-ha", &site.collector_config(lines));
+        let process = Process::start(&mut command, &site.path("collector.log"));
+        site.wait_for_health(Daemon::Collector);
+        process
+    }
+
+    fn agent(&self, site: &Site, lines: &str) -> Process {
+        let config = site.agent_config();
+        fs::write(&config, fs::read_to_string(&config).unwrap() + lines).unwrap();
+        Process::start(
+            &mut self.command("ceilometer-polling-ha", &config),
+            &site.path("agent.log"),
+        )
+    }
+}
+
+#[track_caller]
+fn wait_for_more_readings(site: &Site) {
+    let before = site.readings("stored");
+    wait_for("more readings", || {
+        (site.readings("stored") > before + 20).then_some(())
+    });
+}
+
+#[track_caller]
+fn wait_for_storage(scratch: &Scratch, expected: &[&str]) {
+    let query = "SELECT verdict, quality, fit_for_fencing FROM ha_present WHERE meter = 'storage_connectivity'";
+    wait_for_rows(scratch, query, expected);
+}
+
+/// Upgrades the collector of a 3bc7489 installation, then its agent, then rolls the agent back.
+fn upgrade_from_3bc7489(
+    scratch: &Scratch,
+    site: &Site,
+    (collector, agent): (&str, &str),
+    quality: &str,
+) {
+    let (old, new) = (Build::release("3bc7489"), Build::current());
+    let lines = format!("{collector}\n{}", connection(scratch));
+    old.dbsync(site, &lines);
+    let collector = old.collector(site, &lines);
+    let old_agent = old.agent(site, agent);
+    wait_for_more_readings(site);
+    assert!(collector.terminate().success());
+
+    let collector = new.collector(site, &lines);
+    wait_for_storage(scratch, &["up|legacy|0"]);
+    assert!(old_agent.terminate().success());
+    let new_agent = new.agent(site, agent);
+    wait_for_storage(scratch, &[&format!("up|{quality}|1")]);
+    assert_eq!(site.refused_messages(), 0);
+    assert!(new_agent.terminate().success());
+
+    assert!(collector.terminate().success());
+    let collector = new.collector(site, &lines);
+    let _agent = old.agent(site, agent);
+    collector.wait_for_log("accept_legacy_agents = true");
+    assert_eq!(site.readings("stored"), 0);
+}
+
+on_each_engine! {
+    async fn f54a2a6_and_this_build_work_together(scratch: Scratch) {
+        let (old, new) = (Build::release("f54a2a6"), Build::current());
+        let (first, second) = (Site::new(), Site::new());
+        let lines = connection(&scratch);
+        old.dbsync(&first, &lines);
+        let old_collector = old.collector(&first, &lines);
+        let _new_agent = new.agent(&first, "");
+        wait_for_more_readings(&first);
+
+        let new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
+        new_collector.wait_for_log("applied migration 1");
+        let _old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
+        for site in [&first, &second] {
+            wait_for_more_readings(site);
+            assert_eq!(site.refused_messages(), 0);
+        }
+
+        assert!(old_collector.terminate().success());
+        old.dbsync(&first, &lines);
+        let _old_collector = old.collector(&first, &lines);
+        wait_for_more_readings(&first);
+        wait_for_storage(&scratch, &["up|shared_secret|1"; 2]);
+        let status = run(old.command("compute-ha", &first.path("collector.conf")).arg("status"));
+        assert!(status.contains("node-2"), "{status}");
+    }
+
+    async fn a_3bc7489_agent_reports_until_it_is_upgraded(scratch: Scratch) {
+        upgrade_from_3bc7489(&scratch, &Site::new(), ("", ""), "shared_secret");
+    }
+
+    async fn a_3bc7489_agent_with_a_host_key_reports_until_it_is_upgraded(scratch: Scratch) {
+        let site = Site::new();
+        let key = format!("{HOST} 1 {}\n", "5a".repeat(32));
+        for (name, text) in [("keys", &format!("key {key}")), ("key", &key)] {
+            fs::write(site.path(name), text).unwrap();
+            fs::set_permissions(site.path(name), fs::Permissions::from_mode(0o600)).unwrap();
+        }
+        let collector = format!("require_proof = true\nhost_keys_file = {}", site.path("keys").display());
+        let agent = format!("[publisher]\nhost_key_file = {}\n", site.path("key").display());
+        upgrade_from_3bc7489(&scratch, &site, (&collector, &agent), "host_key");
+    }
+}
+
+#[tokio::test]
+async fn a_migration_resumes_after_any_statement_on_mariadb() {
+    for release in RELEASES {
+        interrupt_migration(release, true).await;
+    }
+}
