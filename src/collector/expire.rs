@@ -1,4 +1,4 @@
-//! `ceilometer-collector-ha expire`: deletes history that is past its time, now.
+//! Implements `ceilometer-collector-ha expire`, which deletes expired history once.
 
 use std::time::{Duration, Instant};
 
@@ -37,20 +37,18 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
     };
     let swept = signals::runtime()?
         .block_on(work)
-        .map_err(|error: StoreError| {
-            DaemonError::failed("deleting what is past its time", error)
-        })?;
+        .map_err(|error: StoreError| DaemonError::failed("deleting expired samples", error))?;
     let Some((keep, swept)) = swept else {
         let problem = Problem::new(
             Severity::Error,
-            "found no time to live, so samples are kept for ever; set the seconds to keep them for",
+            "no retention period is set, so samples never expire; set it in seconds",
         );
         let problem = problem.about("[database] metering_time_to_live");
         return Err(DaemonError::Config(Problems::new(vec![problem])));
     };
     let would = if is_dry { "would delete" } else { "deleted" };
     output::say!(
-        "{would} what is older than {} s: {}",
+        "{would} data older than {} s: {}",
         keep.as_secs(),
         words(swept, is_dry)
     )
@@ -94,6 +92,6 @@ fn words(expired: Expired, is_dry: bool) -> String {
         return history;
     }
     format!(
-        "{history}, {changes} changes, {notifications} notifications, {seen} lives of observers, {messages} message ids"
+        "{history}, {changes} changes, {notifications} notifications, {seen} agent epochs, {messages} message ids"
     )
 }

@@ -1,6 +1,6 @@
-//! The fleet as one scrape of the collector shows it, read from the database now and then, whoever scrapes: hosts by
-//! cluster and state, and by name those that are lost or silent. Only here a label holds what the network said, so each has a
-//! bound, and goes with its host.
+//! Exports fleet metrics: host counts by cluster and state, and hosts that lost storage or are silent.
+//!
+//! The label values come from the network, so their number is limited and unused series are removed.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,16 +25,16 @@ metrics! {
     /// What is shown of the fleet.
     METRICS:
     HOSTS = Gauge::new("ceilometer_ha_fleet_hosts", &["cluster", "state"],
-        "Hosts that tell of their storage, by cluster and state")
+        "Hosts that report storage connectivity, by cluster and state")
         .last_label_is(|| HostState::ALL.map(HostState::as_str).into());
     LOST = Age::new("ceilometer_ha_host_lost_seconds", &["cluster", "host"],
-        "For how long a host has not reached its storage; absent for one that does");
+        "Time since a host lost storage connectivity; absent for other hosts");
     SILENT = Age::new("ceilometer_ha_host_silent_seconds", &["cluster", "host"],
-        "For how long nothing has come from a host; absent for one that is heard");
+        "Time since a silent host was last seen; absent for other hosts");
     UNNAMED = Gauge::new("ceilometer_ha_fleet_unnamed_hosts", &[],
-        "Hosts that are lost or silent and have no series of their own, because 100 others have one");
+        "Hosts that lost storage or are silent but exceed the limit of 100 per-host series");
     AGE = Age::new("ceilometer_ha_fleet_age_seconds", &[],
-        "How long ago the fleet was last looked at for these, or the collector started if it never was");
+        "Time since the fleet metrics were last refreshed, or since startup");
 }
 
 /// Forgets a look that is too old.

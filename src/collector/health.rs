@@ -1,4 +1,4 @@
-//! What the collector tells of its own health, and of everybody whom it hears.
+//! Provides the collector's answers to `/healthz`, `/readyz` and `/metrics`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

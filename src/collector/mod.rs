@@ -1,18 +1,18 @@
-//! The collector: a thread that receives, a task that stores, and a bounded hand-off between them.
+//! Runs the collector: receives readings over UDP and RabbitMQ, queues them, and stores them in batches.
 
 mod database;
 pub mod expire;
 mod fleet;
 mod gnocchi;
-mod handed_over;
 mod health;
+mod heartbeat;
 mod observers;
 pub(crate) mod plan;
+mod polling;
 pub mod readiness;
 pub(crate) mod retention;
-mod signs;
-mod storing;
-mod watches;
+mod socket_activation;
+mod writer;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::health::CollectorHealth;
+use self::heartbeat::Heartbeat;
+use self::polling::KEYS_EVERY_AT_FIRST;
 use self::readiness::NOTHING_RECEIVED;
-use self::signs::Signs;
-use self::storing::BatchWriter;
-use self::watches::KEYS_EVERY_AT_FIRST;
+use self::writer::BatchWriter;
 use crate::clock;
 use crate::config::{CollectorSettings, LegacySettings, Loaded, Purpose, Settings, TrustSettings};
 use crate::metrics::{self, Metrics};
@@ -59,13 +59,13 @@ pub const METRICS: &[Metrics] = &[
     gnocchi::METRICS,
     observers::METRICS,
     retention::METRICS,
-    storing::METRICS,
+    writer::METRICS,
     events::METRICS,
     notifications::METRICS,
     intake::METRICS,
     udp::METRICS,
     verdicts::METRICS,
-    watches::METRICS,
+    polling::METRICS,
 ];
 
 /// Runs the collector until it is told to end.
@@ -128,7 +128,7 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
         .block_on(Database::widen(connection, &tell))
         .map_err(failed)?;
     output::say!(
-        "it took {:.1} s",
+        "finished in {:.1} s",
         clock::now().duration_since(began).as_secs_f64()
     )
 }
@@ -143,7 +143,7 @@ pub struct Collector {
     writer: JoinHandle<()>,
     retention: JoinHandle<()>,
     gnocchi: Option<JoinHandle<()>>,
-    signs: Option<JoinHandle<()>>,
+    heartbeat: Option<JoinHandle<()>>,
     stop: Stop,
 }
 
@@ -153,7 +153,7 @@ struct Live {
     verifier: Shared<Verifier>,
     owners: KeyOwners,
     legacy_hosts: LegacyHosts,
-    signs: Signs,
+    heartbeat: Heartbeat,
     signing: Shared<Signing>,
     limits: Shared<Limits>,
     database: Arc<Database>,
@@ -167,9 +167,10 @@ impl Part for Live {
         self.verifier.set(verifier(
             configuration,
             secret,
-            (&self.owners, &self.legacy_hosts, &self.signs),
+            (&self.owners, &self.legacy_hosts, &self.heartbeat),
         ));
-        self.signing.set(self.signs.signing(configuration, secret));
+        self.signing
+            .set(self.heartbeat.signing(configuration, secret));
         Ok(())
     }
 }
@@ -184,26 +185,27 @@ impl Collector {
         let (inlet, outlet) = intake::intake();
         let health = Arc::new(CollectorHealth::new(METRICS, outlet.clone()));
         metrics::begin(METRICS, &[("transport", udp::TRANSPORT)]);
-        let name = signs::name(settings);
+        let name = heartbeat::name(settings);
         let database = database::open(settings).await?.of_collector(&name);
         database.set_history(settings.database.history());
         let database = Arc::new(database);
-        watches::headroom(Arc::clone(&database)).await;
+        polling::headroom(Arc::clone(&database)).await;
         let gnocchi = gnocchi::spawn(settings, Arc::clone(&database)).await;
-        tokio::spawn(watches::fleet(Arc::clone(&database)));
-        let (owners, legacy_hosts) = watches::authentication(Arc::clone(&database)).await;
-        let signs = Signs::of(&settings.host)
-            .map_err(|error| DaemonError::failed("making a key of its own", error))?;
+        tokio::spawn(polling::fleet(Arc::clone(&database)));
+        let (owners, legacy_hosts) = polling::authentication(Arc::clone(&database)).await;
+        let heartbeat = Heartbeat::of(&settings.host).map_err(|error| {
+            DaemonError::failed("generating the collector's heartbeat key", error)
+        })?;
         let live = Live {
             verifier: Shared::new(verifier(
                 configuration,
                 secret,
-                (&owners, &legacy_hosts, &signs),
+                (&owners, &legacy_hosts, &heartbeat),
             )),
             owners,
             legacy_hosts,
-            signing: Shared::new(signs.signing(configuration, secret)),
-            signs,
+            signing: Shared::new(heartbeat.signing(configuration, secret)),
+            heartbeat,
             limits: Shared::new(limits(&settings.collector)),
             database: Arc::clone(&database),
         };
@@ -213,8 +215,9 @@ impl Collector {
         if let Some(ip) = settings.collector.udp_address {
             let mut socket = bind(ip, settings.collector.udp_port)?;
             let own = socket.own_sender();
-            let failed = |error| DaemonError::failed("opening a way to its own socket", error);
-            transport = Some(signs::SignSender::Socket(own.map_err(failed)?));
+            let failed =
+                |error| DaemonError::failed("opening the collector's heartbeat socket", error);
+            transport = Some(heartbeat::HeartbeatTransport::Socket(own.map_err(failed)?));
             let (verifier, flag) = (live.verifier.clone(), stop.flag());
             let (inlet, health) = (inlet.clone(), Arc::clone(&health.receivers));
             receivers.spawn("receive udp".into(), move || {
@@ -224,7 +227,7 @@ impl Collector {
             health.readiness().deaf();
             tracing::warn!("{NOTHING_RECEIVED}");
         } else {
-            transport = Some(signs::SignSender::Queue(inlet.clone()));
+            transport = Some(heartbeat::HeartbeatTransport::Queue(inlet.clone()));
         }
         let (stop_consuming, stopped) = watch::channel(false);
         let listener = listen(settings, &database, stopped.clone());
@@ -236,20 +239,21 @@ impl Collector {
         );
         consumers.extend(listener);
         let retention = retention::spawn(Arc::clone(&database));
-        let signs = transport.map(|transport| {
+        let heartbeat = transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
             let (database, health) = (Arc::clone(&database), Arc::clone(&health));
-            let signs = live.signs.clone();
-            let sending = signs
-                .clone()
-                .send(transport, live.signing.clone(), Arc::clone(&health));
-            tokio::spawn(signs.prove(listener, database, health, stop.clone()));
+            let heartbeat = live.heartbeat.clone();
+            let sending =
+                heartbeat
+                    .clone()
+                    .send(transport, live.signing.clone(), Arc::clone(&health));
+            tokio::spawn(heartbeat.prove(listener, database, health, stop.clone()));
             tokio::spawn(sending)
         });
         let writer = BatchWriter {
             database,
             health: Arc::clone(&health),
-            signs: live.signs.clone(),
+            heartbeat: live.heartbeat.clone(),
             limits: live.limits.clone(),
             stop: stop.clone(),
         };
@@ -263,7 +267,7 @@ impl Collector {
             writer,
             retention,
             gnocchi,
-            signs,
+            heartbeat,
             stop,
         })
     }
@@ -286,7 +290,7 @@ impl Collector {
         self.stop.stop();
         // What is past its time can wait, and what is for Gnocchi; what was received can't.
         self.retention.abort();
-        for task in self.gnocchi.iter().chain(&self.signs) {
+        for task in self.gnocchi.iter().chain(&self.heartbeat) {
             task.abort();
         }
         let receivers = self.receivers;
@@ -300,7 +304,7 @@ impl Collector {
         });
         match ended.await {
             Ok(true) => tracing::info!("collector stopped"),
-            _ => tracing::warn!("collector stopped without waiting any longer"),
+            _ => tracing::warn!("collector shutdown timed out"),
         }
     }
 }
@@ -365,7 +369,7 @@ fn listen(
 fn verifier(
     configuration: &Configuration,
     secret: &Secret,
-    (owners, legacy_hosts, signs): (&KeyOwners, &LegacyHosts, &Signs),
+    (owners, legacy_hosts, heartbeat): (&KeyOwners, &LegacyHosts, &Heartbeat),
 ) -> Verifier {
     let TrustSettings {
         host_keys_file: _,
@@ -375,7 +379,7 @@ fn verifier(
         clock_tolerance,
     } = &configuration.settings.collector.trust;
     let policy = Policy {
-        keys: signs.ring(configuration),
+        keys: heartbeat.ring(configuration),
         require_proof: *require_proof,
         observers: observers.iter().cloned().collect(),
         accept_paths: accept_paths.iter().cloned().collect(),
@@ -399,7 +403,7 @@ fn limits(settings: &CollectorSettings) -> Limits {
 fn bind(ip: std::net::IpAddr, port: u16) -> Result<UdpReceiver, DaemonError> {
     let address = SocketAddr::new(ip, port);
     let failed = |error| DaemonError::failed(format!("binding UDP {address}"), error);
-    let socket = match handed_over::udp_socket(address) {
+    let socket = match socket_activation::udp_socket(address) {
         Some(socket) => socket,
         None => {
             let socket = UdpSocket::bind(address).map_err(failed)?;

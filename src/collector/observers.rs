@@ -1,5 +1,6 @@
-//! Pure. Who was heard lately, how far their clocks are off, and whose name two agents use: names from the network, of
-//! which only numbers come out.
+//! Tracks recently seen agents, their clock offsets and duplicate host names, for metrics.
+//!
+//! Pure: no I/O and no clock.
 
 use std::time::Instant;
 
@@ -18,13 +19,13 @@ metrics! {
     /// What is known of who is heard.
     METRICS:
     OBSERVERS = Gauge::new("ceilometer_ha_observers", &[],
-        "Observers of which a reading was stored within the last minute");
+        "Agents with a reading stored in the last minute");
     CLOCK_AHEAD = Gauge::new("ceilometer_ha_observer_clock_ahead_seconds", &[],
-        "How far ahead of the collector's the clock is that is the furthest ahead; 0 if none is");
+        "Maximum lead of an agent's clock over the collector's; 0 if none is ahead");
     CLOCK_BEHIND = Gauge::new("ceilometer_ha_observer_clock_behind_seconds", &[],
-        "The greatest age that an observer's last reading had when it was stored: its clock is behind, or readings are late");
+        "Maximum age of an agent's latest reading on arrival, caused by a slow clock or delayed delivery");
     CONFLICTS = Gauge::new("ceilometer_ha_identity_conflicts", &[],
-        "Observers whose name two agents used within the last minute");
+        "Host names used by two agents in the last minute");
 }
 
 /// Remembers when each observer was last heard.

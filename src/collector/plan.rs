@@ -1,4 +1,4 @@
-//! What `--check-config` prints of a collector.
+//! Prints the collector's effective configuration for `--check-config`.
 
 use std::net::SocketAddr;
 
@@ -19,11 +19,11 @@ pub(crate) fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError
         None if settings.topics.is_empty() => output::say!(
             "receives nothing: [collector] udp_address is empty, and no topic is consumed"
         )?,
-        None => output::say!("receives nothing by UDP")?,
+        None => output::say!("UDP receiver is disabled")?,
     }
     if !settings.topics.is_empty() {
         output::say!(
-            "consumes {} from the message broker, {} deliveries at a time",
+            "consumes {} from the message broker, prefetch {}",
             settings.topics.join(", "),
             settings.prefetch
         )?;
@@ -34,7 +34,7 @@ pub(crate) fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError
     }
     print_trust(&settings.trust)?;
     output::say!(
-        "stores up to {} messages at once, after {:?} at the latest",
+        "stores up to {} messages per batch, batch timeout {:?}",
         settings.batch_size,
         settings.batch_timeout
     )?;
@@ -48,25 +48,34 @@ fn print_trust(settings: &TrustSettings) -> Result<(), DaemonError> {
     match &settings.host_keys_file {
         Some(file) => {
             let demand = if settings.require_proof {
-                "demands"
+                "requires"
             } else {
-                "checks"
+                "verifies"
             };
-            output::say!("{demand} proofs by the keys in {}", file.display())?;
+            output::say!(
+                "{demand} authentication with the host keys in {}",
+                file.display()
+            )?;
         }
         None => output::say!(
-            "checks no proofs: whoever knows the secret may say anything about any host"
+            "uses no host keys: any sender with the shared secret can report on any host"
         )?,
     }
     if !settings.observers.is_empty() {
-        output::say!("lets {} speak about others", settings.observers.join(", "))?;
+        output::say!(
+            "allows {} to report on other hosts",
+            settings.observers.join(", ")
+        )?;
     }
     if !settings.accept_paths.is_empty() {
-        output::say!("also takes {}", settings.accept_paths.join(", "))?;
+        output::say!(
+            "also accepts messages published to {}",
+            settings.accept_paths.join(", ")
+        )?;
     }
     if let Some(tolerance) = settings.clock_tolerance {
         output::say!(
-            "takes readings for history alone whose time is off by more than {tolerance:?}"
+            "stores readings as history only if their timestamp is off by more than {tolerance:?}"
         )?;
     }
     Ok(())

@@ -1,5 +1,8 @@
-//! Pure. What keeps a collector from storing and from knowing that it hears, why, and since when. A restart mends
-//! none of it, but perhaps a call that never comes back.
+//! Derives the collector's readiness and liveness from database writes and its own heartbeat.
+//!
+//! Only a database call that hangs fails liveness, because a restart fixes none of the other faults.
+//!
+//! Pure: no I/O and no clock.
 
 use std::time::{Duration, Instant};
 
@@ -27,12 +30,12 @@ pub struct Readiness {
     /// Since when the database has been asked to store something and hasn't answered.
     asked: Option<Instant>,
     /// What became of the collector's own signs of life, once there are any.
-    own: Option<OwnSigns>,
+    own: Option<HeartbeatStatus>,
 }
 
 /// The collector's own signs of life.
 #[derive(Debug)]
-struct OwnSigns {
+struct HeartbeatStatus {
     /// When one last came back through socket and queue.
     came_back: Instant,
     /// When what it proves was last read over a fresh connection.
@@ -78,7 +81,7 @@ impl Readiness {
 
     /// Signs of life are sent from now on.
     pub fn expect_signs(&mut self, now: Instant) {
-        self.own = Some(OwnSigns {
+        self.own = Some(HeartbeatStatus {
             came_back: now,
             proven: now,
             why: String::new(),
@@ -115,12 +118,12 @@ impl Readiness {
             .map(|(since, why)| (*since, why.as_str(), UNSTORED_AFTER));
         let waiting = self
             .asked
-            .map(|since| (since, "the database doesn't answer", UNANSWERED_AFTER));
+            .map(|since| (since, "the database is not responding", UNANSWERED_AFTER));
         if let Some((since, why, patience)) = failing.or(waiting) {
             let lasted = now.saturating_duration_since(since);
             if lasted >= patience {
                 let lasted = lasted.as_secs();
-                troubles.push(format!("batches can't be stored for {lasted} s: {why}"));
+                troubles.push(format!("database writes failing for {lasted} s: {why}"));
             }
         } else if let Some(own) = &self.own {
             troubles.extend(own.trouble(now));
@@ -129,22 +132,22 @@ impl Readiness {
     }
 }
 
-impl OwnSigns {
+impl HeartbeatStatus {
     fn trouble(&self, now: Instant) -> Option<String> {
         let unproven = now.saturating_duration_since(self.proven);
         if unproven >= UNPROVEN_AFTER {
             let is_back = now.saturating_duration_since(self.came_back) < UNPROVEN_AFTER;
             let why = match is_back {
                 true => self.why.as_str(),
-                false => "what the collector sends to its own socket doesn't arrive",
+                false => "datagrams sent to the collector's own UDP socket do not arrive",
             };
             let lasted = unproven.as_secs();
-            return Some(format!("no sign of life of its own for {lasted} s: {why}"));
+            return Some(format!("collector heartbeat missing for {lasted} s: {why}"));
         }
         let (since, hosts) = self.deaf?;
         let lasted = now.saturating_duration_since(since).as_secs();
         Some(format!(
-            "none of {hosts} hosts is heard any more for {lasted} s: look at this machine's network, clock and secret"
+            "no readings from any of {hosts} hosts for {lasted} s: check this machine's network, clock and telemetry_secret"
         ))
     }
 }
@@ -168,13 +171,14 @@ mod tests {
         assert!(book.troubles(start + SECOND * 4).is_empty());
         let told = book.troubles(start + SECOND * 5);
         assert!(
-            told[0].ends_with("5 s: what the collector sends to its own socket doesn't arrive"),
+            told[0]
+                .ends_with("5 s: datagrams sent to the collector's own UDP socket do not arrive"),
             "{told:?}"
         );
         book.sign_came_back(start + SECOND * 6);
         book.proven(Err("replaced".to_owned()), start + SECOND * 6);
         let told = book.troubles(start + SECOND * 7);
-        assert_eq!(told, ["no sign of life of its own for 7 s: replaced"]);
+        assert_eq!(told, ["collector heartbeat missing for 7 s: replaced"]);
         // One cause has one line.
         book.unstored("disk full".to_owned(), start);
         assert_eq!(book.troubles(start + SECOND * 7).len(), 1);
@@ -182,7 +186,7 @@ mod tests {
         book.proven(Ok(Some((start, 3))), start + SECOND * 8);
         let told = book.troubles(start + SECOND * 9);
         assert!(
-            told[0].starts_with("none of 3 hosts is heard any more for 9 s"),
+            told[0].starts_with("no readings from any of 3 hosts for 9 s"),
             "{told:?}"
         );
         book.proven(Ok(None), start + SECOND * 9);
@@ -198,7 +202,7 @@ mod tests {
         book.unstored("another".to_owned(), start + SECOND);
         assert_eq!(
             book.troubles(start + SECOND * 2),
-            ["batches can't be stored for 2 s: database is locked"]
+            ["database writes failing for 2 s: database is locked"]
         );
         book.stored();
         assert!(book.troubles(start + SECOND * 2).is_empty());
@@ -213,7 +217,7 @@ mod tests {
         assert!(book.troubles(start + SECOND * 4).is_empty());
         assert_eq!(
             book.troubles(start + SECOND * 5),
-            ["batches can't be stored for 5 s: the database doesn't answer"]
+            ["database writes failing for 5 s: the database is not responding"]
         );
         assert_eq!(book.stuck(start + SECOND * 299), None);
         let stuck = book.stuck(start + SECOND * 300);

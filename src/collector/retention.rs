@@ -1,4 +1,4 @@
-//! Deleting history that is past its time, while the collector stores.
+//! Deletes expired history in the background while the collector runs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,12 +15,12 @@ metrics! {
     /// What is counted of passes.
     METRICS:
     EXPIRED = Counter::new("ceilometer_ha_expired_rows_total", &["table"],
-        "Rows deleted because they were past their time, by table")
+        "Expired rows deleted, by table")
         .last_label_is(|| tables(&Expired::default()).map(|(table, _)| table).into());
     ERRORS = Counter::new("ceilometer_ha_expiry_errors_total", &[],
-        "Passes of the retention that the database refused; the next one goes on");
+        "Retention passes that failed with a database error");
     AGE = Age::new("ceilometer_ha_expiry_age_seconds", &[],
-        "How long ago a pass of the retention last got to its end, or the collector started if none has");
+        "Time since the last completed retention pass, or since startup");
 }
 
 /// The longest from the end of a pass to the next one.
@@ -72,7 +72,7 @@ impl Retention {
                 if let Some(kept_back) = now_and_then("expiring_failed", "", clock::now()) {
                     tracing::error!(
                         kept_back,
-                        "deleting what is past its time failed, to be tried again: {}",
+                        "failed to delete expired samples: {}; retrying",
                         Chain(&error)
                     );
                 }
@@ -171,7 +171,7 @@ fn tell(expired: &Expired, took: Duration) {
         messages,
     } = *expired;
     if tables(expired).iter().all(|(_, rows)| *rows == 0) {
-        tracing::debug!(?took, "nothing is past its time");
+        tracing::debug!(?took, "no expired rows to delete");
     } else {
         tracing::info!(
             samples,
@@ -182,7 +182,7 @@ fn tell(expired: &Expired, took: Duration) {
             seen,
             messages,
             ?took,
-            "deleted what is past its time"
+            "deleted expired rows"
         );
     }
 }

@@ -1,5 +1,6 @@
-//! Pure. What stands around metering messages on a message broker: oslo.messaging's notification, as
-//! the text inside an envelope of version 2.0.
+//! Wraps and unwraps metering messages in oslo.messaging's notification envelope, version 2.0.
+//!
+//! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
 
@@ -158,7 +159,9 @@ impl Serialize for Json<'_> {
             Value::Bool(truth) => serializer.serialize_bool(*truth),
             Value::Int(number) => serializer.serialize_i128(*number),
             Value::Float(number) if number.is_finite() => serializer.serialize_f64(*number),
-            Value::Float(_) => Err(serde::ser::Error::custom("JSON has no such number")),
+            Value::Float(_) => Err(serde::ser::Error::custom(
+                "JSON cannot represent NaN or infinity",
+            )),
             Value::Text(text) => serializer.serialize_str(text),
             Value::List(items) => serializer.collect_seq(items.iter().map(Json)),
             Value::Map(entries) => Message(entries).serialize(serializer),

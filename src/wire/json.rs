@@ -1,5 +1,8 @@
-//! Pure. JSON to values: as much of it as Python's `json` reads and writes, which includes NaN and the
-//! infinities. What can be read is bounded as msgpack is: in depth, and in values of one message.
+//! Parses JSON as Python's `json` module writes it, including NaN and infinities.
+//!
+//! Nesting depth and the number of values per message have the same limits as for msgpack.
+//!
+//! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
 

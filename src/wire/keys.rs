@@ -1,10 +1,13 @@
-//! Pure. The keys by which hosts prove what they say. A key has a number, so that several may hold
-//! while a fleet changes from one to the next. The keys of number N are derived from one master secret;
-//! a node has its own alone, collectors have the master or the keys of those whom they are to believe.
-//! The master of number 0 is the secret that the fleet shares: so everybody has those keys, and no file does.
+//! Parses and derives the host keys that authenticate readings.
 //!
-//! A keys file has a line for each: `master N HEX`, `key HOST N HEX`, `retired N` for a number that is no
-//! longer believed, `retired N HOST` for one host's. A node's file has one line: `HOST N HEX`.
+//! Keys are numbered so that several can be valid during a rotation. All keys with number N derive from
+//! one master secret. A node holds only its own key; a collector holds the master or individual host
+//! keys. Number 0 derives from the shared `telemetry_secret` and appears in no file.
+//!
+//! A collector's file has the lines `master N HEX`, `key HOST N HEX`, `retired N` and `retired N HOST`.
+//! A node's file has one line: `HOST N HEX`.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -165,12 +168,12 @@ impl KeyRing {
                 retired.or_default().insert(number)
             }
             _ => {
-                return Err("found something else than master N KEY, key HOST N KEY, retired N or retired N HOST".to_owned());
+                return Err("found an unrecognised line, expected master N KEY, key HOST N KEY, retired N or retired N HOST".to_owned());
             }
         };
         match is_new {
             true => Ok(()),
-            false => Err("found what a line above says already, expected it once".to_owned()),
+            false => Err("found a duplicate of an earlier entry".to_owned()),
         }
     }
 
@@ -276,20 +279,19 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
 }
 
 fn issued_number(word: &str) -> Result<u32, String> {
-    const WRONG: &str =
-        "found no number of a key where it belongs, expected one from 1 to 4294967295";
+    const WRONG: &str = "found an invalid key number, expected 1 to 4294967295";
     read_number(word).ok_or_else(|| WRONG.to_owned())
 }
 
 fn read_host(word: &str) -> Result<&str, String> {
     let host = Some(word).filter(|word| is_host_name(word));
-    host.ok_or_else(|| "found no name of one host where it belongs".to_owned())
+    host.ok_or_else(|| "found an invalid host name".to_owned())
 }
 
 fn read_secret(word: &str) -> Result<[u8; 32], String> {
     from_hex(word).ok_or_else(|| {
         let count = word.chars().count();
-        format!("found a key of {count} characters, expected 64 digits from 0 to 9 and a to f")
+        format!("found a key of {count} characters, expected 64 lowercase hexadecimal digits")
     })
 }
 
@@ -366,19 +368,23 @@ mod tests {
     fn what_is_wrong_is_told_with_its_line_and_without_the_secret() {
         let long = "h".repeat(256);
         for (text, line, words) in [
-            (format!("master 1 {HEX}\nmaster 1 {HEX}"), 2, "once"),
-            (format!("key a 1 {HEX}\nkey a 1 {HEX}"), 2, "once"),
-            ("retired 1\nretired 1".to_owned(), 2, "once"),
-            (format!("master 0 {HEX}"), 1, "from 1 to"),
-            (format!("master 01 {HEX}"), 1, "from 1 to"),
-            (format!("master +1 {HEX}"), 1, "from 1 to"),
-            (format!("master 4294967296 {HEX}"), 1, "from 1 to"),
+            (format!("master 1 {HEX}\nmaster 1 {HEX}"), 2, "duplicate"),
+            (format!("key a 1 {HEX}\nkey a 1 {HEX}"), 2, "duplicate"),
+            ("retired 1\nretired 1".to_owned(), 2, "duplicate"),
+            (format!("master 0 {HEX}"), 1, "expected 1 to"),
+            (format!("master 01 {HEX}"), 1, "expected 1 to"),
+            (format!("master +1 {HEX}"), 1, "expected 1 to"),
+            (format!("master 4294967296 {HEX}"), 1, "expected 1 to"),
             (format!("\n\nmaster 1 {HEX}0"), 3, "65 characters"),
-            (format!("master 1 {}", HEX.to_uppercase()), 1, "64 digits"),
-            (format!("master 1 {HEX} {HEX}"), 1, "something else"),
-            (HEX.to_owned(), 1, "something else"),
-            (format!("key {long} 1 {HEX}"), 1, "no name"),
-            ("retired".to_owned(), 1, "something else"),
+            (
+                format!("master 1 {}", HEX.to_uppercase()),
+                1,
+                "64 lowercase",
+            ),
+            (format!("master 1 {HEX} {HEX}"), 1, "unrecognised line"),
+            (HEX.to_owned(), 1, "unrecognised line"),
+            (format!("key {long} 1 {HEX}"), 1, "invalid host name"),
+            ("retired".to_owned(), 1, "unrecognised line"),
         ] {
             let error = KeyRing::parse(&text).unwrap_err();
             assert_eq!(error.line, line, "{text}");

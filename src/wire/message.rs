@@ -1,5 +1,6 @@
-//! Pure. The metering message: from a reading to a signed datagram, and from a datagram to the
-//! messages in it that are authentic and make sense.
+//! Converts readings to signed datagrams, and datagrams to verified messages.
+//!
+//! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};

@@ -1,12 +1,12 @@
-//! Pure. The metering message on the wire: how a reading becomes a signed datagram, and how a
-//! datagram from any sender becomes verified messages again.
+//! Encodes, signs, decodes and verifies metering messages.
 //!
-//! In the order of the data: [`encode`] signs a reading for one path, [`pack`] fills datagrams,
-//! [`receive`] takes one apart, and [`receive_body`] what comes from a message broker ([`envelope`]). Nova's notifications come from
-//! there as well ([`nova`]).
-//! Below them: [`msgpack`] (bounded decoding), [`signature`] (what is signed, and the check of it) and
-//! [`pytext`] (the text of a value, as Python prints it); [`Verifier`] says what is believed: by [`keys`] of hosts and
-//! the [`proof`] that every reading of ours carries, and by the rules of `origin`.
+//! To send, [`encode`] signs a reading and [`pack`] fills datagrams. To receive, [`receive`] parses a
+//! datagram and [`receive_body`] a RabbitMQ message ([`envelope`]); [`nova`] parses Nova's notifications.
+//!
+//! [`Verifier`] checks Ceilometer's [`signature`], the per-host MAC ([`proof`], [`keys`]) and the
+//! message's origin. [`msgpack`] and [`pytext`] are the underlying encodings.
+//!
+//! Pure: no I/O and no clock.
 
 pub mod envelope;
 mod json;

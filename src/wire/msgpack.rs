@@ -1,10 +1,10 @@
-//! Pure. msgpack to values and back: a decoder that a peer's bytes can't hurt, and an encoder that
-//! writes what current Ceilometer's `msgpack.dumps(use_bin_type=True)` would.
+//! Decodes untrusted msgpack, and encodes it like Ceilometer's `msgpack.dumps(use_bin_type=True)`.
 //!
-//! What decoding can cost is bounded by the datagram alone: a value takes at least one byte, and
-//! memory is reserved only for values whose bytes can still be there, so that a datagram of 64 KiB
-//! becomes at most 4 MiB of values (64 bytes for each) beside its own text. The call stack is
-//! bounded by [`DEPTH_MAX`].
+//! The input size bounds the cost of decoding. Each value takes at least one byte, and memory is
+//! reserved only for values that fit in the remaining input, so a 64 KiB datagram yields at most 4 MiB
+//! of values (64 bytes each) plus its text. [`DEPTH_MAX`] bounds recursion.
+//!
+//! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,8 @@
-//! Pure. Nova's notifications: of all that it tells, what became of instances, and which hosts may have new ones. Both of its formats say
-//! that, the unversioned one of instances alone.
+//! Extracts instance lifecycle events and compute service changes from Nova's notifications.
+//!
+//! Versioned notifications provide both; unversioned ones provide only instance events.
+//!
+//! Pure: no I/O and no clock.
 
 use super::{Refusal, entry, envelope, json};
 use crate::model::{NovaEvent, NovaNotification, UtcTime, Value};

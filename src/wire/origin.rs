@@ -1,5 +1,6 @@
-//! Pure. What a host may say, and by which way: the rules that a message of ours is held to once it is
-//! known whose it is.
+//! Authorises a message: which hosts its sender may report on, and over which transport.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,9 +1,10 @@
-//! Pure. The proof that every reading of ours carries as `ha_proof`: HMAC-SHA256 under its host's key over every
-//! other entry but the standard signature, which comes last and covers it.
+//! Computes and verifies `ha_proof`, the per-host message authentication code (MAC).
 //!
-//! What is summed is the message as msgpack, keys in sorted order at each level and every value in its shortest
-//! form. Each value says there what it is and how long, so that nothing can be moved from one entry into the next,
-//! and 1, `"1"` and `true` are three values.
+//! It is an HMAC-SHA256 under the host's key over all other entries except Ceilometer's signature, which
+//! is computed last and covers it. The input is canonical msgpack: sorted keys, shortest encodings. Types
+//! and lengths are explicit, so bytes cannot move between entries, and 1, `"1"` and `true` all differ.
+//!
+//! Pure: no I/O and no clock.
 
 use hmac::Mac;
 use rmp::encode::{self, ByteBuf};

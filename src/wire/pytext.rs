@@ -1,7 +1,9 @@
-//! Pure. Python's `str()` of a value: the text that a metering message's signature covers.
+//! Formats values like Python's `str()`, which is the text that Ceilometer's signature covers.
 //!
-//! Rules from CPython's own formatting (`PyOS_double_to_string`, `string_repr`, `bytes_repr`),
-//! held to the golden data of real senders.
+//! The rules follow CPython (`PyOS_double_to_string`, `string_repr`, `bytes_repr`) and are tested
+//! against messages recorded from real senders.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 

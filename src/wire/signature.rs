@@ -1,11 +1,12 @@
-//! Pure. The signature of a metering message, as Ceilometer's `publisher.utils.compute_signature`
-//! makes it: HMAC-SHA256 over the name and the text of every entry in sorted order of keys, nested
-//! maps flattened with `:`.
+//! Computes and verifies Ceilometer's message signature (`publisher.utils.compute_signature`).
 //!
-//! What it doesn't protect is part of the format: there is nothing between the texts, so that one
-//! text can be cut into entries in several ways (see `message` for where that would matter); null
-//! and the text `None` look alike, and so do 1 and the text `1`; and of a double an old sender
-//! signs twelve digits.
+//! It is an HMAC-SHA256 over each entry's name and text in key order, with nested maps flattened by `:`.
+//!
+//! The format has weaknesses, which `proof` makes up for. Entries have no separator, so one signed text
+//! can be split into different messages. Null equals the text `None`, and 1 the text `1`. Old senders
+//! sign only twelve digits of a double.
+//!
+//! Pure: no I/O and no clock.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;

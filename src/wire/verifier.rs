@@ -1,6 +1,6 @@
-//! Pure. What is asked of a message before it is believed: the signature that the fleet shares, and of who names an
-//! observer that observer's proof; that its host may say it, that it came by the way that it names, and that its epoch
-//! and its time are about now.
+//! Verifies a received message: shared signature, per-host MAC, origin, epoch and timestamp.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

@@ -128,10 +128,7 @@ fn a_collector_keeps_history_as_long_as_a_reload_says() {
     assert_eq!(site.number("SELECT count(*) FROM sample"), 1);
     assert_eq!(site.number("SELECT count(*) FROM ha_state"), 1);
     wait_for("a line about it", || {
-        process
-            .log()
-            .contains("deleted what is past its time")
-            .then_some(())
+        process.log().contains("deleted expired rows").then_some(())
     });
     assert!(process.terminate().success());
 }
@@ -183,7 +180,7 @@ fn expire_by_hand_says_what_it_deletes() {
     assert_eq!(output.status.code(), Some(2));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
-        error.contains("[database] metering_time_to_live: found no time to live"),
+        error.contains("[database] metering_time_to_live: no retention period is set"),
         "{error}"
     );
     assert_eq!(site.number("SELECT count(*) FROM sample"), 2501);
@@ -195,13 +192,13 @@ fn expire_by_hand_says_what_it_deletes() {
     };
     assert_eq!(
         says(&["expire", "--dry-run"]),
-        "would delete what is older than 600 s: 2500 samples, 1 resources, 1 meters\n"
+        "would delete data older than 600 s: 2500 samples, 1 resources, 1 meters\n"
     );
     assert_eq!(site.number("SELECT count(*) FROM sample"), 2501);
     assert_eq!(
         says(&["expire"]),
-        "deleted what is older than 600 s: 2500 samples, 1 resources, 1 meters, 0 changes, \
-         0 notifications, 0 lives of observers, 0 message ids\n"
+        "deleted data older than 600 s: 2500 samples, 1 resources, 1 meters, 0 changes, \
+         0 notifications, 0 agent epochs, 0 message ids\n"
     );
     assert_eq!(site.number("SELECT count(*) FROM sample"), 1);
 

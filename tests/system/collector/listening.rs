@@ -131,7 +131,7 @@ fn a_fleet_that_falls_silent_at_one_moment_is_a_collector_that_hears_nobody() {
     fleet.wait((&["a", "b", "c"], 0), &UP, &[]);
     let unheard = UP.map(|(host, _)| (host, "collector_deaf"));
     fleet.wait((&[], 0), &unheard, &[]);
-    fleet.to[0].wait_for_unready(Daemon::Collector, "none of 3 hosts is heard any more");
+    fleet.to[0].wait_for_unready(Daemon::Collector, "no readings from any of 3 hosts");
     let status = fleet.to[0].host("a").unwrap();
     assert_eq!(status["storage"]["reason"], "collector_deaf");
     // Somebody on the collector's machine tries whether it gets anything, which says nothing of its network.

@@ -161,12 +161,12 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
             .then_some(())
     });
     let lock = Lock::hold(&site.database());
-    site.wait_for_unready(Daemon::Collector, "can't be stored");
+    site.wait_for_unready(Daemon::Collector, "writes failing");
     let told = doctor(&config, &[]);
     told.expect(
         ("collector", ""),
         "fail",
-        "batches can't be stored",
+        "database writes failing",
         "readyz",
     );
     lock.release();

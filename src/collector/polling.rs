@@ -1,5 +1,6 @@
-//! What a collector looks up in its database from time to time, as long as the process runs. A failure tells nothing
-//! here: whoever stores meets it as well, and says so.
+//! Polls the database for fleet metrics, remaining sample IDs and how each host authenticates.
+//!
+//! Failures are not logged here, because the writer reports the same ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ metrics! {
     /// What is looked up.
     METRICS:
     HEADROOM = Gauge::new("ceilometer_ha_sample_id_headroom_ratio", &[],
-        "The share of the numbers of samples that is still free");
+        "Fraction of the sample.id range that is still unused");
 }
 
 /// How often is looked how many numbers are left for samples, because a database that was taken over may run out of

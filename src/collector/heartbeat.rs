@@ -1,9 +1,11 @@
-//! The collector's own signs of life. Each second a signed reading goes to its own socket and through its own queue.
-//! When it is through, what arrived before it is stored; then a fresh connection reads who was heard, and until when the
-//! collector has listened is written.
+//! Sends and records the collector's heartbeat, which tells a silent host from a failed collector.
+//!
+//! Every second a signed reading passes through the collector's own socket and queue. When it reaches the
+//! writer, all earlier messages are stored. A new connection then checks which hosts were seen, and
+//! `ha_collector` records until when the collector was receiving.
 //!
 //! ```text
-//! send ──► own socket ──► queue ──► writer ──► fresh connection ──► ha_collector
+//! send ──► own socket ──► queue ──► writer ──► new connection ──► ha_collector
 //! ```
 
 use std::error::Error;
@@ -37,7 +39,7 @@ const METER: Meter = Meter::new("collector.sign_of_life", MeterType::Cumulative,
 
 /// Who they are from, and which of them are through.
 #[derive(Clone)]
-pub(super) struct Signs {
+pub(super) struct Heartbeat {
     /// Made at each start, and known to this process alone.
     key: HostKey,
     /// They are numbered by the microseconds since then.
@@ -46,19 +48,19 @@ pub(super) struct Signs {
 }
 
 /// How they are sent.
-pub(super) enum SignSender {
+pub(super) enum HeartbeatTransport {
     /// To the collector's socket, by this one.
     Socket(UdpSocket),
     /// Into the queue, where there is no socket.
     Queue(Inlet),
 }
 
-impl Signs {
+impl Heartbeat {
     /// Those of a collector on this machine.
     pub(super) fn of(host: &str) -> io::Result<Self> {
         // No host has an `@` in its name.
         let observer = format!("collector@{host}");
-        Ok(Signs {
+        Ok(Heartbeat {
             key: HostKey::new(&observer, KEY, secret::random()?),
             began: clock::now(),
             through: Arc::new(watch::Sender::new(0)),
@@ -90,7 +92,7 @@ impl Signs {
     /// Sends one each second, as long as nobody aborts it.
     pub(super) async fn send(
         self,
-        transport: SignSender,
+        transport: HeartbeatTransport,
         signing: Shared<Signing>,
         health: Arc<CollectorHealth>,
     ) {
@@ -103,14 +105,20 @@ impl Signs {
             let number = now.saturating_duration_since(self.began).as_micros();
             let number = u64::try_from(number).unwrap_or(u64::MAX);
             match &transport {
-                SignSender::Socket(socket) => {
+                HeartbeatTransport::Socket(socket) => {
                     if let Err(error) = self.send_by(socket, number, &signing.get()) {
-                        tell("no sign of life can be sent to our own socket", &error, now);
+                        tell(
+                            "failed to send the collector heartbeat to its own UDP socket",
+                            &error,
+                            now,
+                        );
                     }
                 }
                 // Who hears by a broker alone hears nobody while there is none.
-                SignSender::Queue(inlet) if health.receivers.consumes_all() => inlet.sign(number),
-                SignSender::Queue(_) => {}
+                HeartbeatTransport::Queue(inlet) if health.receivers.consumes_all() => {
+                    inlet.sign(number)
+                }
+                HeartbeatTransport::Queue(_) => {}
             }
         }
     }
@@ -160,7 +168,7 @@ impl Signs {
                 Err(error) => {
                     let (why, now) = (Chain(&error).to_string(), clock::now());
                     health.readiness().proven(Err(why), now);
-                    tell("the collector's sign of life is not stored", &error, now);
+                    tell("failed to store the collector heartbeat", &error, now);
                 }
             }
             if through.changed().await.is_err() {
@@ -195,13 +203,13 @@ fn log(listened: &Listened, now: Instant) {
         tracing::error!(
             hosts,
             kept_back,
-            "none of the hosts is heard any more: what becomes of them is unknown until one is"
+            "no readings from any host, so all hosts are reported as unknown; check this collector's network, clock and telemetry_secret"
         );
     }
     if listened.is_double && now_and_then("double_name", "", now).is_some() {
         tracing::error!(
-            "another collector on this database has the same name, so no host is called silent: give each its own, \
-             [DEFAULT] host, and restart both"
+            "another collector on this database has the same name, so silent hosts cannot be detected: give each a unique \
+             [DEFAULT] host and restart both"
         );
     }
 }

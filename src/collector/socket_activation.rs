@@ -1,5 +1,6 @@
-//! The descriptors that systemd hands over at a start, by the protocol of sd_listen_fds(3): those of a socket unit, and those that a
-//! process before this one gave it to keep.
+//! Takes over the UDP socket that systemd passes by socket activation or from its descriptor store.
+//!
+//! The protocol is described in sd_listen_fds(3).
 #![allow(unsafe_code)]
 
 use std::net::{SocketAddr, UdpSocket};

@@ -1,10 +1,10 @@
-//! Stores what the receivers hand over: batches, and states ahead of them where they are late.
+//! Writes queued readings to the database in batches; under a backlog, current state goes first.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::health::CollectorHealth;
-use super::signs::Signs;
+use super::heartbeat::Heartbeat;
 use crate::clock;
 use crate::log::{Chain, now_and_then};
 use crate::metrics::metrics;
@@ -28,37 +28,37 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 metrics! {
     /// What is counted of batches.
     METRICS:
-    BATCH_SIZE = Histogram::new("ceilometer_ha_batch_size", &[], "Readings in a batch")
+    BATCH_SIZE = Histogram::new("ceilometer_ha_batch_size", &[], "Readings per database batch")
         .buckets(&[1.0, 2.0, 5.0, 10.0, 50.0, 100.0, 500.0, 1000.0]);
     LAG = Histogram::new("ceilometer_ha_store_lag_seconds", &[],
-        "From the receipt of a batch's first message to the commit")
+        "Time from receiving a batch's first message to committing the batch")
         .buckets(&[0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 5.0, 30.0]);
     DURATION = Histogram::new("ceilometer_ha_store_duration_seconds", &[],
-        "How long the database took for a batch, or until it refused it")
+        "Duration of batch writes, including failed ones")
         .buckets(&[0.001, 0.005, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0, 30.0]);
     COMMIT_AGE = Age::new("ceilometer_ha_commit_age_seconds", &[],
-        "How long ago a batch was last committed, or the collector started if none was");
+        "Time since the last committed batch, or since startup");
     ERRORS = Counter::new("ceilometer_ha_store_errors_total", &[],
-        "Batches that could not be stored and were tried again");
+        "Batch writes that failed and were retried");
     READINGS = Counter::new("ceilometer_ha_readings_total", &["result"],
-        "Readings by what storing made of them: stored, duplicate, refused; of the stored ones late (history only) and thinned (state only, by history_interval)")
+        "Readings by result: stored, duplicate or refused; stored includes late (history only) and thinned (current state only, see history_interval)")
         .last_label_is(|| vec!["stored", "duplicate", "late", "thinned", "refused"]);
     HELD_BACK = Counter::new("ceilometer_ha_readings_history_only_total", &["reason"],
-        "Readings that were stored as history alone, however new they were, by why: backlog, ancient, future, retired")
+        "Readings stored as history without updating current state, by reason: backlog, ancient, future, retired")
         .last_label_is(|| HeldBack::ALL.map(HeldBack::as_str).into());
     REFUSED = Counter::new("ceilometer_ha_readings_refused_total", &["reason"],
-        "Readings that no table can hold, by why")
+        "Readings refused as invalid for storage, by reason")
         .last_label_is(|| RowRefusal::ALL.iter().map(|refusal| refusal.as_str()).collect());
     MOVED = Counter::new("ceilometer_ha_states_moved_total", &[],
-        "Times that a reading became the newest of its meter and resource");
+        "Updates of the current state of a meter and resource");
     MOVED_AHEAD = Counter::new("ceilometer_ha_states_moved_ahead_total", &[],
-        "States that moved ahead of the history of their readings, because that had to wait");
+        "Current-state updates written ahead of a history backlog");
     GAPS_CLOSED = Counter::new("ceilometer_ha_gaps_closed_total", &[],
-        "Gaps in an observer's sequence that were closed because there were too many: what still comes there counts as duplicate");
+        "Gaps in an agent's sequence numbers dropped at the tracking limit; late readings in them count as duplicates");
     QUARANTINED = Gauge::new("ceilometer_ha_quarantined_messages", &[],
-        "Messages that no table can hold and that are kept aside, of 1,000 that may; as of the last batch that changed it");
+        "Invalid messages in quarantine (at most 1,000), as of the last batch that changed it");
     QUARANTINE_DROPPED = Counter::new("ceilometer_ha_quarantine_dropped_total", &[],
-        "Messages that are not kept aside any more, or never were, because the quarantine was full or refused them");
+        "Invalid messages discarded because the quarantine was full or could not store them");
 }
 
 /// Stores what comes out of the intake.
@@ -66,7 +66,7 @@ pub(super) struct BatchWriter {
     pub(super) database: Arc<Database>,
     pub(super) health: Arc<CollectorHealth>,
     pub(super) limits: Shared<Limits>,
-    pub(super) signs: Signs,
+    pub(super) heartbeat: Heartbeat,
     pub(super) stop: Stop,
 }
 
@@ -129,7 +129,7 @@ impl BatchWriter {
             match result {
                 Ok(report) => {
                     receipts.into_iter().for_each(Receipt::settle);
-                    self.signs.are_through(sign);
+                    self.heartbeat.are_through(sign);
                     let lag = at.saturating_duration_since(since);
                     tell(&messages, &report, lag, &self.health, at);
                     return Some(report);
@@ -149,7 +149,7 @@ impl BatchWriter {
         let alone = states.alone.iter().map(|arrived| &arrived.message);
         let (newest, passed) = newest_of(states.waiting.iter().chain(alone));
         if newest.is_empty() {
-            return self.signs.are_through(states.sign);
+            return self.heartbeat.are_through(states.sign);
         }
         self.health.readiness().asked(clock::now());
         let result = self.move_states(&newest, &passed, from).await;
@@ -158,11 +158,11 @@ impl BatchWriter {
         match result {
             Ok(moved) => {
                 *pause = RETRY_FIRST;
-                self.signs.are_through(states.sign);
+                self.heartbeat.are_through(states.sign);
                 tracing::debug!(
                     readings = newest.len(),
                     moved,
-                    "states stored ahead of their history"
+                    "stored current state ahead of the history backlog"
                 );
                 MOVED.add(&[], moved);
                 MOVED_AHEAD.add(&[], moved);
@@ -199,7 +199,7 @@ impl BatchWriter {
         ERRORS.inc(&[]);
         let why = Chain(error).to_string();
         if let Some(kept_back) = now_and_then("store_failed", "", now) {
-            tracing::error!(size, kept_back, "storing failed, trying again: {why}");
+            tracing::error!(size, kept_back, "failed to store a batch: {why}; retrying");
         }
         self.health.readiness().unstored(why, now);
     }
@@ -223,7 +223,7 @@ impl BatchWriter {
 fn stored(health: &CollectorHealth, now: Instant) {
     if let Some(since) = health.readiness().stored() {
         let seconds = now.saturating_duration_since(since).as_secs();
-        tracing::info!(seconds, "storing works again");
+        tracing::info!(seconds, "database writes recovered");
     }
 }
 
@@ -233,7 +233,7 @@ fn left_unstored(messages: usize) {
         DROPPED.add(&["shutdown"], messages);
         tracing::error!(
             messages,
-            "messages not stored before the time to stop was up"
+            "dropped messages that could not be stored before the shutdown timeout"
         );
     }
 }
@@ -311,7 +311,7 @@ fn tell_report(
         tracing::warn!(
             dropped,
             kept_back,
-            "the quarantine is full, the oldest went: see compute-ha quarantine list"
+            "the quarantine is full; dropped its oldest messages: see compute-ha quarantine list"
         );
     }
     for conflict in &report.conflicts {
@@ -325,7 +325,7 @@ fn tell_report(
                 observer,
                 epoch,
                 rival_epoch,
-                "two agents use one name: all that it says is unknown until one of them is stopped or renamed"
+                "two agents use the same host name; the host's state is unknown until one is stopped or renamed"
             );
         }
     }
