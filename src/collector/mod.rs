@@ -385,9 +385,7 @@ fn verifier(
         accept_paths: accept_paths.iter().cloned().collect(),
         clock_tolerance: *clock_tolerance,
     };
-    let name = LegacySettings::accept_legacy_agents.name;
-    let option = configuration.options.iter().find(|it| it.spec.name == name);
-    let accept = option.and_then(|it| it.value.expose().parse().ok());
+    let accept = LegacySettings::from_draft(&configuration.texts).accept_legacy_agents;
     Verifier::with(secret.clone(), policy, owners).accepting_legacy(accept, legacy_hosts)
 }
 

@@ -18,7 +18,7 @@ impl Senders {
     pub(super) fn of(&self, message: &Received, from: Option<IpAddr>) -> Sender {
         let observer = message.identity.as_ref().map(|identity| &identity.observer);
         match (message.evidence.proof, from) {
-            (Proof::SharedSecret, Some(from)) => self.of_address(from),
+            (Proof::SharedSecret | Proof::LEGACY, Some(from)) => self.of_address(from),
             (Proof::HostKey(_), _) | (_, None) => self.0.hash_one(observer),
         }
     }
