@@ -22,7 +22,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ceilometer_ha::pollsters::ping::prober;
-use ceilometer_ha::pollsters::ping::round::{Aim, Plan};
+use ceilometer_ha::pollsters::ping::round::{Plan, ProbeTarget};
 use ceilometer_ha::pollsters::ping::routes::Routes;
 use nix::sys::resource::{UsageWho, getrusage};
 use support::lab::Lab;
@@ -155,11 +155,11 @@ fn measure(command: &mut Command) -> Run {
 /// What the pollster does in a round: look every path up, probe, and count.
 fn one_round(addresses: Vec<IpAddr>) {
     let mut routes = Routes::open().expect("open a netlink socket");
-    let aims: Vec<Aim> = addresses
+    let aims: Vec<ProbeTarget> = addresses
         .into_iter()
         .map(|address| {
             let path = routes.path(address, None, None).expect("look up a route");
-            Aim {
+            ProbeTarget {
                 address,
                 interface: path.interface.expect("a path"),
                 is_well: false,

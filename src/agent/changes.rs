@@ -1,5 +1,6 @@
-//! Pure. What of one pollster's samples is news: a verdict, a gateway's status or a failure that differs
-//! from the one before. A healthy second writes no log line, and neither does the tenth bad one.
+//! Detects state changes in a pollster's samples, so that only transitions are logged.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +60,7 @@ impl Changes {
                 news.push(Change {
                     meter: meter.clone(),
                     resource_id: resource_id.clone(),
-                    now: "has readings again".to_owned(),
+                    now: "recovered".to_owned(),
                     is_bad: false,
                 });
             }
@@ -112,8 +113,10 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
     };
     match &*sample.meter.name {
         "storage_connectivity" => one_or_zero("reachable", "lost"),
-        "hypervisor.connectivity" => one_or_zero("libvirt answers", "libvirt hangs or is dead"),
-        "host.connectivity" => one_or_zero("answers", "answers on no network"),
+        "hypervisor.connectivity" => {
+            one_or_zero("libvirt is responding", "libvirt is not responding")
+        }
+        "host.connectivity" => one_or_zero("reachable", "unreachable on every network"),
         meter @ ("storage_gateway.status" | "host_network.status") => {
             let status = GatewayStatus::from_code(code)?;
             let address = text("address").filter(|_| meter == "storage_gateway.status");
@@ -157,7 +160,7 @@ mod tests {
         let meter = |name| Meter::new(name, crate::model::MeterType::Gauge, "");
         let own = [sample(meter("raid.wear"), "n/sda", 1)];
         assert!(changes.of_news(&own).is_empty(), "a round decides");
-        assert_eq!(changes.of_round(&own)[0].now, "has readings again");
+        assert_eq!(changes.of_round(&own)[0].now, "recovered");
     }
 
     #[test]
@@ -201,7 +204,7 @@ mod tests {
             [
                 "n: reachable",
                 "n/g: answers",
-                "n/storage_connectivity: has readings again"
+                "n/storage_connectivity: recovered"
             ]
         );
         assert!(news(&well).is_empty());
@@ -245,11 +248,11 @@ mod tests {
             news(&well).is_empty(),
             "being well from the start is no news"
         );
-        assert_eq!(news(&cut), ["a: answers on no network", "a/m: silent"]);
+        assert_eq!(news(&cut), ["a: unreachable on every network", "a/m: silent"]);
         assert!(news(&cut).is_empty());
         assert_eq!(
             news(&blind),
-            ["ctl/host_network/m: no host of this network answers: the fault may be our own"]
+            ["ctl/host_network/m: too few hosts on this network answer to rule out a local fault"]
         );
         assert_eq!(
             news(&partly),
@@ -259,14 +262,14 @@ mod tests {
         assert_eq!(
             news(&well),
             [
-                "a: answers",
+                "a: reachable",
                 "a/m: answers",
-                "ctl/host_network/a/m: has readings again",
-                "ctl/host_network/m: has readings again"
+                "ctl/host_network/a/m: recovered",
+                "ctl/host_network/m: recovered"
             ]
         );
         assert_eq!(news(&late).len(), 1);
-        assert_eq!(news(&well), ["ctl/host.connectivity: has readings again"]);
+        assert_eq!(news(&well), ["ctl/host.connectivity: recovered"]);
         assert!(news(&well).is_empty());
     }
 }

@@ -1,4 +1,6 @@
-//! A clock that is set while the agent runs: most often once, soon after a boot with a wrong one.
+//! Detects steps of the system clock and starts a new epoch after each.
+//!
+//! A step typically happens once, when NTP corrects the clock after boot.
 
 use std::time::Duration;
 
@@ -40,7 +42,7 @@ impl ClockWatch {
             let seconds = by.as_secs();
             tracing::warn!(
                 epoch,
-                "the clock was set {direction} by {seconds} s: what is said from now on is of another epoch"
+                "system clock stepped {direction} by {seconds} s; starting a new epoch"
             );
             *before = now;
         }

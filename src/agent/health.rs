@@ -1,4 +1,4 @@
-//! What the agent tells of its own health, and of everything that it runs.
+//! Provides the agent's `/healthz`, `/readyz` and `/metrics` responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ metrics! {
     /// What is measured when somebody asks.
     METRICS:
     QUEUED = Gauge::new("ceilometer_ha_publisher_queued_rounds", &["publisher"],
-        "Rounds that wait for a publisher now, of 1,024 that may");
+        "Polling rounds waiting in a publisher's queue (capacity 1,024)");
 }
 
 /// The health of one agent.
@@ -60,7 +60,7 @@ impl AgentHealth {
         self.readiness().forget_pollster(labels);
         readings::show(source, pollster, None);
         metrics::forget(self.metrics, &[("source", source), ("pollster", pollster)]);
-        tracing::info!(source, pollster, "pollster ended");
+        tracing::info!(source, pollster, "pollster stopped");
     }
 
     /// A publisher begins that takes its rounds from this queue.
@@ -85,7 +85,7 @@ impl AgentHealth {
             publishers.remove(path);
             self.readiness().forget_publisher(path);
             metrics::forget(self.metrics, &[("publisher", path)]);
-            tracing::info!(publisher = path, "publisher ended");
+            tracing::info!(publisher = path, "publisher stopped");
         }
     }
 

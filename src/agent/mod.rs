@@ -1,14 +1,15 @@
-//! The agent: a thread for each pollster of each source ([`task`]), a thread and a queue for each
-//! publisher ([`outlets`]). A start and a reload are one thing: what the configuration asks for is
-//! compared with what runs; what stays goes on, what is new starts, what is gone ends.
+//! Runs the agent: starts, reloads and stops its pollster and publisher threads.
+//!
+//! Each pollster of each source has a thread ([`task`]), and each publisher a thread and a queue ([`publishers`]). Startup
+//! and reload share one code path, which reconciles the running threads with the configuration.
 
 mod changes;
 mod clock_watch;
 mod health;
 pub mod once;
-mod outlets;
 pub(crate) mod plan;
 pub(crate) mod privileges;
+mod publishers;
 pub mod readiness;
 mod readings;
 pub(crate) mod realtime;
@@ -27,8 +28,8 @@ use parking_lot::Mutex;
 
 use self::clock_watch::ClockWatch;
 use self::health::AgentHealth;
-use self::outlets::{Outlets, Publishers};
 use self::privileges::RawSockets;
+use self::publishers::{Outlets, Publishers};
 use self::realtime::Realtime;
 use self::rounds::Rounds;
 use self::self_fencing::SelfFencing;
@@ -40,7 +41,7 @@ use crate::model::{Secret, Shared};
 use crate::pipeline::{Emitter, Source, tags};
 use crate::pollsters::schedule::Schedule;
 use crate::pollsters::storage::{SharedMemory, VERDICT, names};
-use crate::pollsters::{Context, Listed, libvirt, ping, plugins, pollsters_of};
+use crate::pollsters::{Context, PollsterEntry, libvirt, ping, plugins, pollsters_of};
 use crate::program::instance;
 use crate::program::reload::{Part, Reader, Reloads};
 use crate::program::signals::{End, Hangups};
@@ -61,7 +62,7 @@ pub const METRICS: &[Metrics] = &[
     reload::METRICS,
     usage::METRICS,
     health::METRICS,
-    outlets::METRICS,
+    publishers::METRICS,
     readings::METRICS,
     rounds::FAILURES,
     rounds::METRICS,
@@ -225,7 +226,7 @@ impl Agent {
         } else {
             tracing::warn!(
                 busy = busy.join(", "),
-                "agent stopped without waiting any longer"
+                "agent shutdown timed out; some threads are still busy"
             );
         }
     }
@@ -284,7 +285,7 @@ impl Agent {
         &self,
         pollsters: &mut Workers,
         source: &Source,
-        pollster: Listed<'_>,
+        pollster: PollsterEntry<'_>,
         role: Role,
         configuration: &Configuration,
     ) -> Result<Handle, DaemonError> {
@@ -406,7 +407,9 @@ fn signing(configuration: &Configuration, secret: &Secret) -> Signing {
 }
 
 /// Every pollster of every source.
-pub(super) fn wanted(configuration: &Configuration) -> impl Iterator<Item = (&Source, Listed<'_>)> {
+pub(super) fn wanted(
+    configuration: &Configuration,
+) -> impl Iterator<Item = (&Source, PollsterEntry<'_>)> {
     let Configuration {
         settings, pipeline, ..
     } = configuration;

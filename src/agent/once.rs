@@ -1,5 +1,4 @@
-//! `ceilometer-polling-ha --once`: one round of every pollster, shown, and published only if that is asked
-//! for.
+//! Implements `ceilometer-polling-ha --once`: runs every pollster once, prints the samples and optionally publishes them.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -40,14 +39,14 @@ const LOOK: Duration = Duration::from_millis(100);
 #[derive(Debug, Serialize)]
 struct Report {
     host: String,
-    rounds: Vec<Looked>,
+    rounds: Vec<RoundReport>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     published: Vec<Published>,
 }
 
 /// One round of one pollster.
 #[derive(Debug, Default, Serialize)]
-struct Looked {
+struct RoundReport {
     source: String,
     pollster: String,
     outcome: Outcome,
@@ -153,7 +152,7 @@ fn look(
     configuration: &Configuration,
     memory: &SharedMemory,
     stop: &Stop,
-) -> Result<Vec<Looked>, DaemonError> {
+) -> Result<Vec<RoundReport>, DaemonError> {
     let (mut asked, mut limit) = (Vec::new(), ROUND_LEAST);
     for (source, pollster) in wanted(configuration) {
         limit = limit.max(source.interval);
@@ -164,21 +163,23 @@ fn look(
             let (mut samples, log) = logging::listen(|| built.poll(begun));
             let took = clock::now() - begun;
             samples.retain(|sample| wants(&meters, sample));
-            Looked::of(samples, took, log)
+            RoundReport::of(samples, took, log)
         });
-        let failed = |error| DaemonError::failed("starting a round", error);
+        let failed = |error| DaemonError::failed("starting a polling thread", error);
         asked.push((source, pollster, answer.map_err(failed)?));
     }
     let deadline = clock::now() + limit.min(ROUND_LIMIT);
-    let looked = asked.into_iter().map(|(source, pollster, answer)| Looked {
-        source: source.name.clone(),
-        pollster: pollster.name().to_owned(),
-        ..wait(&answer, deadline, stop).unwrap_or_default()
-    });
+    let looked = asked
+        .into_iter()
+        .map(|(source, pollster, answer)| RoundReport {
+            source: source.name.clone(),
+            pollster: pollster.name().to_owned(),
+            ..wait(&answer, deadline, stop).unwrap_or_default()
+        });
     Ok(looked.collect())
 }
 
-fn wait(answer: &Receiver<Looked>, deadline: Instant, stop: &Stop) -> Option<Looked> {
+fn wait(answer: &Receiver<RoundReport>, deadline: Instant, stop: &Stop) -> Option<RoundReport> {
     loop {
         match answer.recv_timeout(LOOK) {
             Err(RecvTimeoutError::Timeout) if !stop.is_set() && clock::now() < deadline => {}
@@ -187,10 +188,10 @@ fn wait(answer: &Receiver<Looked>, deadline: Instant, stop: &Stop) -> Option<Loo
     }
 }
 
-impl Looked {
+impl RoundReport {
     fn of(samples: Vec<Sample>, took: Duration, log: Vec<String>) -> Self {
         let has_failed = |sample: &Sample| sample.meter == meters::POLLSTER_FAILED;
-        Looked {
+        RoundReport {
             outcome: match (samples.is_empty(), samples.iter().any(has_failed)) {
                 (true, _) => Outcome::Nothing,
                 (false, true) => Outcome::Failed,
@@ -200,7 +201,7 @@ impl Looked {
             readings: samples.iter().map(Shown::of).collect(),
             log,
             samples,
-            ..Looked::default()
+            ..RoundReport::default()
         }
     }
 
@@ -208,10 +209,10 @@ impl Looked {
         match self.outcome {
             Outcome::Read => "",
             Outcome::Nothing => {
-                "nothing yet: it compares rounds, waits for a first answer, or has nothing to look at"
+                "no samples yet: needs a second poll, is waiting for a reply, or has no resources"
             }
-            Outcome::Failed => "could not look",
-            Outcome::Unfinished => "needs more time",
+            Outcome::Failed => "polling failed",
+            Outcome::Unfinished => "timed out",
         }
     }
 }
@@ -235,7 +236,7 @@ impl Shown {
 fn publish(
     configuration: &Configuration,
     epoch: u64,
-    rounds: &[Looked],
+    rounds: &[RoundReport],
     stop: &Stop,
 ) -> Result<Vec<Published>, DaemonError> {
     let settings = &configuration.settings;
@@ -311,12 +312,12 @@ impl Report {
     /// An error if somebody could not look, or something wasn't sent.
     fn verdict(&self) -> Result<(), DaemonError> {
         let is_bad =
-            |round: &&Looked| matches!(round.outcome, Outcome::Failed | Outcome::Unfinished);
+            |round: &&RoundReport| matches!(round.outcome, Outcome::Failed | Outcome::Unfinished);
         let bad = self.rounds.iter().filter(is_bad);
         let bad = Vec::from_iter(bad.map(|round| round.pollster.as_str())).join(", ");
         if !bad.is_empty() {
-            let why = format!("no complete answer of {bad}");
-            return Err(DaemonError::failed("looking once", why));
+            let why = format!("these pollsters failed or timed out: {bad}");
+            return Err(DaemonError::failed("polling", why));
         }
         match self.published.iter().map(|way| way.failed).sum() {
             0_usize => Ok(()),

@@ -1,4 +1,4 @@
-//! What `--check-config` prints of an agent.
+//! Prints the agent's effective configuration for `--check-config`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::config::{self, SetOption, Settings};
 use crate::pipeline::Pipeline;
 use crate::pollsters::pollsters_of;
 use crate::pollsters::storage::VERDICT;
-use crate::pollsters::{Listed, ipmi, libvirt};
+use crate::pollsters::{PollsterEntry, ipmi, libvirt};
 use crate::program::{DaemonError, output, pipeline_file, plan};
 
 /// What an agent would do.
@@ -43,11 +43,11 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
         if runs(&[VERDICT, crate::pollsters::hosts::NAME]) {
             let timeout = config::effective_timeout(source.interval, compute);
             let (count, apart) = (compute.ping_count, compute.ping_interval);
-            output::say!("  {count} probes, {apart:?} apart, wait {timeout:?} for their reply")?;
+            output::say!("  {count} probes, {apart:?} apart, timeout {timeout:?}")?;
         }
         if runs(&libvirt::POLLSTERS) {
             let (uri, timeout) = (settings.libvirt.uri(), settings.libvirt.libvirt_timeout);
-            output::say!("  asks libvirt at {uri}, waits {timeout:?} for its answer")?;
+            output::say!("  queries libvirt at {uri}, timeout {timeout:?}")?;
         }
     }
     for sink in &pipeline.sinks {
@@ -66,24 +66,26 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
 
 /// What a pollster runs and how long it may take. Its arguments may be secrets.
 fn print_command(
-    pollster: Listed<'_>,
+    pollster: PollsterEntry<'_>,
     settings: &Settings,
     interval: Duration,
 ) -> Result<(), DaemonError> {
     let (command, asked, option) = match pollster {
-        Listed::Plugin(spec) => (&spec.command, settings.plugins.timeout, "[plugins] timeout"),
-        Listed::BuiltIn(entry) if entry.name == ipmi::NAME => (
+        PollsterEntry::Plugin(spec) => {
+            (&spec.command, settings.plugins.timeout, "[plugins] timeout")
+        }
+        PollsterEntry::BuiltIn(entry) if entry.name == ipmi::NAME => (
             &settings.ipmi.command,
             settings.ipmi.timeout,
             "[ipmi] timeout",
         ),
-        Listed::BuiltIn(_) => return Ok(()),
+        PollsterEntry::BuiltIn(_) => return Ok(()),
     };
     let given = asked.min(interval);
     let (program, arguments) = (&command.program, command.arguments.len());
     output::say!("    runs {program} with {arguments} arguments, killed after {given:?}")?;
     if given < asked {
-        output::say!("    which is the interval of its source: {option} is {asked:?}")?;
+        output::say!("    timeout limited to the source's interval; {option} is {asked:?}")?;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Gives up what the agent has no use for. Capabilities belong to threads, and a thread has those of
-//! the one that started it: so this comes before there is another.
+//! Drops `CAP_NET_RAW` when unprivileged ICMP sockets are available.
+//!
+//! Capabilities are per thread and inherited, so this must run before any other thread starts.
 
 use rustix::thread::{self, CapabilitySet};
 
@@ -15,11 +16,11 @@ impl RawSockets {
         RawSockets(match thread::capabilities(None) {
             Ok(sets) if !sets.permitted.contains(CapabilitySet::NET_RAW) => Ok(None),
             _ if !socket::needs_no_privilege() => Ok(Some(
-                "CAP_NET_RAW is kept: net.ipv4.ping_group_range grants this process no ICMP sockets without it",
+                "keeping CAP_NET_RAW: net.ipv4.ping_group_range does not allow unprivileged ICMP sockets for \
+                 this process",
             )),
-            _ => without(CapabilitySet::NET_RAW).map(|()| {
-                Some("CAP_NET_RAW was given up: the kernel grants ICMP sockets without it")
-            }),
+            _ => without(CapabilitySet::NET_RAW)
+                .map(|()| Some("dropped CAP_NET_RAW: unprivileged ICMP sockets are available")),
         })
     }
 
@@ -29,7 +30,7 @@ impl RawSockets {
             Ok(None) => {}
             Ok(Some(words)) => tracing::info!("{words}"),
             Err(error) => {
-                tracing::warn!(%error, "CAP_NET_RAW can't be given up, although nothing here needs it");
+                tracing::warn!(%error, "failed to drop the unneeded capability CAP_NET_RAW");
             }
         }
     }

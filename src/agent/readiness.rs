@@ -1,10 +1,13 @@
-//! Pure. What keeps an agent from its job, why, and since when: its parts write it down, and `/healthz` and
-//! `/readyz` read it. A restart may help those that are stuck, and nobody else.
+//! Tracks pollster, publisher and state file failures for `/healthz` and `/readyz`.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! Only a stuck pollster fails `/healthz`, because a restart fixes none of the other failures.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use self::PublisherTrouble::{Away, Blocked, Full, Refused, Unsent};
+use self::PublisherTrouble::{Blocked, Disconnected, Full, Refused, Unsent};
 use crate::model::FailReason;
 use crate::publisher::notifier::delivery::Delivery;
 use crate::publisher::udp::Outcome;
@@ -65,7 +68,7 @@ struct PublisherFacts(BTreeMap<PublisherTrouble, (Since, Instant)>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PublisherTrouble {
     /// It needs a message broker, and has no connection to one.
-    Away,
+    Disconnected,
     /// The message broker takes nothing.
     Blocked,
     /// Nothing leaves.
@@ -139,7 +142,7 @@ impl Readiness {
     /// The same of one that needs a message broker, and has no connection yet.
     pub fn expect_notifier(&mut self, path: &str, now: Instant) {
         let facts = self.publishers.entry(path.to_owned()).or_default();
-        facts.begin(Away, "nothing was heard of it yet", now);
+        facts.begin(Disconnected, "not connected yet", now);
     }
 
     /// It is no more.
@@ -173,10 +176,10 @@ impl Readiness {
             return;
         };
         match delivery {
-            Delivery::Connected { .. } => facts.end(Away),
+            Delivery::Connected { .. } => facts.end(Disconnected),
             Delivery::Disconnected { why } => {
                 facts.end(Blocked);
-                facts.begin(Away, why, now);
+                facts.begin(Disconnected, why, now);
             }
             Delivery::Blocked { why } => facts.begin(Blocked, why, now),
             Delivery::Unblocked => facts.end(Blocked),
@@ -189,7 +192,7 @@ impl Readiness {
     /// Whether a publisher that needs a message broker has none.
     pub fn is_away(&self, path: &str) -> bool {
         let facts = self.publishers.get(path);
-        facts.is_some_and(|facts| facts.0.contains_key(&Away))
+        facts.is_some_and(|facts| facts.0.contains_key(&Disconnected))
     }
 
     /// Why this node can't reset itself, although it is asked to; None if it can.
@@ -221,7 +224,9 @@ impl Readiness {
             let silent = now.saturating_duration_since(last);
             let is_stuck = silent > (interval * STUCK_AFTER).max(STUCK_MIN);
             let silent = silent.as_secs();
-            is_stuck.then(|| format!("{name} of source {source} has ended no round for {silent} s"))
+            is_stuck.then(|| {
+                format!("{name} of source {source} has not completed a poll for {silent} s")
+            })
         });
         stuck.collect()
     }
@@ -238,10 +243,12 @@ impl Readiness {
         }
         if let Some(Since { at, why }) = &self.unkept {
             let lasted = secs(now, *at);
-            troubles.push(format!("no state can be kept for {lasted} s: {why}"));
+            troubles.push(format!(
+                "unable to save the agent state for {lasted} s: {why}"
+            ));
         }
         if let Some(why) = &self.unfenced {
-            troubles.push(format!("this node can't reset itself: {why}"));
+            troubles.push(format!("self-fencing is unavailable: {why}"));
         }
         troubles
     }
@@ -252,7 +259,7 @@ impl PollsterFacts {
         if !self.has_ended_a_round {
             let waited = secs(now, self.started);
             troubles.push(format!(
-                "{name} has not ended its first round for {waited} s"
+                "{name} has not completed its first poll after {waited} s"
             ));
         }
         for (reason, failing) in &self.failing {
@@ -260,7 +267,7 @@ impl PollsterFacts {
                 let (lasted, missing) = (secs(now, failing.since), failing.readings);
                 let words = reason.words();
                 troubles.push(format!(
-                    "{name}: {reason} for {lasted} s, {missing} in the last round: {words}"
+                    "{name}: {reason} for {lasted} s, {missing} failed in the last poll: {words}"
                 ));
             }
         }
@@ -284,13 +291,14 @@ impl PublisherFacts {
         for (trouble, (Since { at, why }, last)) in &self.0 {
             let (lasted, ago) = (secs(now, *at), secs(now, *last));
             let what = match trouble {
-                Away => format!("{path} has no connection to the message broker"),
-                Blocked => format!("the message broker takes nothing from {path}"),
-                Unsent => format!("{path} has sent nothing"),
-                Refused => format!("nobody takes what {path} sends"),
+                Disconnected => format!("{path} has no connection to the message broker"),
+                Blocked => format!("the message broker has blocked {path}"),
+                Unsent => format!("{path} has failed to send"),
+                Refused => format!("destination {path} has been unreachable"),
                 Full => {
-                    let text =
-                        format!("the queue to {path} was full {ago} s ago: readings were dropped");
+                    let text = format!(
+                        "the queue of publisher {path} overflowed {ago} s ago: readings were dropped"
+                    );
                     troubles.extend((ago < FULL_FOR.as_secs()).then_some(text));
                     continue;
                 }
@@ -346,7 +354,7 @@ mod tests {
         book.expect_pollster(STORAGE, SECOND, start);
         assert_eq!(
             book.troubles(start + SECOND),
-            ["storage_connectivity of source ha_fast has not ended its first round for 1 s"]
+            ["storage_connectivity of source ha_fast has not completed its first poll after 1 s"]
         );
         let refused = || [FailReason::NoPermission, FailReason::NoPermission].into_iter();
         book.round_ended(STORAGE, refused(), start + SECOND);
@@ -355,7 +363,7 @@ mod tests {
         assert_eq!(
             book.troubles(start + SECOND * 4),
             [
-                "storage_connectivity of source ha_fast: no_permission for 3 s, 2 in the last round: no permission for ICMP: grant CAP_NET_RAW or widen net.ipv4.ping_group_range"
+                "storage_connectivity of source ha_fast: no_permission for 3 s, 2 failed in the last poll: no permission for ICMP: grant CAP_NET_RAW or widen net.ipv4.ping_group_range"
             ]
         );
         book.round_ended(STORAGE, std::iter::empty(), start + SECOND * 5);
@@ -390,7 +398,7 @@ mod tests {
         assert_eq!(
             book.troubles(start + SECOND * 5),
             [
-                "udp://192.0.2.6:4953 has sent nothing for 5 s: Network is unreachable (os error 101)"
+                "udp://192.0.2.6:4953 has failed to send for 5 s: Network is unreachable (os error 101)"
             ]
         );
         book.published(PATH, &outcome(1, None, Some(111)), start + SECOND * 6);
@@ -405,7 +413,7 @@ mod tests {
         assert_eq!(
             book.troubles(start + SECOND * 20),
             [
-                "nobody takes what udp://192.0.2.6:4953 sends for 14 s: Connection refused (os error 111)"
+                "destination udp://192.0.2.6:4953 has been unreachable for 14 s: Connection refused (os error 111)"
             ]
         );
         book.published(PATH, &outcome(1, None, None), start + SECOND * 21);
@@ -442,7 +450,7 @@ mod tests {
         );
         assert_eq!(
             book.troubles(start + SECOND * 7),
-            ["the message broker takes nothing from notifier://?topic=t for 7 s: low on memory"]
+            ["the message broker has blocked notifier://?topic=t for 7 s: low on memory"]
         );
         book.delivery(path, &Delivery::Unblocked, start + SECOND * 8);
         let refused = Delivery::Undelivered {
@@ -453,7 +461,7 @@ mod tests {
         assert_eq!(
             book.troubles(start + SECOND * 13),
             [
-                "notifier://?topic=t has sent nothing for 5 s: the broker refuses what is sent, as for a full queue"
+                "notifier://?topic=t has failed to send for 5 s: the broker refuses what is sent, as for a full queue"
             ]
         );
         let confirmed = Delivery::Confirmed {
@@ -476,8 +484,8 @@ mod tests {
         assert_eq!(
             book.troubles(start + SECOND * 2),
             [
-                "the queue to udp://192.0.2.6:4953 was full 2 s ago: readings were dropped",
-                "no state can be kept for 2 s: writing agent.json: disk full"
+                "the queue of publisher udp://192.0.2.6:4953 overflowed 2 s ago: readings were dropped",
+                "unable to save the agent state for 2 s: writing agent.json: disk full"
             ]
         );
         book.saved(Ok(()), start + SECOND * 3);
@@ -495,7 +503,7 @@ mod tests {
         assert!(book.stuck(later + STUCK_MIN).is_empty());
         assert_eq!(
             book.stuck(later + STUCK_MIN * 2),
-            ["storage_connectivity of source ha_fast has ended no round for 10 s"]
+            ["storage_connectivity of source ha_fast has not completed a poll for 10 s"]
         );
         book.forget_pollster(STORAGE);
         assert!(book.stuck(later + STUCK_MIN * 2).is_empty());

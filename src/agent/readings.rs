@@ -1,5 +1,6 @@
-//! The newest readings of this node as gauges: what is reached and what runs. A reading that there is
-//! none of is a series that isn't there, because 0 would say something.
+//! Exports the node's latest readings as Prometheus gauges.
+//!
+//! An unknown value removes its series, because 0 would be read as a failure.
 
 use crate::metrics::metrics;
 use crate::model::{INSTANCE_STATES, Meter, Sample, Value, Volume, instance_state_name, meters};
@@ -9,20 +10,20 @@ metrics! {
     /// What this node has readings of.
     METRICS:
     STORAGE = Gauge::new("ceilometer_ha_storage_reachable", &["source"],
-        "1 if the newest round reached the storage, 0 if it lost it; absent if it couldn't tell");
+        "1 if storage was reachable in the last poll, 0 if not; absent if unknown");
     GATEWAY_STATUS = Gauge::new("ceilometer_ha_gateway_status", &["source", "gateway"],
-        "Code of what became of a gateway's probes in the newest round, 0 if it answered; absent without a reading");
+        "Status code of a storage gateway in the last poll, 0 if it answered; absent if unknown");
     GATEWAY_LOSS = Gauge::new("ceilometer_ha_gateway_loss_ratio", &["source", "gateway"],
-        "Lost probes over sent ones of the newest round; absent without a reading");
+        "Fraction of probes to a storage gateway lost in the last poll; absent if unknown");
     GATEWAY_RTT = Gauge::new("ceilometer_ha_gateway_rtt_seconds", &["source", "gateway"],
-        "Median round-trip time of the newest round's answered probes; absent if none was");
+        "Median round-trip time to a storage gateway in the last poll; absent if no probe was answered");
     HYPERVISOR = Gauge::new("ceilometer_ha_hypervisor_reachable", &["source"],
-        "1 if libvirt answers, 0 if it hangs or is dead; absent if that isn't known");
+        "1 if libvirt responds, 0 if it is hung or down; absent if unknown");
     INSTANCES = Gauge::new("ceilometer_ha_instances", &["source", "state"],
-        "Instances by state in the newest complete round; absent if libvirt couldn't be asked")
+        "Instances by state in the last complete poll; absent if libvirt could not be queried")
         .last_label_is(|| INSTANCE_STATES.into());
     HOSTS = Gauge::new("ceilometer_ha_hosts", &["source", "state"],
-        "Hosts seen from outside by what the newest round saw; those without a reading are in neither")
+        "Externally probed hosts by state in the last poll; hosts in an unknown state are not counted")
         .last_label_is(|| vec!["answering", "silent"]);
 }
 

@@ -1,4 +1,4 @@
-//! What is counted and logged of the rounds of each pollster.
+//! Records metrics and log messages for each polling round.
 
 use std::time::{Duration, Instant};
 
@@ -11,20 +11,20 @@ metrics! {
     /// What each pollster of each source has.
     METRICS:
     ROUNDS = Counter::new("ceilometer_ha_rounds_total", &["source", "pollster"],
-        "Rounds of a pollster that ended");
+        "Completed polling rounds");
     ROUNDS_FAILED = Counter::new("ceilometer_ha_rounds_failed_total", &["source", "pollster"],
-        "Rounds that ended with a pollster.failed, beside readings or not");
+        "Polling rounds that produced at least one pollster.failed sample");
     MISSED = Counter::new("ceilometer_ha_rounds_missed_total", &["source", "pollster"],
-        "Rounds that never started because an earlier one, or a stop of the whole process, took their time");
+        "Polling rounds skipped because an earlier round overran or the process was paused");
     SAMPLES = Counter::new("ceilometer_ha_samples_total", &["source", "pollster"],
-        "Samples that a pollster yielded, those between rounds and pollster.failed among them");
+        "Samples produced by a pollster, including event-driven samples and pollster.failed");
     AGE = Age::new("ceilometer_ha_round_age_seconds", &["source", "pollster"],
-        "How long ago a pollster's last round ended, or it started if none has");
+        "Time since a pollster last completed a round, or since it started if it has completed none");
     DURATION = Histogram::new("ceilometer_ha_round_duration_seconds", &["source", "pollster"],
-        "How long rounds took")
+        "Duration of polling rounds")
         .buckets(&[0.001, 0.01, 0.1, 0.3, 0.5, 0.8, 1.0, 2.0, 5.0, 30.0]);
     LATENESS = Histogram::new("ceilometer_ha_round_lateness_seconds", &["source", "pollster"],
-        "How long after their time rounds started")
+        "Delay between the scheduled and the actual start of polling rounds")
         .buckets(&[0.001, 0.005, 0.02, 0.1, 0.5, 1.0, 5.0, 30.0]);
 }
 
@@ -32,7 +32,7 @@ metrics! {
     /// What a pollster has for each reason that it failed for, and not before.
     FAILURES:
     FAILED = Counter::new("ceilometer_ha_pollster_failed_total", &["source", "pollster", "reason"],
-        "pollster.failed samples: rounds, or gateways in a round, without a reading")
+        "pollster.failed samples by reason: polls, or single gateways, that gave no reading")
         .last_label_is(|| FailReason::ALL.iter().map(|reason| reason.as_str()).collect());
 }
 
@@ -79,7 +79,7 @@ impl Rounds {
             ?took,
             ?late,
             samples = samples.len(),
-            "round ended"
+            "polling round completed"
         );
         self.count(samples);
         let changes = self.changes.of_round(samples);
@@ -89,7 +89,12 @@ impl Rounds {
     /// The pollster had something to say between two rounds.
     pub(super) fn news(&mut self, samples: &[Sample]) {
         let [source, pollster] = self.labels();
-        tracing::debug!(source, pollster, samples = samples.len(), "news");
+        tracing::debug!(
+            source,
+            pollster,
+            samples = samples.len(),
+            "pollster reported an event"
+        );
         self.count(samples);
         let changes = self.changes.of_news(samples);
         self.log(changes);
@@ -103,7 +108,7 @@ impl Rounds {
             source,
             pollster,
             missed,
-            "rounds missed: the last one, or a stop of the process, took their time"
+            "polling rounds skipped: the previous round overran or the process was paused"
         );
     }
 

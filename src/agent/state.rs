@@ -1,5 +1,6 @@
-//! The agent's file in `state_path`: its epoch, and what it remembers of its gateways. The disk may
-//! be missing, full or hung; the agent then starts without, says so, and is only less sure.
+//! Loads and saves `agent.json`, which holds the agent's epoch and the gateways that have answered.
+//!
+//! If the disk is missing, full or hung, or the file has a newer format, the agent logs an error and runs without it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -20,10 +21,10 @@ metrics! {
     /// What is counted of the state.
     METRICS:
     SAVES = Counter::new("ceilometer_ha_state_saves_total", &["result"],
-        "Attempts to save what is remembered of gateways in agent.json")
+        "Attempts to save the state file agent.json, by result")
         .last_label_is(|| vec!["done", "failed"]);
     pub(super) EPOCH = Gauge::new("ceilometer_ha_epoch", &[],
-        "The agent's epoch: grows with every start");
+        "The agent's epoch, a run identifier that increases with every start");
 }
 
 const FILE: &str = "agent.json";
@@ -65,12 +66,13 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
             let file = path.display();
             tracing::error!(
                 %file, %error,
-                "no state can be kept: a storage path that is lost while the agent restarts will read as unknown"
+                "state file unavailable; continuing without it. A storage outage that spans an agent restart \
+                 will be reported as unknown"
             );
             Start {
                 epoch: next_epoch(0, now, tolerance),
                 memory: SharedMemory::default(),
-                file: Err(format!("reading {file} failed: {error}")),
+                file: Err(format!("failed to load or update {file}: {error}")),
             }
         }
     }
@@ -89,10 +91,10 @@ pub(crate) fn peek(state_path: &Path) -> SharedMemory {
 pub(crate) fn check(state_path: &Path) -> (PathBuf, io::Result<String>) {
     let path = state_path.join(FILE);
     let said = read(&path).map(|saved| match saved {
-        None => format!("no {FILE} yet: the agent makes it when it starts"),
+        None => format!("{FILE} does not exist yet; the agent creates it at startup"),
         Some(Saved { gateways, .. }) => {
             let count = gateways.memory.routes.len() + gateways.legacy_interfaces.len();
-            format!("{FILE} remembers {count} gateways")
+            format!("{FILE} records {count} gateways")
         }
     });
     (path, said)
@@ -120,7 +122,7 @@ pub(super) fn save_changes(
             continue;
         };
         let saved = save(path, &Saved { epoch, gateways });
-        let saved = saved.map_err(|error| format!("saving {} failed: {error}", path.display()));
+        let saved = saved.map_err(|error| format!("failed to save {}: {error}", path.display()));
         match &saved {
             Ok(()) => {
                 seen = version;
@@ -180,7 +182,7 @@ fn load(path: &Path) -> io::Result<Saved> {
     match read(path) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             let aside = path.with_extension("json.bad");
-            tracing::error!(file = %path.display(), %error, aside = %aside.display(), "the state file is damaged: set aside");
+            tracing::error!(file = %path.display(), %error, aside = %aside.display(), "the state file is corrupt; renaming it and starting with empty state");
             fs::rename(path, aside)?;
             Ok(Saved::default())
         }

@@ -1,13 +1,7 @@
-//! One pollster of one source, in its thread, and how a reload talks to it.
+//! Runs one pollster of one source in its own thread, and applies reloads to it.
 //!
-//! ```text
-//!           due, or news
-//!          ┌──────────┐
-//!          ▼          │
-//! waits ──────► polls ┘     between two rounds it looks into its mailbox:
-//!   │                         another role: interval, meters, outlets, pollster; the rounds go on
-//!   └──► ends                 told to end, and nobody took it back until then
-//! ```
+//! The thread polls when a round is due or an event arrives. Between rounds it checks its mailbox for new settings
+//! (interval, meters, publishers, pollster) or a stop request, which a later reload can still withdraw.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Common;
-use super::outlets::Outlet;
+use super::publishers::PublisherHandle;
 use super::rounds::{Rounds, failures};
 use super::self_fencing::SelfFencing;
 use crate::clock;
@@ -34,7 +28,7 @@ pub(super) struct Role {
     /// Which meters are wanted.
     pub(super) meters: MeterFilter,
     /// Where they go.
-    pub(super) outlets: Vec<Arc<Outlet>>,
+    pub(super) outlets: Vec<Arc<PublisherHandle>>,
 }
 
 /// The way to a task. What was not taken yet is replaced by what comes later.

@@ -1,5 +1,6 @@
-//! `compute.heartbeat`: the agent lives. Its volume is the number of the reading itself, which is
-//! known only when readings are numbered, as is its epoch; here it is 0.
+//! Produces `compute.heartbeat`, which shows that the agent is running.
+//!
+//! The volume is 0 here. The emitter later replaces it with the sequence number and adds the epoch.
 
 use std::time::Instant;
 

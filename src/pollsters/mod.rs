@@ -1,6 +1,7 @@
-//! What the agent senses. A pollster looks at one thing and yields samples; the table below is all
-//! that are built in, and [`listed`] adds the operator's own. A pollster may block: each has a thread of
-//! its own.
+//! Defines the pollster interface and the table of built-in pollsters.
+//!
+//! A pollster measures one thing and returns samples. It may block, because each has its own thread. [`listed`] adds the
+//! configured plug-ins.
 
 pub mod exec;
 pub mod heartbeat;
@@ -19,6 +20,10 @@ use std::time::{Duration, Instant};
 use crate::config::{Namespace, PluginSpec, Settings};
 use crate::model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
 use crate::pipeline::{KnownMeters, MeterFilter, Source};
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `PollsterEntry`")]
+pub use self::PollsterEntry as Listed;
 
 /// What a pollster is built from.
 #[derive(Clone)]
@@ -139,7 +144,7 @@ pub const TABLE: &[BuiltInPollster] = &[
     BuiltInPollster {
         name: libvirt::statistics::NAME,
         namespace: Namespace::Compute,
-        meters: libvirt::figures::METERS,
+        meters: libvirt::conversion::METERS,
         is_urgent: false,
         build: |context| Box::new(libvirt::statistics::Statistics::new(context)),
     },
@@ -172,7 +177,7 @@ pub const TABLE: &[BuiltInPollster] = &[
 
 /// A pollster that can run: a line of the [`TABLE`], or a plug-in of the configuration.
 #[derive(Clone, Copy)]
-pub enum Listed<'a> {
+pub enum PollsterEntry<'a> {
     /// One of this build.
     BuiltIn(&'static BuiltInPollster),
     /// One that the configuration declares. It yields the meter of its name and any that begin with
@@ -182,14 +187,14 @@ pub enum Listed<'a> {
 
 /// Every pollster that these settings run: those of the configured namespaces, and all plug-ins, which
 /// belong to the host and to no namespace.
-pub fn listed(settings: &Settings) -> impl Iterator<Item = Listed<'_>> {
+pub fn listed(settings: &Settings) -> impl Iterator<Item = PollsterEntry<'_>> {
     let built_in = TABLE
         .iter()
         .filter(|entry| settings.polling_namespaces.contains(&entry.namespace));
     let plugins = settings.plugins.pollster.iter();
     built_in
-        .map(Listed::BuiltIn)
-        .chain(plugins.map(Listed::Plugin))
+        .map(PollsterEntry::BuiltIn)
+        .chain(plugins.map(PollsterEntry::Plugin))
 }
 
 /// Every meter that an agent with these plug-ins may yield, in whichever namespace.
@@ -202,33 +207,35 @@ pub fn known_meters(plugins: &[PluginSpec]) -> KnownMeters {
     )
 }
 
-impl<'a> Listed<'a> {
+impl<'a> PollsterEntry<'a> {
     /// Its name: in logs, metrics and `pollster.failed`.
     pub fn name(self) -> &'a str {
         match self {
-            Listed::BuiltIn(entry) => entry.name,
-            Listed::Plugin(spec) => &spec.name,
+            PollsterEntry::BuiltIn(entry) => entry.name,
+            PollsterEntry::Plugin(spec) => &spec.name,
         }
     }
 
     /// Whether a source with these meters runs it.
     pub fn is_wanted_by(self, wanted: &MeterFilter) -> bool {
         match self {
-            Listed::BuiltIn(entry) => entry.meters.iter().any(|meter| wanted.wants(&meter.name)),
-            Listed::Plugin(spec) => wanted.may_want(&spec.name),
+            PollsterEntry::BuiltIn(entry) => {
+                entry.meters.iter().any(|meter| wanted.wants(&meter.name))
+            }
+            PollsterEntry::Plugin(spec) => wanted.may_want(&spec.name),
         }
     }
 
     /// Whether its thread should go before others.
     pub fn is_urgent(self) -> bool {
-        matches!(self, Listed::BuiltIn(entry) if entry.is_urgent)
+        matches!(self, PollsterEntry::BuiltIn(entry) if entry.is_urgent)
     }
 
     /// Makes one.
     pub fn build(self, context: &Context) -> Box<dyn Pollster> {
         match self {
-            Listed::BuiltIn(entry) => (entry.build)(context),
-            Listed::Plugin(spec) => Box::new(plugins::Plugin::new(spec, context)),
+            PollsterEntry::BuiltIn(entry) => (entry.build)(context),
+            PollsterEntry::Plugin(spec) => Box::new(plugins::Plugin::new(spec, context)),
         }
     }
 }
@@ -250,7 +257,7 @@ pub fn failed(host: &str, pollster: &str, reason: FailReason, timestamp: UtcTime
 pub fn pollsters_of<'a>(
     source: &'a Source,
     settings: &'a Settings,
-) -> impl Iterator<Item = Listed<'a>> {
+) -> impl Iterator<Item = PollsterEntry<'a>> {
     listed(settings).filter(|pollster| pollster.is_wanted_by(&source.meters))
 }
 

@@ -1,5 +1,6 @@
-//! Pure. When the rounds of one pollster start: on a grid that never drifts, spread over the
-//! fleet, and never two at once.
+//! Schedules polling rounds at fixed intervals, without drift or overlap, staggered across hosts.
+//!
+//! Pure: no I/O and no clock.
 
 use std::hash::{Hash, Hasher};
 use std::time::{Duration, Instant};

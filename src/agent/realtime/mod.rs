@@ -1,8 +1,7 @@
-//! The threads that probe, beat and publish go before all ordinary processes, as those of a cluster
-//! stack do: SCHED_RR, at the lowest priority that has it, so that corosync and sbd still go before
-//! them. Without it a node whose cores are taken says nothing about itself, or says it late.
+//! Gives the probe, heartbeat and publisher threads real-time priority, so that a busy node still reports on time.
 //!
-//! A thread asks for itself, at its start. What it starts is ordinary again, by the kernel's own hand.
+//! They use the lowest `SCHED_RR` priority, below corosync and sbd. Each thread requests it at startup; its children
+//! revert to normal scheduling.
 
 mod sys;
 
@@ -28,7 +27,7 @@ impl Realtime {
     /// Bounds what a thread that goes first can do, before there is one.
     pub(super) fn new(is_wanted: bool) -> Self {
         if is_wanted && let Err(error) = bound() {
-            tracing::warn!(%error, "the CPU time of threads with SCHED_RR can't be limited");
+            tracing::warn!(%error, "failed to limit the CPU time of real-time (SCHED_RR) threads");
         }
         Realtime {
             is_wanted,
@@ -46,7 +45,8 @@ impl Realtime {
             Ok(()) => tracing::debug!("probes and publishers run with SCHED_RR"),
             Err(error) => tracing::info!(
                 %error,
-                "probes and publishers run as ordinary threads: SCHED_RR needs RLIMIT_RTPRIO or CAP_SYS_NICE, and a control group that may have it"
+                "real-time scheduling is unavailable; probes and publishers run at normal priority. SCHED_RR \
+                 needs RLIMIT_RTPRIO or CAP_SYS_NICE, and a cgroup with a real-time budget"
             ),
         });
     }

@@ -1,6 +1,7 @@
-//! One call of the C library's, made safe: no crate has it. `nix` and `rustix` know nothing of policies;
-//! `thread-priority` can't say that children don't inherit one, and a program like `chrt` would have to
-//! be read from a disk that may hang, by a child that has none of the rights of its parent's file.
+//! Wraps the libc call that sets a thread's scheduling policy.
+//!
+//! `nix` and `rustix` don't expose it, and `thread-priority` cannot stop children from inheriting the policy. Running
+//! `chrt` would depend on a disk that may hang, and would lose the agent's file capabilities.
 #![allow(unsafe_code)]
 
 use nix::errno::Errno;

@@ -1,4 +1,4 @@
-//! Looks at the hosts that this node reports to: pings them, seldom while all is well, and remembers who answered.
+//! Pings the collectors and brokers that this node publishes to, and records which have answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, ToSocketAddrs};

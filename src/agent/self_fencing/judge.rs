@@ -1,20 +1,21 @@
-//! Pure. Whether a node that has lost its storage and every way to say so is to be reset, and when.
+//! Decides when an isolated node starts or stops its watchdog.
+//!
+//! Pure: no I/O and no clock.
 //!
 //! ```text
-//!               all is lost               without a gap, for `reset_after`
+//!               isolated                  continuously for `reset_after`
 //!  Watching ───────────────► Counting ────────────────────────────────────► CountingDown
 //!     ▲                         │                                               │
 //!     └──── anything else ──────┴───────────────── anything else ───────────────┘
 //! ```
 //!
-//! Watching → Counting: the newest look at the storage and the newest look at the publishers each found a loss.
-//! Counting → CountingDown: every look since has. The watchdog is opened here, and never before.
-//! Anything else is something that answers, a look that found nothing out, or none in time. Then it all
-//! begins anew, and a watchdog that was opened is closed.
+//! Watching → Counting: the latest probes found both storage and all publisher destinations unreachable. Counting →
+//! CountingDown: so has every probe since; only now is the watchdog started. Any reply, inconclusive probe or overdue
+//! probe returns to Watching and stops the watchdog.
 //!
-//! The storage must have been there since its probes are what they are, or a wrong address would be a
-//! loss for ever. And the publishers must be lost soon after it was there last: a node that reports for long that it has
-//! lost its storage was heard, and whoever decides has let it live.
+//! Storage must have been reachable with the current settings, or a mistyped address would count as an outage. The
+//! publishers must fail soon after storage did: a node that has long been reporting a storage outage was deliberately
+//! left running.
 
 use std::time::{Duration, Instant};
 

@@ -1,10 +1,10 @@
-//! A node that has lost its storage and every way to say so resets itself, if it is asked to.
+//! Optional self-fencing: resets a node that has lost both its storage and every collector and broker.
 //!
-//! The watchdog is closed until all has been lost for long enough, and then opened and never fed. So whatever
-//! befalls the agent before, nothing happens to the node; and whatever befalls it after, the reset comes.
+//! The watchdog stays closed until the node has been isolated for `reset_after`; then it is started and not fed. An agent
+//! crash before that point cannot reset the node, and one after it cannot prevent the reset.
 //!
-//! Pure parts: [`judge`] (when) and [`reach`] (what silence means). IO: [`destinations`] pings the hosts that the node
-//! reports to, [`device`] asks about the watchdog.
+//! [`judge`] decides when, [`destinations`] pings the collectors and brokers, [`reach`] interprets the results and
+//! [`device`] controls the watchdog.
 
 mod destinations;
 mod device;
@@ -30,7 +30,7 @@ use crate::log::now_and_then;
 use crate::metrics::metrics;
 use crate::model::{Sample, Shared, Volume, meters};
 use crate::pipeline::Pipeline;
-use crate::pollsters::Listed;
+use crate::pollsters::PollsterEntry;
 use crate::pollsters::pollsters_of;
 use crate::pollsters::storage::VERDICT;
 use crate::program::DaemonError;
@@ -54,9 +54,9 @@ metrics! {
     /// What there is where this is asked for.
     METRICS:
     READY = Gauge::new("ceilometer_ha_self_fencing_ready", &[],
-        "1 if this node would reset itself without its storage and every way to report, 0 if something keeps it from that; absent where it is not asked for");
+        "1 if self-fencing is ready, 0 if something prevents it; absent if it is not configured");
     STAGE = Gauge::new("ceilometer_ha_self_fencing_stage", &[],
-        "0 while something is there, 1 while the time counts because all is lost, 2 while the watchdog counts down");
+        "Self-fencing stage: 0 idle, 1 node isolated and waiting for reset_after, 2 watchdog counting down");
 }
 
 /// What lets a node reset itself.
@@ -102,14 +102,14 @@ impl SelfFencing {
             }
         };
         if about.has_reset {
-            tracing::warn!("the watchdog says that it reset this node before it last started");
+            tracing::warn!("the last reboot of this node was caused by the watchdog");
         }
         let total = settings.reset_after + about.timeout;
         STAGE.set(&[], 0_u32);
         let (name, seconds) = (device.display(), total.as_secs());
-        tracing::info!(device = %name, seconds, "this node resets itself when it has lost its storage and every way to report for so long");
+        tracing::info!(device = %name, seconds, "self-fencing enabled: this node resets after {seconds} s without storage and without any reachable collector or broker");
         if !about.can_be_stopped {
-            tracing::warn!(device = %name, "once opened, the watchdog can't be stopped (nowayout): what comes back in the countdown doesn't call the reset off");
+            tracing::warn!(device = %name, "the watchdog cannot be stopped once started (nowayout); a recovery during its countdown will not cancel the reset");
         }
         let fencing = Arc::new(SelfFencing {
             device: device.clone(),
@@ -220,7 +220,8 @@ impl SelfFencing {
                 STAGE.set(&[], 1_u32);
                 tracing::warn!(
                     seconds = self.reset_after.as_secs(),
-                    "storage and every way to report are lost: the watchdog is opened after so long"
+                    "self-fencing pending: storage and all publisher destinations are unreachable; the \
+                     watchdog starts after reset_after"
                 );
             }
             Some(Step::Open) => self.open(),
@@ -228,7 +229,7 @@ impl SelfFencing {
                 STAGE.set(&[], 0_u32);
                 tracing::warn!(
                     was_open,
-                    "not all is lost any more, or nobody knows: no reset"
+                    "self-fencing cancelled: connectivity is restored or its loss is no longer certain"
                 );
                 self.close(Watchdog::Closed);
             }
@@ -246,7 +247,8 @@ impl SelfFencing {
                 STAGE.set(&[], 2_u32);
                 tracing::error!(
                     seconds = (self.total - self.reset_after).as_secs(),
-                    "storage and every way to report are lost for too long: this node resets itself after so long"
+                    "self-fencing triggered: storage and all publisher destinations are still unreachable; \
+                     the watchdog will reset this node"
                 );
             }
             Err(error) => {
@@ -254,7 +256,7 @@ impl SelfFencing {
                 self.judge.lock().not_opened();
                 STAGE.set(&[], 1_u32);
                 if let Some(kept_back) = now_and_then("watchdog", "", clock::now()) {
-                    tracing::error!(%error, kept_back, "the watchdog can't be opened: no reset");
+                    tracing::error!(%error, kept_back, "failed to start the watchdog for self-fencing; retrying");
                 }
             }
         }
@@ -270,7 +272,7 @@ impl SelfFencing {
             return;
         };
         if !device::stop(file, &self.device) {
-            tracing::error!("the watchdog doesn't stop: this node resets itself all the same");
+            tracing::error!("failed to stop the watchdog; this node will still be reset");
         }
     }
 
@@ -294,11 +296,11 @@ impl SelfFencing {
         if told.as_ref() != Some(&doubts) && !destinations.is_empty() {
             self.learn(|conditions| conditions.1 = doubts.is_empty());
             if doubts.is_empty() {
-                tracing::info!("every way to report can be judged: the node would reset itself");
+                tracing::info!("self-fencing can monitor all publisher destinations");
             } else {
                 tracing::warn!(
                     ways = doubts.join(", "),
-                    "the node would not reset itself: these ways to report lead to this machine alone, or their hosts answer no pings"
+                    "self-fencing is inactive: these publisher destinations are local or do not answer pings"
                 );
             }
             *told = Some(doubts);
@@ -315,14 +317,14 @@ impl SelfFencing {
 /// This node can't reset itself, although it is asked to.
 fn unusable(why: String, health: &AgentHealth) {
     READY.set(&[], false);
-    tracing::error!("this node can't reset itself: {why}");
+    tracing::error!("self-fencing is unavailable: {why}");
     health.readiness().self_fencing(Some(why));
 }
 
 /// Why a node with this configuration would never reset itself, whatever it loses.
 fn obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
     let is_polled = pipeline.sources.iter().any(|source| {
-        let is_storage = |listed: Listed<'_>| listed.name() == VERDICT;
+        let is_storage = |listed: PollsterEntry<'_>| listed.name() == VERDICT;
         let compute = &settings.compute;
         let sending = compute.ping_interval * u32::from(compute.ping_count.saturating_sub(1));
         let round = sending + effective_timeout(source.interval, compute);
@@ -331,14 +333,14 @@ fn obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
     });
     if !is_polled {
         return Some(format!(
-            "no source polls {VERDICT} at an interval that holds a whole round and is {} s at most",
+            "no source polls {VERDICT} at an interval that is long enough for all probes and at most {} s",
             INTERVAL_MAX.as_secs()
         ));
     }
     destinations(pipeline, settings)
         .iter()
         .all(ReportDestination::is_loopback)
-        .then(|| "every publisher leads to this very machine".to_owned())
+        .then(|| "all publishers send to the local host".to_owned())
 }
 
 /// When the node would be reset, or why it wouldn't; None where nobody asks for it.
@@ -350,18 +352,19 @@ pub(crate) fn plan(pipeline: &Pipeline, settings: &Settings) -> Option<Result<St
     let device = watchdog_device.as_ref()?;
     let about = match device::usable(device) {
         Ok(about) => about,
-        Err(why) => return Some(Err(format!("can't reset this node: {why}"))),
+        Err(why) => return Some(Err(format!("self-fencing is unavailable: {why}"))),
     };
     if let Some(why) = obstacle(pipeline, settings) {
-        return Some(Err(format!("never resets this node: {why}")));
+        return Some(Err(format!("self-fencing would never trigger: {why}")));
     }
     let total = *reset_after + about.timeout;
     let stopped = match about.can_be_stopped {
         true => "",
-        false => ", which can't be stopped once it was opened",
+        false => ", which cannot be stopped once started",
     };
     Some(Ok(format!(
-        "resets this node {total:?} after it has lost its storage and every way to report: {reset_after:?}, and {:?} of {} ({}){stopped}",
+        "self-fencing resets this node {total:?} after it loses storage and all publisher destinations: \
+         {reset_after:?} of reset_after plus the {:?} timeout of {} ({}){stopped}",
         about.timeout,
         device.display(),
         about.driver

@@ -1,7 +1,10 @@
-//! Pure. Whether the other end of a publisher is lost. UDP confirms nothing, so the evidence is about the host at its
-//! other end, which answered our pings and is silent now, and about the first step to it. Silence alone may be a filter's,
-//! here or anywhere, and then readings get through all the same: only without a route or a link, or with a next machine
-//! that answers no ARP or NDP, does nothing leave this node.
+//! Decides whether a publisher's destination is unreachable.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! UDP has no acknowledgements, so the evidence is a host that has stopped answering pings. That alone could be an ICMP
+//! filter that still lets readings through. The route or link must also be down, or the next hop must not answer ARP or
+//! NDP.
 
 use super::judge::Observation;
 use crate::pollsters::ping::path::PathState;

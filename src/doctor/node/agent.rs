@@ -1,5 +1,4 @@
-//! The agent that runs here: what it says of itself, whether it may ping, how many replies at once the kernel
-//! keeps for it, and whether it could reset the node if it is asked to.
+//! Checks the running agent: readiness, ICMP permission, receive buffer size and self-fencing.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,7 +29,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     findings.extend(buffer(node, addresses.len()));
     if let Some(plan) = self_fencing::plan(&node.configuration.pipeline, node.settings()) {
         let about = Check::SelfFencing.itself();
-        let advice = "docs/operations.md has what it needs under \"A node that resets itself\"";
+        let advice = "see the requirements in docs/guide/self-fencing.md";
         findings.push(match plan {
             Ok(plan) => about.pass(plan),
             Err(why_not) => about.fail(why_not, advice),
@@ -50,22 +49,21 @@ fn readiness(node: &Node) -> Vec<Finding> {
             return lines.iter().map(line).collect();
         }
         (Some((address, Ok(_))), Ok(user)) if user.pid.is_none() => about.warn(
-            format!("one is ready at {address}, but none runs with this state_path"),
-            "compare the configuration of the one that runs with this one",
+            format!("an agent is ready at {address}, but it does not use this state_path"),
+            "run the check with the same configuration files as the running agent",
         ),
         (Some((_, Ok(_))), Ok(user)) => about.pass(format!("{user} is ready")),
-        (Some((address, Ok(_))), Err(_)) => about.pass(format!("one is ready at {address}")),
+        (Some((address, Ok(_))), Err(_)) => about.pass(format!("an agent is ready at {address}")),
         (_, Err(unseen)) => unseen,
         (_, Ok(user)) if user.pid.is_none() => about.warn(
-            "no agent runs here with this state_path",
+            "no agent is running with this state_path",
             "start ceilometer-polling-ha",
         ),
         (Some((address, Err(error))), Ok(user)) => about.unseen(
-            format!("{user} runs, and {address} says: {error}"),
-            "look at its log: the port of `[agent] http_listen` may have been taken when it \
-             started",
+            format!("{user} is running, but the readiness request to {address} failed: {error}"),
+            "check the agent's log: the port in `[agent] http_listen` may have been in use at startup",
         ),
-        (None, Ok(user)) => about.pass(format!("{user} runs, and serves no /readyz")),
+        (None, Ok(user)) => about.pass(format!("{user} is running; /readyz is disabled")),
     }]
 }
 
@@ -74,7 +72,7 @@ fn about_line(line: &str) -> &'static str {
     let mut reasons = FailReason::ALL.iter();
     let reason = reasons.find(|reason| line.contains(&format!(": {reason} for ")));
     reason.map_or(
-        "docs/troubleshooting.md has this line under \"What readyz says\"",
+        "see the /readyz messages in docs/guide/troubleshooting.md",
         |reason| reason.advice(),
     )
 }
@@ -105,11 +103,11 @@ fn permission(node: &Node, family: Family) -> Finding {
     };
     match kind_for(user) {
         Some(SocketKind::Datagram) => about.pass(format!(
-            "without privileges, by a group within net.ipv4.ping_group_range: {user}"
+            "net.ipv4.ping_group_range allows unprivileged ICMP for {user}"
         )),
-        Some(SocketKind::Raw) => about.pass(format!("by CAP_NET_RAW: {user}")),
+        Some(SocketKind::Raw) => about.pass(format!("CAP_NET_RAW allows ICMP for {user}")),
         None => about.fail(
-            format!("neither a group within net.ipv4.ping_group_range nor CAP_NET_RAW: {user}"),
+            format!("ICMP is not permitted for {user}: neither a group within net.ipv4.ping_group_range nor CAP_NET_RAW"),
             FailReason::NoPermission.advice(),
         ),
     }
@@ -145,8 +143,9 @@ fn buffer(node: &Node, addresses: usize) -> Option<Finding> {
         Err(error) => about.unseen(error.to_string(), FailReason::NoBuffers.advice()),
         Ok(bytes) => {
             let room = bytes / REPLY_BYTES;
-            let found =
-                format!("{bytes} bytes for {user}: room for {room} replies, a round has {replies}");
+            let found = format!(
+                "the ICMP receive buffer of {user} is {bytes} bytes: room for {room} replies, one poll needs {replies}"
+            );
             about.warn_if(replies > room, found, FailReason::ReceiveOverflow.advice())
         }
     })

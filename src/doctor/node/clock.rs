@@ -1,5 +1,6 @@
-//! The clock of this node: whether anything keeps it right, and how far it is from that of a collector. Nothing
-//! here is ordered by it, but readings that are off by minutes move no state.
+//! Checks NTP synchronization and the clock offset between this node and a collector.
+//!
+//! Ordering does not depend on clocks, but readings that are minutes off do not update the current state.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -33,8 +34,8 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     }
     if findings.len() == 1 && !hosts.is_empty() {
         findings.push(about.unseen(
-            "no collector's host answers an ICMP timestamp request, which takes CAP_NET_RAW to ask",
-            "`compute-ha status` on the controller says whose clock is off by more than a second",
+            "no collector host answered an ICMP timestamp request (sending one needs CAP_NET_RAW)",
+            "run `compute-ha status` on a controller; it lists hosts whose clock is off by more than a second",
         ));
     }
     findings

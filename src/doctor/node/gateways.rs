@@ -1,5 +1,4 @@
-//! Each storage gateway now, by a round of the very pollster that an agent runs; what they come to; and the
-//! way to each, beside the best one there was.
+//! Checks each storage gateway, its route and the quorum, using the agent's own pollster.
 
 use std::net::IpAddr;
 
@@ -10,7 +9,7 @@ use crate::doctor::{About, Check, Finding};
 use crate::model::{FailReason, GatewayStatus};
 use crate::pollsters::ping::path::{LocalPath, PathState};
 use crate::pollsters::ping::routes::interface_name;
-use crate::pollsters::storage::judge::{self, Judged};
+use crate::pollsters::storage::judge::{self, GatewayVerdict};
 use crate::pollsters::storage::memory::Compared;
 use crate::pollsters::storage::{self, StoragePollster, VERDICT};
 
@@ -50,7 +49,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
 }
 
 /// What came of one gateway.
-fn gateway(node: &Node, name: &str, judged: &Judged) -> Finding {
+fn gateway(node: &Node, name: &str, judged: &GatewayVerdict) -> Finding {
     let about = Check::Gateway.about(name);
     let result = match judged.verdict {
         Ok(result) => result,
@@ -80,8 +79,8 @@ fn gateway(node: &Node, name: &str, judged: &Judged) -> Finding {
     match result.status {
         GatewayStatus::Answered if result.loss_ratio == 0.0 => about.pass(found),
         GatewayStatus::Answered => about.warn(
-            format!("{found}: as many as may be lost, but none should be"),
-            "look at errors and drops of the interface, `ip -s link`, and of its switch port",
+            format!("{found}: some packet loss, within the accepted threshold"),
+            "check the interface (`ip -s link`) and its switch port for errors and drops",
         ),
         other => {
             let path = judged.address.and_then(|address| path_to(node, address));
@@ -94,7 +93,7 @@ fn gateway(node: &Node, name: &str, judged: &Judged) -> Finding {
     }
 }
 
-fn storage(about: About<'_>, gateways: &[Judged], quorum: Quorum) -> Finding {
+fn storage(about: About<'_>, gateways: &[GatewayVerdict], quorum: Quorum) -> Finding {
     let known = gateways.iter().filter(|gateway| gateway.has_answered);
     let known = known.count();
     let needed = quorum.needed(known);
@@ -103,7 +102,7 @@ fn storage(about: About<'_>, gateways: &[Judged], quorum: Quorum) -> Finding {
         Some(true) => about.pass(format!("reachable: {asked}")),
         Some(false) => about.fail(
             format!("lost: {asked}"),
-            "this node counts as cut off from its storage: see its gateways",
+            "this node is reported as having lost its storage; see the gateway checks",
         ),
         None => {
             let reason = judge::why_no_verdict(gateways);
@@ -121,12 +120,12 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
     let is_legacy = node.memory.legacy_interface(gateway).is_some();
     let before = match best {
         Some(best) => format!(
-            "it has answered {}, from {}",
+            "it previously answered {}, from {}",
             best.directness.words(),
             best.subnet
         ),
         None if is_legacy => "it answered before the upgrade".to_owned(),
-        None => "it never answered by these settings".to_owned(),
+        None => "it has never answered with the current settings".to_owned(),
     };
     let how = path.route.map_or("", |route| route.directness.words());
     let compared = best
@@ -134,13 +133,15 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
         .map(|(best, route)| best.compare(&route));
     let wrong = match (path.state, compared) {
         (PathState::Usable, None | Some(Compared::Better | Compared::Same)) => {
-            return Some(about.pass(format!("by {now}, {how}")));
+            return Some(about.pass(format!("via {now}, {how}")));
         }
-        (PathState::Usable | PathState::Elsewhere, _) => format!("by {now}, {how}"),
+        (PathState::Usable | PathState::Elsewhere, _) => format!("via {now}, {how}"),
         (PathState::LinkDown, _) => format!("{now} has no link"),
-        (PathState::NoRoute, _) => "there is no route to it".to_owned(),
-        (PathState::NoInterface, _) => "storage_interface isn't there".to_owned(),
-        (PathState::NoAddress, _) => "storage_source_address is not on this node".to_owned(),
+        (PathState::NoRoute, _) => "no route to the gateway".to_owned(),
+        (PathState::NoInterface, _) => "storage_interface does not exist".to_owned(),
+        (PathState::NoAddress, _) => {
+            "storage_source_address is not assigned to this node".to_owned()
+        }
     };
     let advice = match (compared, best) {
         (Some(Compared::Changed), _) => FailReason::PathChanged.advice(),

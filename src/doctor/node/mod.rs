@@ -1,5 +1,6 @@
-//! `ceilometer-polling-ha --check`: what is wrong with this node, before it is what fails. It may run beside
-//! the agent, asks what the agent asks, by the agent's own code, and writes nothing.
+//! Implements `ceilometer-polling-ha --check`, the diagnostics for a compute node.
+//!
+//! The checks reuse the agent's code and write nothing, so they can run beside a live agent.
 
 mod agent;
 mod clock;

@@ -1,5 +1,8 @@
-//! Pure. Which file system a path is on, and whether it comes over a network, by the text of
-//! `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
+//! Finds the file system of a path, and whether it is a network mount, in the text of `/proc/self/mountinfo`.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! The format is described in proc_pid_mountinfo(5).
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,6 @@
-//! Do packets get through that are as large as they may be? A switch that was left at 1500 bytes drops jumbo
-//! frames without a word: small pings answer, and the storage hangs as soon as there is something to read.
+//! Detects MTU mismatches by sending full-size pings.
+//!
+//! A switch port left at 1500 bytes silently drops jumbo frames: small pings succeed while storage I/O hangs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +12,7 @@ use crate::doctor::{Check, Finding};
 use crate::pipeline::Publisher;
 use crate::pollsters::ping::path::LocalPath;
 use crate::pollsters::ping::prober;
-use crate::pollsters::ping::round::Aim;
+use crate::pollsters::ping::round::ProbeTarget;
 use crate::pollsters::ping::routes::{LOOPBACK, interface_name};
 
 /// Targets that are sent large packets at once: their answers fit the smallest receive buffer.
@@ -47,8 +48,8 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
         match answering.contains(&target.address) {
             true => by_mtu.entry(target.mtu).or_default().push(target),
             false => findings.push(Check::Mtu.about(&target.name).unseen(
-                "it answers no ping",
-                "it is looked at once it answers pings: if the host lives, let ICMP echo requests in there",
+                "the host does not answer pings",
+                "the MTU check needs ping replies; if the host is up, allow ICMP echo requests to it",
             )),
         }
     }
@@ -87,28 +88,30 @@ fn finding(target: &Target, largest: Option<u32>) -> Finding {
     let (address, interface, mtu) = (target.address, &target.interface.1, target.mtu);
     let Some(largest) = largest else {
         return about.unseen(
-            "it answers small pings, and none of 576 bytes or more",
-            format!("look whether a firewall refuses large pings: `ping -M do -s 1472 {address}`"),
+            "the host answers small pings, but none of 576 bytes or more",
+            format!("check whether a firewall blocks large pings: `ping -M do -s 1472 {address}`"),
         );
     };
     if largest == mtu {
-        return about.pass(format!("packets of {mtu} bytes get through by {interface}"));
+        return about.pass(format!(
+            "packets of {mtu} bytes get through via {interface}"
+        ));
     }
     // A router that says that a packet is too large mends the fault: from now on the kernel sends smaller ones.
     let learnt = path_to(address).and_then(|path| path.mtu);
     match learnt.filter(|learnt| *learnt < mtu && *learnt <= largest) {
         Some(learnt) => about.pass(format!(
-            "packets of {mtu} bytes are too large by {interface}, and the network says so: \
-             {learnt} from now on"
+            "packets of {mtu} bytes are too large via {interface}; path MTU discovery lowered the MTU to \
+             {learnt}"
         )),
         None => about.fail(
             format!(
-                "packets of {mtu} bytes by {interface} vanish, those of {largest} get through: \
-                 small pings answer, and large reads and writes hang"
+                "MTU mismatch: packets of {mtu} bytes via {interface} are dropped, those of {largest} get \
+                 through; large reads and writes will hang"
             ),
             format!(
-                "give {interface}, every switch port on the way and the other end one MTU; until \
-                 then `ip link set dev {interface} mtu {largest}`"
+                "set the same MTU on {interface}, every switch port on the path and the remote host; as a \
+                 workaround, run `ip link set dev {interface} mtu {largest}`"
             ),
         ),
     }
@@ -122,8 +125,8 @@ fn passing(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
     pings::answered(targets.iter().map(|target| target.address), &findings)
 }
 
-fn aims(targets: &[Target]) -> Vec<Aim> {
-    let aim = |target: &Target| Aim {
+fn aims(targets: &[Target]) -> Vec<ProbeTarget> {
+    let aim = |target: &Target| ProbeTarget {
         address: target.address,
         interface: target.interface.0,
         is_well: true,

@@ -1,12 +1,12 @@
-//! Small pings, for checks that want to know whether somebody is there before they think about more.
+//! Sends small pings for checks that first need to know whether a host is reachable.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::model::FailReason;
-use crate::pollsters::ping::prober::{self, Findings};
-use crate::pollsters::ping::round::{Aim, Plan, ProbeTally};
+use crate::pollsters::ping::prober::{self, ProbeResults};
+use crate::pollsters::ping::round::{Plan, ProbeTally, ProbeTarget};
 
 /// So many that somebody who answers every other one is seldom taken for silent. Most are answered at once, and
 /// then nothing is waited for.
@@ -18,7 +18,7 @@ pub(super) const PLAN: Plan = Plan {
 };
 
 /// Who answers, by whichever way; or why nobody could be asked.
-pub(super) fn answering(aims: Vec<Aim>) -> Result<BTreeSet<IpAddr>, FailReason> {
+pub(super) fn answering(aims: Vec<ProbeTarget>) -> Result<BTreeSet<IpAddr>, FailReason> {
     let addresses: Vec<IpAddr> = aims.iter().map(|aim| aim.address).collect();
     let findings = prober::probe(PLAN, aims, &[]);
     let mut faults = findings.tallies.iter().map(|tally| tally.fault);
@@ -31,7 +31,7 @@ pub(super) fn answering(aims: Vec<Aim>) -> Result<BTreeSet<IpAddr>, FailReason> 
 /// Whose probes were answered, in the order of the aims. One that is late is an answer here.
 pub(super) fn answered(
     addresses: impl Iterator<Item = IpAddr>,
-    findings: &Findings,
+    findings: &ProbeResults,
 ) -> BTreeSet<IpAddr> {
     let has_answered = |tally: &ProbeTally| tally.answered + tally.too_late > 0;
     let tallies = addresses.zip(&findings.tallies);

@@ -1,5 +1,4 @@
-//! The ways out: whether each receiver can be reached and takes what comes, by which interface it is reached,
-//! and whether one cut would silence this node.
+//! Checks that each publisher's destination is reachable, and finds the interface it uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,7 +16,7 @@ use crate::doctor::{About, Check, Finding, Verdict, broker};
 use crate::model::FailReason;
 use crate::pipeline::{NotifierTarget, Publisher, UdpTarget};
 use crate::pollsters::ping::path::LocalPath;
-use crate::pollsters::ping::round::Aim;
+use crate::pollsters::ping::round::ProbeTarget;
 use crate::pollsters::ping::routes::{Routes, interface_name};
 use crate::publisher::udp::connected;
 use crate::wire::msgpack;
@@ -73,32 +72,40 @@ fn udp(target: &UdpTarget) -> Reached {
     let about = Check::Publisher.about(&target.path);
     let unreached =
         |found: String, advice: String| (BTreeSet::new(), vec![about.fail(found, advice)]);
-    let resolver = "look at the resolver and the name; better, give its address".to_owned();
+    let resolver = "check the host name and DNS, or preferably configure an IP address".to_owned();
     let addresses = match resolve(&target.host, target.port) {
         Ok(addresses) => addresses,
-        Err(error) => return unreached(format!("its name doesn't resolve: {error}"), resolver),
+        Err(error) => {
+            return unreached(
+                format!("failed to resolve the host name: {error}"),
+                resolver,
+            );
+        }
     };
     let Some(to) = addresses.first().copied() else {
-        return unreached("its name has no address".to_owned(), resolver);
+        return unreached("the host name resolves to no address".to_owned(), resolver);
     };
     let path = path_to(to.ip());
     let Some((path, by)) = path.and_then(|path| Some((path, interface_name(path)?))) else {
-        let advice = format!("give this node a route to it: `ip route get {}`", to.ip());
-        return unreached("there is no route to it".to_owned(), advice);
+        let advice = format!(
+            "add a route to the destination; verify it with `ip route get {}`",
+            to.ip()
+        );
+        return unreached("no route to the destination".to_owned(), advice);
     };
     let finding = match ask(to, path) {
         Ok(Ok(true)) => about.pass(format!(
-            "by {by}; the host answers, and nobody refuses a datagram"
+            "via {by}; the host answers pings and did not reject a test datagram"
         )),
         Ok(Ok(false)) => about.unseen(
             format!(
-                "a datagram left by {by} and nobody refused it, but the host answers no ping either"
+                "a test datagram sent via {by} was not rejected, but the host does not answer pings"
             ),
-            "`compute-ha status` on the controller says whether readings arrive by this way",
+            "run `compute-ha status` on a controller to see whether this publisher's readings arrive",
         ),
         Ok(Err(reason)) => about.unseen(
             format!(
-                "a datagram left by {by} and nobody refused it; {}",
+                "a test datagram sent via {by} was not rejected; {}",
                 reason.words()
             ),
             pings::advice(reason),
@@ -111,17 +118,17 @@ fn udp(target: &UdpTarget) -> Reached {
 fn refused(about: About<'_>, to: SocketAddr, by: &str, error: &io::Error) -> Finding {
     match error.kind() {
         ErrorKind::PermissionDenied => about.fail(
-            "this node's own firewall refuses to send there",
-            format!("let UDP to {to} out: look for DROP or REJECT in the node's OUTPUT chain"),
+            "the local firewall blocks this destination",
+            format!("allow outgoing UDP to {to}: check the node's OUTPUT chain for DROP or REJECT rules"),
         ),
         ErrorKind::ConnectionRefused => about.fail(
-            format!("by {by}; the host answers that nobody listens on that port"),
-            "start the collector there, or compare its `[collector] udp_address` and `udp_port`",
+            format!("via {by}; port unreachable: no collector is listening there"),
+            "start the collector on that host, or check its `[collector] udp_address` and `udp_port`",
         ),
         _ => about.fail(
-            format!("by {by}; a datagram can't be delivered: {error}"),
+            format!("via {by}; failed to deliver a test datagram: {error}"),
             format!(
-                "look at that host, at the network between, and at `ip route get {}`",
+                "check the destination host, the network path and `ip route get {}`",
                 to.ip()
             ),
         ),
@@ -135,7 +142,7 @@ fn ask(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool, FailReason>> 
     let sent = clock::now();
     // A list of no messages: every collector takes it, and nothing comes of it.
     socket.send(&msgpack::list_head(0))?;
-    let aim = Aim {
+    let aim = ProbeTarget {
         address: to.ip(),
         interface: path.interface.unwrap_or_default(),
         is_well: true,
@@ -172,12 +179,12 @@ fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> 
         .collect();
     let about = Check::Publisher.about(&target.path);
     let Some(link) = link else {
-        let words = "no member of the message broker takes its messages";
-        let finding = about.fail(words, "see what is said about the broker");
+        let words = "no message broker node accepts this publisher's messages";
+        let finding = about.fail(words, "see the broker checks");
         return (interfaces, vec![finding]);
     };
     let names = Vec::from_iter(interfaces.iter().cloned()).join(", ");
-    let by = format!("by {names} to {}", link.member());
+    let by = format!("via {names} to {}", link.member());
     let asking = broker::check_queue(link, &target.topic);
     let mut queue = node.runtime.block_on(asking);
     // Whatever is wrong with it, it is no fault of this node.

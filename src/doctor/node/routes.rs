@@ -1,5 +1,6 @@
-//! Pure. Would one cut silence this node? Readings may go by several publishers and still all by one
-//! interface, or by several that are one cable.
+//! Warns if all publishers depend on one interface or physical link.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,25 +46,27 @@ pub(super) fn one_cut(
     let found = match (interfaces.as_slice(), one_cable(&interfaces, cables)) {
         ([], _) => {
             let found = format!(
-                "readings stay on this machine ({paths}), and what is known of it ends with it"
+                "readings are only sent to the local host ({paths}), so they are unavailable if it fails"
             );
-            let advice = "name the controller's addresses in `[publisher] collectors`";
+            let advice = "list the controllers' addresses in `[publisher] collectors`";
             return Some(about.warn(found, advice));
         }
         ([only], _) => {
             let too = match storage.contains(*only) {
-                true => ", by which the storage gateways are reached too",
+                true => ", which also carries storage traffic",
                 false => "",
             };
-            format!("all readings leave by {only}{too}: a cut there silences this node ({paths})")
+            format!(
+                "all readings are sent via {only}{too}: if that link fails, this node cannot report ({paths})"
+            )
         }
         (_, Some(cable)) => {
-            format!("{names} are one cable, {cable}: a cut there silences this node")
+            format!("{names} share the physical link {cable}: if it fails, this node cannot report")
         }
-        (_, None) => return Some(about.pass(format!("readings leave by {names}"))),
+        (_, None) => return Some(about.pass(format!("readings are sent via {names}"))),
     };
-    let advice = "add the controller's address on another network to `[publisher] collectors`; a \
-                  reading that comes by both is stored once";
+    let advice = "add a controller address on another network to `[publisher] collectors`; duplicate readings \
+                  are stored once";
     Some(about.warn(found, advice))
 }
 
@@ -114,31 +117,31 @@ mod tests {
                 &[&["mg0"][..], &["st0"]][..],
                 &[][..],
                 Pass,
-                "leave by mg0, st0",
+                "sent via mg0, st0",
             ),
             (
                 &[&["mg0"], &["mg0"]],
                 &[],
                 Warn,
-                "leave by mg0: a cut there silences",
+                "sent via mg0: if that link fails",
             ),
             (
                 &[&["st0"], &[]],
                 &[],
                 Warn,
-                "leave by st0, by which the storage gateways",
+                "sent via st0, which also carries storage",
             ),
-            (&[&["mg0", "st0"]], &[], Pass, "leave by mg0, st0"),
-            (&[&["lo"]], &[], Warn, "stay on this machine"),
-            (&[&["lo"], &["mg0"]], &[], Warn, "leave by mg0"),
+            (&[&["mg0", "st0"]], &[], Pass, "sent via mg0, st0"),
+            (&[&["lo"]], &[], Warn, "only sent to the local host"),
+            (&[&["lo"], &["mg0"]], &[], Warn, "sent via mg0"),
             (
                 &[&["v1"], &["v2"]],
                 vlans,
                 Warn,
-                "v1, v2 are one cable, eth0",
+                "v1, v2 share the physical link eth0",
             ),
-            (&[&["v1"], &["mg0"]], vlans, Pass, "leave by mg0, v1"),
-            (&[&["v1"], &["v2"]], on_a_bond, Pass, "leave by v1, v2"),
+            (&[&["v1"], &["mg0"]], vlans, Pass, "sent via mg0, v1"),
+            (&[&["v1"], &["v2"]], on_a_bond, Pass, "sent via v1, v2"),
         ] {
             let (is, text) = found(ways, cables).unwrap();
             assert_eq!(is, verdict, "{ways:?}: {text}");

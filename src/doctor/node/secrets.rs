@@ -1,5 +1,4 @@
-//! Secrets and keys: can those that this node sends to verify what it says, and can anybody else on this node
-//! say it as well?
+//! Checks the node's telemetry secret and host key, and the permissions of their files.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -28,12 +27,13 @@ fn secret(node: &Node) -> Finding {
     }
     let mut publishers = node.publishers().into_iter();
     let elsewhere = publishers.find(|publisher| !is_here(publisher));
-    let own = "[publisher] telemetry_secret is not set: this host signs with a secret of its own";
+    let own =
+        "[publisher] telemetry_secret is not set: this host signs with a locally generated secret";
     match elsewhere {
-        None => about.pass(format!("{own}, and sends to nobody else")),
+        None => about.pass(format!("{own} and publishes only to itself")),
         Some(publisher) => about.fail(
-            format!("{own}, which {} can't verify", publisher.path()),
-            "set `[publisher] telemetry_secret` to the collector's",
+            format!("{own}, which {} cannot verify", publisher.path()),
+            "set `[publisher] telemetry_secret` to the collector's value",
         ),
     }
 }
@@ -55,8 +55,9 @@ fn key(node: &Node) -> Finding {
         &node.settings().publisher.host_key_file,
         &node.configuration.keys.own,
     ) else {
-        return about
-            .pass("no key of its own is configured: the shared secret alone proves what it says");
+        return about.pass(
+            "no host key is configured; readings are authenticated only by the shared secret",
+        );
     };
     let file = path.display();
     let found = format!("key {} of {}, in {file}", key.number(), key.host());
@@ -64,10 +65,10 @@ fn key(node: &Node) -> Finding {
         (Err(unseen), _) => unseen,
         (Ok(user), Ok(metadata)) if !user.may(READ, &metadata) => about.fail(
             format!(
-                "{found}, belongs to user {}: {user} can't read it",
+                "{found}, is owned by user {} and not readable by {user}",
                 metadata.uid()
             ),
-            format!("`chown` it to the agent's user, or the agent won't start again: {file}"),
+            format!("`chown` {file} to the agent's user, or the agent will fail at its next start"),
         ),
         _ => about.pass(found),
     }

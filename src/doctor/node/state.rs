@@ -1,5 +1,4 @@
-//! The disk that the agent needs: may it write there, is there room, is it this node's own, and is what it holds
-//! whole. Nothing is written to find out.
+//! Checks the state directory without writing to it: permissions, free space, file system, state file and spools.
 
 use std::fs;
 use std::io;
@@ -28,7 +27,7 @@ const MIB: u64 = 1 << 20;
 
 /// What to do about a disk that hangs.
 const HANGS: &str =
-    "look at the disk and the kernel's log, `dmesg`: readings go on, and nothing is remembered";
+    "check the disk and the kernel log (`dmesg`); polling continues, but state is not saved";
 
 /// Looks at it.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
@@ -42,7 +41,10 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     let Ok(mut findings) = looked else {
         let seconds = DISK_LIMIT.as_secs();
         let about = Check::State.about(&name);
-        return vec![about.fail(format!("the disk doesn't answer within {seconds} s"), HANGS)];
+        return vec![about.fail(
+            format!("the disk did not respond within {seconds} s"),
+            HANGS,
+        )];
     };
     findings.extend(spools(node));
     findings
@@ -54,8 +56,8 @@ fn check_folder(folder: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
     let found = match fs::metadata(folder) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let make = "make it for the agent's user alone: `install -d -m 750 -o USER`";
-            return vec![about.warn("isn't there yet", make)];
+            let make = "create it for the agent's user: `install -d -m 750 -o USER DIRECTORY`";
+            return vec![about.warn("the directory does not exist yet", make)];
         }
         Err(error) => return vec![about.unseen(error.to_string(), "run the check as root")],
     };
@@ -64,11 +66,11 @@ fn check_folder(folder: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
     let is_read_only = system.is_ok_and(|system| system.flags().contains(FsFlags::ST_RDONLY));
     if let Some(user) = user {
         findings.push(match user.may(MAKE_FILES, &found) && !is_read_only {
-            true => about.pass(format!("may be written by {user}")),
+            true => about.pass(format!("writable by {user}")),
             false => about.fail(
-                format!("may not be written by {user}"),
-                "give it to the agent's user, `chown`, and look whether its file system is mounted \
-                 read-only: a storage path that is lost across a restart reads as unknown",
+                format!("not writable by {user}"),
+                "`chown` it to the agent's user and check that it is not mounted read-only; otherwise a \
+                 storage outage that spans a restart is reported as unknown",
             ),
         });
     }
@@ -86,9 +88,8 @@ fn file(about: About<'_>, folder: &Path, user: Option<&AgentUser>) -> Finding {
         && !user.may(READ, found)
     {
         return about.fail(
-            format!("{} can't be read by {user}", path.display()),
-            "give it to the agent's user, `chown`: it was made by another one, perhaps by root at \
-             a first try",
+            format!("{} is not readable by {user}", path.display()),
+            "`chown` it to the agent's user; it may be left over from a test run as root",
         );
     }
     match saved {
@@ -102,8 +103,8 @@ fn file(about: About<'_>, folder: &Path, user: Option<&AgentUser>) -> Finding {
         ),
         Err(error) => about.fail(
             error.to_string(),
-            "restart the agent, which sets a damaged `agent.json` aside; gateways that answer are \
-             remembered again",
+            "restart the agent; it renames a corrupt `agent.json` and records the gateways again as they \
+             answer",
         ),
     }
 }
@@ -114,7 +115,7 @@ fn room(about: About<'_>, system: &Statvfs) -> Finding {
         ..MIB => "less than 1 MiB is free".to_owned(),
         _ => format!("{} MiB are free", free / MIB),
     };
-    let advice = "make room on that disk: what the agent learns is not kept otherwise";
+    let advice = "free up space on that file system so that the agent can save its state";
     match free < ROOM_LEAST {
         true => about.fail(found, advice),
         false => about.warn_if(free < ROOM_CALM, found, advice),
@@ -128,10 +129,10 @@ fn network(about: About<'_>, folder: &Path) -> Option<Finding> {
     let mount = Mount::of(&folder, &mounts).filter(Mount::is_over_a_network)?;
     Some(about.warn(
         format!(
-            "is on {} from {}: when the storage is lost, so is it",
+            "is on the network file system {} from {}, which a storage outage may make unavailable",
             mount.kind, mount.source
         ),
-        "put `state_path` on a disk of this node",
+        "move `state_path` to a local disk",
     ))
 }
 
@@ -156,17 +157,16 @@ fn spool(path: &str, folder: PathBuf, most: u64) -> Finding {
     let Used { bytes, damaged } = match within("spool", DISK_LIMIT, move || used(&folder)) {
         Ok(Ok(used)) => used,
         Ok(Err(error)) => return about.unseen(error.to_string(), "run the check as root"),
-        Err(_) => return about.fail("the disk doesn't answer", HANGS),
+        Err(_) => return about.fail("the disk is not responding", HANGS),
     };
     let (waiting, room) = (bytes.div_ceil(MIB), most / MIB);
-    let found = format!("{waiting} of {room} MiB wait for the message broker");
+    let found = format!("{waiting} of {room} MiB used by readings waiting for the message broker");
     if damaged > 0 {
         return about.warn(
-            format!("{found}; {damaged} damaged segments were set aside"),
-            "look at the disk; then delete the files that end in `.damaged`, of which nothing can \
-             be sent",
+            format!("{found}; {damaged} corrupt segments were quarantined"),
+            "check the disk, then delete the `.damaged` files; they cannot be sent",
         );
     }
-    let advice = "mend the broker, or the way to it: once it is full, the oldest readings go";
+    let advice = "restore the connection to the broker; when the spool is full, the oldest readings are dropped";
     about.warn_if(bytes > most / 2, found, advice)
 }

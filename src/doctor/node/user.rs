@@ -1,5 +1,4 @@
-//! Whose permissions count. The check may be run by root while the agent is another user, and what root may
-//! says nothing about that one.
+//! Identifies the running agent's user, so that a check run by root evaluates the agent's permissions.
 
 use std::fmt;
 use std::fs::{self, Metadata};
@@ -49,7 +48,7 @@ impl AgentUser {
         let state_path = settings.state_path.clone();
         let found = within("user", USER_LIMIT, move || AgentUser::holding(&state_path));
         let found = found.flatten();
-        found.map_err(|error| format!("who the agent is can't be told: {error}"))
+        found.map_err(|error| format!("failed to determine the agent's user: {error}"))
     }
 
     fn holding(state_path: &Path) -> io::Result<Self> {
@@ -125,7 +124,7 @@ impl fmt::Display for AgentUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.pid {
             Some(pid) => write!(f, "the agent (process {pid}, user {})", self.name),
-            None => write!(f, "user {}, as no agent runs here", self.name),
+            None => write!(f, "user {} (no agent is running)", self.name),
         }
     }
 }

@@ -1,5 +1,4 @@
-//! What is worth telling about commands that pollsters run. What they print is never metadata, and it
-//! may say the same every second: the log gets it when the outcome changes.
+//! Logs the failures and stderr of pollster commands, warning only when the outcome changes.
 
 use crate::model::FailReason;
 
@@ -13,8 +12,8 @@ pub(crate) fn said(
     match failure {
         _ if errors.is_empty() => {}
         Some(reason) if failure != before => {
-            tracing::warn!(command, %reason, errors, "a command failed");
+            tracing::warn!(command, %reason, errors, "pollster command failed");
         }
-        _ => tracing::debug!(command, errors, "a command complained"),
+        _ => tracing::debug!(command, errors, "pollster command wrote to stderr"),
     }
 }

@@ -1,12 +1,11 @@
-//! Runs a command that somebody else wrote, within limits: it has a deadline, may print and allocate
-//! so much, gets no input, no environment, no descriptors of ours and, unless it is meant to keep
-//! them, no privileges. When it ends, by itself or not, everything it started is killed.
+//! Runs an external command with limits on time, output, memory and privileges.
 //!
-//! Limits and privileges are set by `setsid`, `setpriv` and `prlimit` of util-linux ([`wrap`] has
-//! the words): between fork and exec this process could set them only in code that must not
-//! allocate, lock or fail. Where they are missing, nothing is run.
+//! The command inherits no input, environment or file descriptors. When it ends, all its descendants are killed.
 //!
-//! Nothing here waits for the end of a pipe: a process that escaped can hold it open for ever.
+//! util-linux's `setsid`, `setpriv` and `prlimit` apply the limits ([`wrap`]), which avoids running our own code between
+//! fork and exec. If they are missing, the command is not run.
+//!
+//! Nothing waits for end-of-file on a pipe, because an escaped process could hold it open forever.
 
 pub(super) mod log;
 mod orphans;
@@ -133,7 +132,7 @@ pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
         let command = &order.command.program;
         tracing::warn!(
             command,
-            "what it started is still there: it hangs in the kernel, or forks faster than it is killed"
+            "failed to kill all child processes of a pollster command: they are blocked in the kernel or fork too fast"
         );
     }
     report
@@ -295,9 +294,9 @@ fn privileges(user: Option<&str>) -> io::Result<Privileges> {
         return Ok(Privileges::WithoutCapabilities);
     }
     let found = User::from_name(user)?;
-    let found = found.ok_or_else(|| io::Error::other(format!("no user {user}")))?;
+    let found = found.ok_or_else(|| io::Error::other(format!("user {user} does not exist")))?;
     if found.uid.is_root() {
-        let message = format!("the user {user} is root by another name");
+        let message = format!("user {user} has uid 0; expected an unprivileged user");
         return Err(io::Error::other(message));
     }
     Ok(Privileges::Of(found.uid.as_raw(), found.gid.as_raw()))

@@ -1,7 +1,7 @@
-//! Starts commands, and finds what they leave behind. Whatever a command forked stays below it, or
-//! comes to us when its parent dies, because this process asks to be given orphans (a "child
-//! subreaper"). What came to us and isn't in our session was a command's: nothing else that the agent
-//! starts leaves its session.
+//! Spawns commands and finds the processes they leave behind.
+//!
+//! The agent is a child subreaper, so orphans are reparented to it. A child outside the agent's session must come from a
+//! command, because nothing else that the agent starts changes session.
 
 use std::collections::BTreeSet;
 use std::fs;

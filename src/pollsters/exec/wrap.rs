@@ -1,5 +1,8 @@
-//! Pure. A command with what limits it before it: `setsid`, `setpriv` and `prlimit` of util-linux
-//! and `nice` of coreutils, each of which replaces itself by the next, so that all of it is one process.
+//! Builds the command line that applies resource and privilege limits to an external command.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! `setsid`, `nice`, `setpriv` and `prlimit` each exec the next, so the result is a single process.
 
 /// The most bytes that a file may have which a command writes. A plug-in that keeps a note of its last
 /// round needs kilobytes; one that writes more is killed by SIGXFSZ.

@@ -1,15 +1,14 @@
-//! Pure. What a round says about the hosts that were looked at, and what it doesn't because the
-//! fault may be the observer's own.
+//! Decides which externally probed hosts are down, ruling out faults of the probing host.
 //!
-//! An observer whose link is down, or whose switch port is dead, hears nobody. So a loss is believed
-//! only against witnesses: other hosts of the same network that answered through the same interface
-//! in the same round. A witness answered *every* probe: an outage of our own that was long enough to
-//! lose a host was long enough to cost everybody a probe. And most of those that answer must be
-//! witnesses: where everybody loses a little, the loss is likelier to be ours than theirs.
+//! Pure: no I/O and no clock.
+//!
+//! A prober with a dead link gets no replies at all. A host therefore counts as down only if there are witnesses: other
+//! hosts on the same network that answered *every* probe through the same interface in the same round. Most responding
+//! hosts must be witnesses, because widespread partial loss points to a local fault.
 
 use super::super::ping::path::PathState;
 use super::super::ping::round::ProbeTally;
-use super::super::ping::weigh::{PingResult, PingVerdict, weigh};
+use super::super::ping::verdict::{PingResult, PingVerdict, weigh};
 use crate::model::{FailReason, GatewayStatus};
 
 /// What one address's probes say by themselves, of which `count` were asked for: up when lost/sent is at most

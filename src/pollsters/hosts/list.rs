@@ -1,11 +1,12 @@
-//! Pure. Which hosts to look at, by which addresses: the lines of `hosts_file`, one
-//! `HOST NETWORK ADDRESS` each, and resources of the pipeline such as
-//! `icmp://10.0.0.21?host=compute-1&network=management`. Everything that is wrong is reported at
-//! once.
+//! Parses and validates the list of hosts to probe, reporting all problems at once.
 //!
-//! A network is what fails as one: its hosts are each other's witnesses. So it has one family of
-//! addresses, because a route for IPv4 says nothing about one for IPv6, and no address stands twice,
-//! because one host's answer would count for another.
+//! Pure: no I/O and no clock.
+//!
+//! Entries are `HOST NETWORK ADDRESS` lines in `hosts_file`, or pipeline resources such as
+//! `icmp://10.0.0.21?host=compute-1&network=management`.
+//!
+//! A network is one failure domain whose hosts are compared with each other. It must have one address family, since IPv4
+//! and IPv6 can fail independently. Addresses must be unique, or one host's reply would count for another.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,7 +31,7 @@ const LINE_BYTES_MAX: usize = 1024;
 const PROBLEMS_MAX: usize = 100;
 const SCHEME: &str = "icmp://";
 const EXPECTED_LINE: &str = "HOST NETWORK ADDRESS";
-const EXPECTED_URL: &str = "icmp://ADDRESS?host=HOST&network=NETWORK, an IPv6 address in brackets";
+const EXPECTED_URL: &str = "icmp://ADDRESS?host=HOST&network=NETWORK (IPv6 addresses in brackets)";
 
 /// One address of one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,15 +84,14 @@ impl HostAddress {
         let mut wrong = Vec::new();
         if host.chars().count() > NAME_CHARS_MAX || !is_dns_name(host) {
             wrong.push(format!(
-                "found the host {}, expected a name as Nova knows it, {NAME_CHARS_MAX} letters, \
-                 digits, '-', '_' and '.' at most",
+                "invalid host {}: expected its Nova host name, at most {NAME_CHARS_MAX} letters, digits, '-', \
+                 '_' and '.'",
                 quoted(host)
             ));
         }
         if !is_network(network) {
             wrong.push(format!(
-                "found the network {}, expected a name of {NAME_CHARS_MAX} letters, digits, '-', \
-                 '_' and '.' at most",
+                "invalid network name {}: expected at most {NAME_CHARS_MAX} letters, digits, '-', '_' and '.'",
                 quoted(network)
             ));
         }
@@ -130,7 +130,9 @@ impl List {
         let problem = |line, severity, message| Problem::new(severity, message).in_file(path, line);
         let found = text.len();
         if found > FILE_BYTES_MAX {
-            let message = format!("found {found} bytes, expected {FILE_BYTES_MAX} at most");
+            let message = format!(
+                "the hosts file is too large: {found} bytes, the limit is {FILE_BYTES_MAX}"
+            );
             return vec![problem(None, Severity::Error, message)];
         }
         let targets = (1..).zip(text.lines()).filter_map(|(number, line)| {
@@ -138,7 +140,7 @@ impl List {
             let origin = format!("line {number} of {}", path.display());
             let target = match line.len() {
                 found if found > LINE_BYTES_MAX => Err(vec![format!(
-                    "found a line of {found} bytes, expected {LINE_BYTES_MAX} at most"
+                    "line too long: {found} bytes, the limit is {LINE_BYTES_MAX}"
                 )]),
                 _ if said.is_empty() => return None,
                 _ => HostAddress::from_line(said),
@@ -193,7 +195,8 @@ impl List {
             }
             let is_full = problems.len() >= PROBLEMS_MAX;
             if let (true, Some(last)) = (is_full, problems.last_mut()) {
-                last.message.push_str("; what follows is not looked at");
+                last.message
+                    .push_str("; too many problems, the remaining entries were not checked");
                 break;
             }
         }
@@ -206,26 +209,24 @@ impl List {
         for (old, origin) in &self.0 {
             if old == new {
                 let message =
-                    format!("{host} on {network} is named twice and counts once: {origin}");
+                    format!("ignoring a duplicate entry for {host} on {network}: see {origin}");
                 return Some((Severity::Warning, message));
             }
             let message = if old.address == address {
                 format!(
-                    "found {address} for {host} on {network}, expected an address of its own: \
-                     {origin} has it for {} on {}",
+                    "duplicate address {address} for {host} on {network}: {origin} assigns it to {} on {}",
                     old.host, old.network
                 )
             } else if old.host == *host && old.network == *network {
                 format!(
-                    "found a second address of {host} on {network}, expected one: {origin} has \
-                     {}. Give the other one a network of its own",
+                    "{host} has a second address on {network}: {origin} has {}. Use a separate network name \
+                     for each address",
                     old.address
                 )
             } else if old.network == *network && old.address.is_ipv4() != address.is_ipv4() {
                 format!(
-                    "found {address} on {network}, which has {} ({origin}), expected one family: \
-                     hosts of one network are each other's witnesses. Name the other network \
-                     {network}6 or the like",
+                    "network {network} mixes IPv4 and IPv6: {address} and {} ({origin}). Use a separate \
+                     network name, such as {network}6",
                     old.address
                 )
             } else {
@@ -242,7 +243,7 @@ impl List {
         } else {
             return None;
         };
-        let message = format!("found more {what}, expected {most} at most");
+        let message = format!("too many {what}: the limit is {most}");
         Some((Severity::Error, message))
     }
 }
@@ -260,8 +261,8 @@ fn usable(text: &str) -> Result<IpAddr, String> {
         let found = quoted(text);
         return Err(if is_dns_name(text) {
             format!(
-                "found the name {found}, expected an IPv4 or IPv6 address: names are not looked \
-                 up, because there may be no resolver in an outage"
+                "found the name {found}, expected an IPv4 or IPv6 address: names are not resolved, because \
+                 DNS may be down during an outage"
             )
         } else {
             format!("found {found}, expected an IPv4 or IPv6 address")
@@ -277,8 +278,7 @@ fn usable(text: &str) -> Result<IpAddr, String> {
         };
     if is_unusable {
         return Err(format!(
-            "found {address}, expected an address of another host: no loopback, no link-local \
-             IPv6, no multicast"
+            "found {address}, expected a unicast address of another host (not loopback or IPv6 link-local)"
         ));
     }
     Ok(address)
@@ -359,17 +359,17 @@ mod tests {
             problems,
             [
                 "error: hosts:1: found 2 fields, expected HOST NETWORK ADDRESS",
-                "error: hosts:2: found the name \"compute-1.example\", expected an IPv4 or IPv6 address: names are not looked up, because there may be no resolver in an outage",
-                "error: hosts:3: found the host \"10.0.0.1\", expected a name as Nova knows it, 64 letters, digits, '-', '_' and '.' at most",
-                "error: hosts:3: found the network \"manage/ment\", expected a name of 64 letters, digits, '-', '_' and '.' at most",
+                "error: hosts:2: found the name \"compute-1.example\", expected an IPv4 or IPv6 address: names are not resolved, because DNS may be down during an outage",
+                "error: hosts:3: invalid host \"10.0.0.1\": expected its Nova host name, at most 64 letters, digits, '-', '_' and '.'",
+                "error: hosts:3: invalid network name \"manage/ment\": expected at most 64 letters, digits, '-', '_' and '.'",
                 "error: hosts:3: found \"10.0.0.300\", expected an IPv4 or IPv6 address",
                 "error: hosts:4: found 4 fields, expected HOST NETWORK ADDRESS",
-                "error: hosts:6: found 127.0.0.1, expected an address of another host: no loopback, no link-local IPv6, no multicast",
-                "error: hosts:7: found fe80::1, expected an address of another host: no loopback, no link-local IPv6, no multicast",
-                "error: hosts:8: found a second address of ok on management, expected one: line 5 of hosts has 10.0.0.1. Give the other one a network of its own",
-                "error: hosts:9: found 10.0.0.1 for d on management, expected an address of its own: line 5 of hosts has it for ok on management",
-                "error: hosts:11: found 10.1.0.1 on storage, which has fd00::1 (line 10 of hosts), expected one family: hosts of one network are each other's witnesses. Name the other network storage6 or the like",
-                "warning: hosts:12: ok on management is named twice and counts once: line 5 of hosts",
+                "error: hosts:6: found 127.0.0.1, expected a unicast address of another host (not loopback or IPv6 link-local)",
+                "error: hosts:7: found fe80::1, expected a unicast address of another host (not loopback or IPv6 link-local)",
+                "error: hosts:8: ok has a second address on management: line 5 of hosts has 10.0.0.1. Use a separate network name for each address",
+                "error: hosts:9: duplicate address 10.0.0.1 for d on management: line 5 of hosts assigns it to ok on management",
+                "error: hosts:11: network storage mixes IPv4 and IPv6: 10.1.0.1 and fd00::1 (line 10 of hosts). Use a separate network name, such as storage6",
+                "warning: hosts:12: ignoring a duplicate entry for ok on management: see line 5 of hosts",
             ]
         );
     }
@@ -392,7 +392,7 @@ mod tests {
             assert_eq!(
                 problems[0].to_string(),
                 format!(
-                    "p.yaml: source outside: resources: found {url:?}, expected icmp://ADDRESS?host=HOST&network=NETWORK, an IPv6 address in brackets"
+                    "p.yaml: source outside: resources: found {url:?}, expected icmp://ADDRESS?host=HOST&network=NETWORK (IPv6 addresses in brackets)"
                 )
             );
             assert_eq!(problems.len(), 1, "{url}");
@@ -414,7 +414,7 @@ mod tests {
         assert_eq!(list.targets().count(), ADDRESSES_MAX);
         assert_eq!(
             problems,
-            ["error: hosts:1001: found more addresses, expected 1000 at most"]
+            ["error: hosts:1001: too many addresses: the limit is 1000"]
         );
 
         let networks: String = (0..=NETWORKS_MAX)
@@ -422,7 +422,7 @@ mod tests {
             .collect();
         assert_eq!(
             read(&networks).1,
-            ["error: hosts:33: found more networks, expected 32 at most"]
+            ["error: hosts:33: too many networks: the limit is 32"]
         );
 
         let name = "n".repeat(NAME_CHARS_MAX / 2 - 1) + ".";
@@ -436,13 +436,13 @@ mod tests {
         assert_eq!(read(&comment(LINE_BYTES_MAX)).1, [""; 0]);
         assert_eq!(
             read(&comment(LINE_BYTES_MAX + 1)).1,
-            ["error: hosts:1: found a line of 1025 bytes, expected 1024 at most"]
+            ["error: hosts:1: line too long: 1025 bytes, the limit is 1024"]
         );
 
         let garbage = "x\n".repeat(FILE_BYTES_MAX / 2);
         let problems = read(&garbage).1;
         assert_eq!(problems.len(), PROBLEMS_MAX);
-        assert!(problems[PROBLEMS_MAX - 1].ends_with("what follows is not looked at"));
+        assert!(problems[PROBLEMS_MAX - 1].ends_with("the remaining entries were not checked"));
         assert_eq!(read(&(garbage + "\n")).1.len(), 1);
     }
 

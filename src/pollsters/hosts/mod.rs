@@ -1,30 +1,35 @@
-//! Do the hosts answer, seen from here? One round probes every address of every host at once and
-//! yields `host.connectivity` for each host, two meters for each host on each network, and a
-//! `pollster.failed` for whatever couldn't be found out, our own blindness above all.
+//! Probes compute hosts externally with ICMP and produces `host.connectivity`.
 //!
-//! Pure parts: [`list`] (whom to look at), [`judge`] (what a round means) and [`sight`] (whether we
-//! have seen clearly for long enough). The probing is in [`ping`](super::ping).
+//! Each round probes all addresses concurrently. It also yields two meters per host and network, and `pollster.failed`
+//! for inconclusive results.
+//!
+//! [`list`] parses the targets, [`ping`](super::ping) probes them, [`judge`] evaluates a round and [`settle`] delays
+//! verdicts after a local outage.
 
 pub mod judge;
 pub mod list;
-pub mod sight;
+pub mod settle;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Instant;
 
 use self::list::HostAddress;
-use self::sight::Sight;
+use self::settle::SettleTimer;
 use super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
 use super::ping::path::LocalPath;
 use super::ping::round::Plan;
 use super::ping::routes::{LOOPBACK, Routes};
-use super::ping::weigh::{PingResult, PingVerdict};
+use super::ping::verdict::{PingResult, PingVerdict};
 use super::ping::{prober, reason_of};
 use super::{Context, Pollster, failed};
 use crate::clock;
 use crate::config;
 use crate::model::{FailReason, Sample, UtcTime, Volume, metadata, meters};
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `settle`")]
+pub use self::settle as sight;
 
 /// The pollster's name, and the name under which a whole round fails.
 pub const NAME: &str = "host.connectivity";
@@ -37,7 +42,7 @@ pub struct HostsPollster {
     plan: Plan,
     accepted_loss: f64,
     targets: Vec<HostAddress>,
-    sight: Sight,
+    sight: SettleTimer,
     probes: attempt::Probes,
 }
 
@@ -60,7 +65,7 @@ impl HostsPollster {
             targets: targets
                 .filter_map(|url| HostAddress::from_url(url).ok())
                 .collect(),
-            sight: Sight::default(),
+            sight: SettleTimer::default(),
             probes: attempt::Probes::default(),
         }
     }

@@ -1,8 +1,7 @@
-//! What this node's own BMC says: whether the chassis has power, and its sensors. It is asked through
-//! ipmitool, which keeps the agent's privileges because the kernel's device belongs to root, and has
-//! the other limits of everything that is run ([`exec`](super::exec)).
+//! Polls the local BMC for chassis power and sensors with ipmitool.
 //!
-//! A node without a BMC, or without its driver, is nothing that failed: it has no readings.
+//! ipmitool keeps the agent's privileges, because the IPMI device belongs to root; the other limits of
+//! [`exec`](super::exec) apply. A node without a BMC or its driver produces no samples and no failure.
 
 mod read;
 
@@ -70,7 +69,7 @@ impl Ipmi {
         let now = clock::utc();
         let measured = list.measured.into_iter();
         samples.extend(measured.map(|sensor| self.sensor(sensor, now)));
-        tracing::debug!(left_out = ?list.left_out, "the BMC's sensors were read");
+        tracing::debug!(left_out = ?list.left_out, "read the BMC sensors");
         Ok(())
     }
 
@@ -105,7 +104,12 @@ impl Pollster for Ipmi {
         let (failure, errors) = asked.err().unwrap_or_default();
         if is_absent(&errors) {
             static SAID: Once = Once::new();
-            SAID.call_once(|| tracing::info!(errors, "this node has no BMC: no readings of it"));
+            SAID.call_once(|| {
+                tracing::info!(
+                    errors,
+                    "no BMC found on this node; IPMI meters are not reported"
+                )
+            });
             return samples;
         }
         log::said(NAME, &errors, failure, self.last);

@@ -1,4 +1,6 @@
-//! Pure. Reads what ipmitool prints.
+//! Parses ipmitool's output.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 
@@ -64,9 +66,9 @@ pub(super) fn sensors(text: &str) -> Option<Sensors> {
         };
         let sensor = sensor(name, number, value, unit).and_then(|sensor| {
             if sensors.measured.len() >= SENSORS_MAX {
-                Err("more sensors than are read")
+                Err("too many sensors")
             } else if !seen.insert(sensor.id.clone()) {
-                Err("another one has the same name and number")
+                Err("duplicate sensor name and number")
             } else {
                 Ok(sensor)
             }
@@ -97,15 +99,15 @@ fn sensor(name: &str, number: &str, value: f64, unit: &str) -> Result<Sensor, &'
         && name.chars().count() <= SENSOR_NAME_CHARS_MAX
         && !name.chars().any(char::is_control);
     let number = u32::from_str_radix(number, 16).ok().filter(|_| is_plain);
-    let number = number.ok_or("a name that is too long or has control characters")?;
-    let (meter, value) = meter(unit, value).ok_or("a unit that no meter has")?;
+    let number = number.ok_or("the sensor name is too long or contains control characters")?;
+    let (meter, value) = meter(unit, value).ok_or("unsupported sensor unit")?;
     Ok(Sensor {
         name: name.to_owned(),
         id: format!("{name} (0x{number:x})")
             .to_lowercase()
             .replace(' ', "_"),
         meter,
-        volume: Volume::measured(value).ok_or("no number")?,
+        volume: Volume::measured(value).ok_or("the sensor value is not a number")?,
     })
 }
 
@@ -193,8 +195,8 @@ Power Supplies   | 05h | ok  | 10.4 | Fully Redundant
         assert_eq!(
             sensors.left_out,
             [
-                "Fan Duty: 35.28 percent, a unit that no meter has",
-                "Power Supply 2: 95 Watts, another one has the same name and number",
+                "Fan Duty: 35.28 percent, unsupported sensor unit",
+                "Power Supply 2: 95 Watts, duplicate sensor name and number",
             ]
         );
     }

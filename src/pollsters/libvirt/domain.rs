@@ -1,10 +1,11 @@
-//! Pure. A domain as libvirt describes it in XML, and what current Ceilometer makes of it: the
-//! metadata of an instance. Read as Ceilometer 27 reads it (`compute/discovery.py`,
-//! `discover_libvirt_polling`; `compute/pollsters/util.py`, `_get_metadata_from_object`), whose own
-//! code the tests run over the same XML.
+//! Parses libvirt domain XML into Ceilometer's instance metadata.
 //!
-//! Names and properties come from whoever owns the guest. All of it is bounded here, so that nobody
-//! can make the readings about a guest too long to be sent.
+//! Pure: no I/O and no clock.
+//!
+//! It follows Ceilometer 27 (`discover_libvirt_polling` in `compute/discovery.py` and `_get_metadata_from_object` in
+//! `compute/pollsters/util.py`); the tests compare both on the same XML.
+//!
+//! Tenants control names and properties, so all are bounded to keep readings small enough to send.
 
 use roxmltree::{Document, Node, ParsingOptions};
 use sha2::{Digest, Sha224};
@@ -100,19 +101,19 @@ pub struct Interface {
 #[derive(Debug, thiserror::Error)]
 pub enum DomainError {
     /// Longer than is read.
-    #[error("cannot read the domain's XML: found {0} bytes, expected {XML_BYTES_MAX} at most")]
+    #[error("failed to parse the domain XML: {0} bytes exceed the limit of {XML_BYTES_MAX}")]
     TooLong(usize),
     /// With more attributes or namespaces than can be compared in time.
     #[error(
-        "cannot read the domain's XML: expected {ATTRIBUTES_MAX} attributes in an element and \
-         {NAMESPACES_MAX} namespaces at most"
+        "failed to parse the domain XML: more than {ATTRIBUTES_MAX} attributes in an element or \
+         {NAMESPACES_MAX} namespaces"
     )]
     TooIntricate,
     /// Not well formed, with a document type, or with too many elements.
-    #[error("cannot read the domain's XML")]
+    #[error("failed to parse the domain XML")]
     Unreadable(#[source] roxmltree::Error),
     /// An element that every domain has is missing, empty or too long.
-    #[error("cannot read the domain's XML: it has no usable <{0}>")]
+    #[error("failed to parse the domain XML: <{0}> is missing or invalid")]
     Lacks(&'static str),
 }
 
@@ -466,23 +467,23 @@ mod tests {
     #[test]
     fn what_is_no_domain_is_refused() {
         let refusals = [
-            ("", "cannot read the domain's XML"),
-            ("<domain>", "cannot read the domain's XML"),
+            ("", "failed to parse the domain XML"),
+            ("<domain>", "failed to parse the domain XML"),
             (
                 "<!DOCTYPE d [<!ENTITY e 'x'>]><domain><name>&e;</name></domain>",
-                "cannot read the domain's XML",
+                "failed to parse the domain XML",
             ),
             (
                 "<network><name>n</name><uuid>u</uuid></network>",
-                "cannot read the domain's XML: it has no usable <domain>",
+                "failed to parse the domain XML: <domain> is missing or invalid",
             ),
             (
                 "<domain><name>n</name></domain>",
-                "cannot read the domain's XML: it has no usable <uuid>",
+                "failed to parse the domain XML: <uuid> is missing or invalid",
             ),
             (
                 "<domain><uuid>u</uuid><name> </name></domain>",
-                "cannot read the domain's XML: it has no usable <name>",
+                "failed to parse the domain XML: <name> is missing or invalid",
             ),
         ];
         for (xml, message) in refusals {
@@ -522,7 +523,7 @@ mod tests {
         let too_long = parse(&with(XML_BYTES_MAX - empty + 1)).unwrap_err();
         assert_eq!(
             too_long.to_string(),
-            "cannot read the domain's XML: found 1048577 bytes, expected 1048576 at most"
+            "failed to parse the domain XML: 1048577 bytes exceed the limit of 1048576"
         );
         // The root, the domain, name and uuid with their texts.
         let with = |count: usize| parse(&document(&"<a/>".repeat(count)));
@@ -561,8 +562,8 @@ mod tests {
         let refused = attributes(ATTRIBUTES_MAX + 1).unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "cannot read the domain's XML: expected 512 attributes in an element and 256 \
-             namespaces at most"
+            "failed to parse the domain XML: more than 512 attributes in an element or 256 \
+             namespaces"
         );
         let namespaces = |count: usize| {
             let nested = (0..count).map(|n| format!("<x xmlns:a{n}='b{n}'>"));

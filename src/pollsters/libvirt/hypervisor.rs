@@ -1,9 +1,6 @@
-//! `hypervisor.connectivity`: does libvirt answer? Asked with the smallest question that goes to
-//! libvirtd and back, over a connection that is used for nothing else.
+//! Produces `hypervisor.connectivity` by sending libvirtd a minimal request over a dedicated connection.
 //!
-//! A round doesn't wait for the whole timeout: a question that is still open when its round has to
-//! end is looked at again in the next one. So an interval of one second is kept, with a libvirt that
-//! may take three.
+//! A pending request carries over to the next round, so the polling interval can be shorter than the timeout.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,7 @@
-//! The instances of this node: their states in complete rounds, and what happens to them as it
-//! happens.
+//! Reports the states of this node's instances, periodically and on libvirt events.
 //!
-//! An event says what happened, and that something did: whoever is concerned is asked for right
-//! after it. So the last reading is always libvirt's own word from after the last event, although an
-//! event may overtake the answer to an earlier question.
+//! Events can overtake responses, so each event triggers a new query. The last reading therefore always reflects the
+//! state after the last event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

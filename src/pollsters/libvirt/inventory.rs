@@ -1,9 +1,10 @@
-//! Pure. What is known about the node's instances, and what of it is worth a reading.
+//! Tracks the node's instances and decides which samples to emit.
 //!
-//! `instance.state` goes out with every complete round and at every event; `instance` and
-//! `power.state`, which repeat a lot of metadata, on change and at least every ten minutes. A complete
-//! round ends with `instance.round`, whose volume is the number of `instance.state` right before it:
-//! whoever has all of them knows that there are no others.
+//! Pure: no I/O and no clock.
+//!
+//! `instance.state` is emitted in every complete round and on every event. `instance` and `power.state` carry much
+//! metadata, so they are emitted on change and at least every ten minutes. A complete round ends with `instance.round`,
+//! the number of preceding `instance.state` samples, which lets a consumer verify that it has them all.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

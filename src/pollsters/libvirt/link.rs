@@ -1,17 +1,15 @@
-//! A connection to libvirt that can't hang anybody: it is opened and asked in a thread of its own,
-//! and whoever asks waits no longer than the timeout.
+//! Runs libvirt calls in a worker thread, so that callers can time out.
 //!
 //! ```text
-//!          ask, in time                    answered, or answered with an error
-//!  closed ─────────────► opening, asking ◄────────────────────────────────────► open
+//!              request                       response or error
+//!  closed ─────────────► connecting, waiting ◄───────────────► open
 //!    ▲                      │        │
-//!    │ refused, gone        │        │ no answer within the timeout: the thread is left to itself
+//!    │ refused, lost        │        │ timeout: the thread is abandoned
 //!    └──── after a pause ◄──┴────────┘
 //! ```
 //!
-//! A thread that is left behind ends as soon as libvirt lets it go, which a stopped libvirtd does when
-//! it is killed or goes on. There are never more than [`THREADS_MAX`]; with that many nothing new is
-//! tried, and libvirt counts as silent.
+//! An abandoned thread exits when its call returns, that is, when libvirtd resumes or is killed. At [`THREADS_MAX`]
+//! threads no new connection is attempted, and libvirt is reported as not responding.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
@@ -37,14 +35,14 @@ metrics! {
     /// What pollsters that ask libvirt have.
     METRICS:
     ANSWER = Histogram::new("ceilometer_ha_libvirt_answer_seconds", &["source", "pollster"],
-        "The longest that libvirt took for an answer in each round")
+        "Slowest libvirt response time in each polling round")
         .buckets(&[0.001, 0.005, 0.02, 0.1, 0.5, 1.0, 3.0, 10.0]);
     CONNECTS = Counter::new("ceilometer_ha_libvirt_connects_total", &["source", "pollster"],
         "Attempts to connect to libvirt");
     ABANDONED = Counter::new("ceilometer_ha_libvirt_abandoned_total", &["source", "pollster"],
-        "Questions that libvirt, or a guest through it, didn't answer in time: each leaves a thread behind until it does");
+        "libvirt requests that timed out; each blocks a thread until libvirt or the guest responds");
     THREADS = Gauge::new("ceilometer_ha_libvirt_threads", &["source", "pollster"],
-        "Threads that talk to libvirt or hang in it");
+        "Threads connected to libvirt, including those blocked in a call");
 }
 
 /// A question, and the way back for its answer. It is told whether it may be asked once more over another
@@ -170,7 +168,7 @@ impl LibvirtLink {
             // It hangs, or the thread ended without an answer because its question panicked.
             Err(_) => {
                 self.abandoned += 1;
-                let text = format!("no answer within {:?}", self.timeout);
+                let text = format!("no response within {:?}", self.timeout);
                 LibvirtFailure::new(FailReason::HypervisorSilent, text)
             }
         };
@@ -195,7 +193,7 @@ impl LibvirtLink {
             return Err(last.map_or(FailReason::HypervisorSilent, |failure| failure.reason));
         }
         if Arc::strong_count(&self.connects) > THREADS_MAX {
-            let text = "no further attempt while so many threads hang in libvirt";
+            let text = "not reconnecting: too many threads are blocked in libvirt calls";
             return Err(self.failed(LibvirtFailure::new(FailReason::HypervisorSilent, text)));
         }
         let (jobs, its_jobs) = channel();
@@ -220,7 +218,7 @@ impl LibvirtLink {
         self.memory.hypervisor_answers(&self.uri);
         let last = self.last_failure.take();
         if last.is_some_and(|failure| failure.reason != FailReason::HypervisorError) {
-            tracing::info!(uri = self.uri, "libvirt answers");
+            tracing::info!(uri = self.uri, "libvirt connection restored");
         }
     }
 
@@ -243,7 +241,7 @@ impl LibvirtLink {
             tracing::warn!(
                 uri = self.uri,
                 error = failure.text,
-                "libvirt can't be asked"
+                "libvirt request failed"
             );
         }
         self.last_failure = Some(LibvirtFailure { reason, ..failure });

@@ -1,16 +1,12 @@
-//! What libvirt knows: whether it lives, which instances there are, and what happens to them.
+//! Polls libvirt for its own health and for instance states, events and statistics.
 //!
-//! libvirt is the most dangerous neighbour that the agent has: a stopped libvirtd blocks every call
-//! for ever, opening a connection included, and a connection that was lost never heals. So it is
-//! asked in threads of its own ([`link`]), read-only, and what judges a node rests on the one bulk
-//! call that enters no QEMU.
-//!
-//! Pure parts: [`report`] (what it says), [`state`] (its codes), [`domain`] (its XML), [`inventory`] (what
-//! is worth a reading), [`figures`] (statistics). IO: [`sys`], [`link`] and the three pollsters.
+//! A hung libvirtd blocks every call forever, including connecting, and a lost connection never recovers. Calls therefore
+//! run in worker threads ([`link`]) over read-only connections ([`sys`]). Instance states come from one bulk call that
+//! does not contact QEMU.
 
 pub(crate) mod access;
+pub mod conversion;
 pub mod domain;
-pub mod figures;
 pub mod hypervisor;
 pub mod instances;
 pub mod inventory;
@@ -22,6 +18,10 @@ pub mod sys;
 
 use uuid::Uuid;
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `conversion`")]
+pub use self::conversion as figures;
+
 /// The names of the pollsters that ask libvirt.
 pub const POLLSTERS: [&str; 3] = [hypervisor::NAME, instances::NAME, statistics::NAME];
 
@@ -30,7 +30,7 @@ fn read_definition(uuid: Uuid, xml: &str) -> Option<domain::Domain> {
     let definition = domain::parse(xml);
     if let Err(error) = &definition {
         let (instance, error) = (uuid.to_string(), error.to_string());
-        tracing::warn!(instance, error, "a domain's definition can't be read");
+        tracing::warn!(instance, error, "failed to parse an instance's domain XML");
     }
     definition.ok()
 }

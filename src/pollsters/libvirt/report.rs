@@ -1,4 +1,6 @@
-//! Pure. What libvirt reports: states and statistics of domains, and what happens to them.
+//! Defines the domain states, statistics and events received from libvirt.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,9 @@
-//! Pure. The names of libvirt's codes: a domain's state, why it is in it, and what happened to it.
-//! Numbers and names are those of `libvirt-domain.h`, the names without their prefix and in lower
-//! case. Each list is closed, because a name becomes metadata: a code that a later libvirt gives out
-//! is `unknown` here, and never its number.
+//! Maps libvirt's state, reason and event codes to names.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! The names are those of `libvirt-domain.h`, in lower case and without prefix. They become metadata, so the lists are
+//! fixed: a code from a newer libvirt maps to `unknown`.
 
 /// `VIR_DOMAIN_RUNNING`.
 const RUNNING: i64 = 1;

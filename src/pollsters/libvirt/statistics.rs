@@ -1,11 +1,9 @@
-//! Ceilometer's statistics of instances, for those who put their meters into the pipeline: over a
-//! connection of their own, because they enter each guest's QEMU, and a frozen one answers never.
+//! Polls Ceilometer's instance statistics over a dedicated libvirt connection.
 //!
-//! Guests are asked one by one. One that doesn't answer within [`GUEST_LIMIT`], or half of
-//! `libvirt_timeout` if that is less, keeps the thread that asked it, and the next guest gets another;
-//! it is not asked again before that answer came. Each such thread holds one of libvirtd's workers
-//! too, of which there are twenty: with [`THREADS_MAX`] guests that hang, nobody is asked until one
-//! of them lets go.
+//! These calls contact each guest's QEMU and block if it is frozen, so guests are queried one at a time. After
+//! [`GUEST_LIMIT`], or half of `libvirt_timeout` if less, the thread is abandoned and that guest is skipped until it
+//! responds. Each blocked call also occupies one of libvirtd's twenty workers, so polling pauses while [`THREADS_MAX`]
+//! guests are hung.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +14,7 @@ use super::super::{Context, Pollster, failed};
 use super::link::{LibvirtLink, Pending, THREADS_MAX};
 use super::report::{Counters, DomainState};
 use super::sys::LibvirtConnection;
-use super::{figures, read_definition};
+use super::{conversion, read_definition};
 use crate::clock;
 use crate::model::{FailReason, Sample};
 
@@ -86,7 +84,7 @@ impl Statistics {
             return Vec::new();
         };
         let metadata = domain.instance_metadata(&self.host, guest.state);
-        figures::samples(&domain, counters, &metadata, clock::utc())
+        conversion::samples(&domain, counters, &metadata, clock::utc())
     }
 
     /// Whether as many guests hang as there may be threads.

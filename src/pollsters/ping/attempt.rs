@@ -1,13 +1,15 @@
-//! Pure. An address on its way through a round, the same for all who ping: our own side of the path is looked at,
-//! whatever has one is probed at once, and where something was lost the path is looked at again. The kernel and
-//! the network are arguments.
+//! Takes each target through a probe round: route lookup, probing, and a second lookup after packet loss.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! The caller supplies the functions that access the kernel and the network.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::path::{LocalPath, PathState};
-use super::prober::Findings;
-use super::round::{Aim, ProbeTally};
+use super::prober::ProbeResults;
+use super::round::{ProbeTally, ProbeTarget};
 use crate::metrics::metrics;
 use crate::model::FailReason;
 
@@ -15,7 +17,7 @@ metrics! {
     /// What pollsters that ping have.
     METRICS:
     PROBES = Counter::new("ceilometer_ha_probes_total", &["source", "pollster", "result"],
-        "Pings that were due, by what became of them; whether a target is lost is judged by all of a round")
+        "Scheduled ICMP probes, by result")
         .last_label_is(|| results(ProbeTally::default(), 0, 0).map(|(result, _)| result).into());
 }
 
@@ -63,13 +65,13 @@ impl<T> Attempt<T> {
 pub fn probe<T>(
     attempts: &mut [Attempt<T>],
     is_well: impl Fn(IpAddr) -> bool,
-    probe: impl FnOnce(Vec<Aim>) -> Findings,
+    probe: impl FnOnce(Vec<ProbeTarget>) -> ProbeResults,
 ) -> Option<FailReason> {
     let (mut probed, mut aims) = (Vec::new(), Vec::new());
     for attempt in attempts {
         let address = attempt.address;
         if let Some(interface) = attempt.interface() {
-            aims.push(Aim {
+            aims.push(ProbeTarget {
                 address,
                 interface,
                 is_well: is_well(address),

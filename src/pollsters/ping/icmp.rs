@@ -1,8 +1,9 @@
-//! Pure. Echo requests as bytes, and what an arriving ICMP packet says about one of them.
+//! Encodes ICMP echo requests and classifies the replies and errors (RFC 792, RFC 4443).
 //!
-//! Formats: RFC 792 (ICMP), RFC 4443 (ICMPv6). Arriving packets are decoded by surge-ping, whose
-//! quoted-request parsing walks IPv4 options and IPv6 extension headers; what a packet *means* is
-//! decided here, because on raw sockets that crate reports errors and replies alike.
+//! Pure: no I/O and no clock.
+//!
+//! surge-ping decodes the packets, including IPv4 options and IPv6 extension headers. They are classified here, because
+//! on raw sockets that crate does not distinguish errors from replies.
 
 use std::net::IpAddr;
 

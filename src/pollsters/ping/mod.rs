@@ -1,8 +1,6 @@
-//! Rounds of ICMP echo probes to any number of addresses at once: what the pollsters that ping share.
+//! Sends rounds of ICMP echo probes to many addresses at once, for the storage and host pollsters.
 //!
-//! Pure parts: [`attempt`] (an address in a round), [`icmp`] (packets), [`round`] (one round), [`weigh`] (what became of
-//! one target's probes), [`path`] and [`netlink`] (our own side of the path), [`stamp`] (another host's time). IO:
-//! [`prober`], [`socket`], [`routes`], [`remote_clock`].
+//! I/O is confined to [`prober`], [`socket`], [`routes`] and [`remote_clock`].
 
 pub mod attempt;
 pub mod icmp;
@@ -14,7 +12,7 @@ pub mod round;
 pub mod routes;
 pub mod socket;
 pub mod stamp;
-pub mod weigh;
+pub mod verdict;
 
 use std::io;
 
@@ -22,8 +20,12 @@ use nix::errno::Errno;
 
 use crate::model::FailReason;
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `verdict`")]
+pub use self::verdict as weigh;
+
 /// The reason behind an error of our own operating system.
 pub fn reason_of(error: &io::Error) -> FailReason {
     let errno = Errno::from_raw(error.raw_os_error().unwrap_or_default());
-    socket::reason_of("asking the kernel for a path", errno)
+    socket::reason_of("looking up a route", errno)
 }

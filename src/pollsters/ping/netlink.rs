@@ -1,8 +1,8 @@
-//! Pure. The questions asked of the kernel over rtnetlink(7), and the answers to them, as bytes: "which
-//! route leads to this address", "what is this interface" and "does this neighbour answer".
+//! Encodes rtnetlink(7) route, link and neighbour requests and decodes the responses.
 //!
-//! Layout: linux/netlink.h, linux/rtnetlink.h, linux/if_link.h, linux/neighbour.h. Numbers are in host
-//! byte order.
+//! Pure: no I/O and no clock.
+//!
+//! The layouts come from linux/netlink.h, linux/rtnetlink.h, linux/if_link.h and linux/neighbour.h, in host byte order.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,6 @@
-//! Pure. Our own side of the path to a target: whether there is one, and how directly it leads there, by
-//! this node's own routes and links.
+//! Describes the local end of the path to a target: link state, route type and subnet.
+//!
+//! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
 
@@ -46,9 +47,9 @@ impl Directness {
     /// How to say it.
     pub fn words(self) -> &'static str {
         match self {
-            Directness::DefaultRoute => "by the default route",
-            Directness::OwnRoute => "by a route of its own",
-            Directness::Neighbour => "as a neighbour",
+            Directness::DefaultRoute => "over the default route",
+            Directness::OwnRoute => "over a specific route",
+            Directness::Neighbour => "on the local subnet",
         }
     }
 }

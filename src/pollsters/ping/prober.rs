@@ -1,5 +1,4 @@
-//! Makes one round of probes: sends what is due, reads what arrived, sleeps until the next of
-//! either, and says when the round is over. It blocks its thread and nobody else.
+//! Drives one probe round on ICMP sockets, blocking the calling thread until it completes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,14 +9,18 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::TimeSpec;
 
 use super::icmp::Family;
-use super::round::{Aim, BURST, Plan, ProbeRound, ProbeTally, SendFault};
+use super::round::{BURST, Plan, ProbeRound, ProbeTally, ProbeTarget, SendFault};
 use super::socket::{IcmpSocket, reason_of};
 use crate::clock;
 use crate::model::FailReason;
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ProbeResults`")]
+pub use self::ProbeResults as Findings;
+
 /// What a round found out.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Findings {
+pub struct ProbeResults {
     /// What became of the probes, aim by aim.
     pub tallies: Vec<ProbeTally>,
     /// The reason to believe none of them, if there is one.
@@ -25,16 +28,25 @@ pub struct Findings {
 }
 
 /// Probes all aims at once. `sources` holds the source address for each family, if it is set.
-pub fn probe(plan: Plan, aims: Vec<Aim>, sources: &[IpAddr]) -> Findings {
+pub fn probe(plan: Plan, aims: Vec<ProbeTarget>, sources: &[IpAddr]) -> ProbeResults {
     run(plan, aims, sources, None)
 }
 
 /// The same with packets of so many bytes, headers and all, that nobody may cut up.
-pub fn probe_with_packets_of(packet_bytes: usize, plan: Plan, aims: Vec<Aim>) -> Findings {
+pub fn probe_with_packets_of(
+    packet_bytes: usize,
+    plan: Plan,
+    aims: Vec<ProbeTarget>,
+) -> ProbeResults {
     run(plan, aims, &[], Some(packet_bytes))
 }
 
-fn run(plan: Plan, aims: Vec<Aim>, sources: &[IpAddr], packet_bytes: Option<usize>) -> Findings {
+fn run(
+    plan: Plan,
+    aims: Vec<ProbeTarget>,
+    sources: &[IpAddr],
+    packet_bytes: Option<usize>,
+) -> ProbeResults {
     let mut sockets = Sockets::open(&aims, sources, packet_bytes);
     let mut round = ProbeRound::new(plan, aims, clock::now());
     loop {
@@ -53,7 +65,7 @@ fn run(plan: Plan, aims: Vec<Aim>, sources: &[IpAddr], packet_bytes: Option<usiz
             sockets.wait(wake_at - now);
         }
     }
-    Findings {
+    ProbeResults {
         tallies: round.tallies(),
         void: sockets.why_void(&round),
     }
@@ -81,13 +93,13 @@ fn send_due(round: &mut ProbeRound, sockets: &Sockets) {
 struct Sockets(BTreeMap<Family, Result<IcmpSocket, FailReason>>);
 
 impl Sockets {
-    fn open(aims: &[Aim], sources: &[IpAddr], packet_bytes: Option<usize>) -> Self {
+    fn open(aims: &[ProbeTarget], sources: &[IpAddr], packet_bytes: Option<usize>) -> Self {
         let families: BTreeSet<Family> = aims.iter().map(|aim| Family::of(aim.address)).collect();
         let open = |family| (family, open_socket(family, sources, packet_bytes));
         Sockets(families.into_iter().map(open).collect())
     }
 
-    fn send(&self, aim: Aim, seq: u16) -> Result<(), SendFault> {
+    fn send(&self, aim: ProbeTarget, seq: u16) -> Result<(), SendFault> {
         match self.0.get(&Family::of(aim.address)) {
             Some(Ok(socket)) => socket.send(aim.address, aim.interface, seq),
             Some(Err(reason)) => Err(SendFault::Ours(*reason)),
@@ -137,7 +149,7 @@ fn open_socket(
     if let Some(bytes) = packet_bytes {
         socket
             .fill_up_to(bytes)
-            .map_err(|errno| reason_of("filling up a probe", errno))?;
+            .map_err(|errno| reason_of("padding a probe", errno))?;
     }
     Ok(socket)
 }
@@ -156,7 +168,7 @@ mod tests {
             timeout: Duration::from_millis(500),
             enough: 1,
         };
-        let aim = Aim {
+        let aim = ProbeTarget {
             address: "127.0.0.1".parse().unwrap(),
             interface: 1,
             is_well: false,

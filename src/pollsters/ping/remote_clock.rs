@@ -1,4 +1,4 @@
-//! Asks a host for its time by an ICMP timestamp request. It blocks its thread, and needs a raw socket.
+//! Queries a host's clock with a blocking ICMP timestamp request, which needs a raw socket.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,24 +1,27 @@
-//! Pure. One round of probes: when each is due, what became of it, and when all is said.
+//! Schedules the probes of one round and tracks their results.
+//!
+//! Pure: no I/O and no clock.
 //!
 //! ```text
-//! Due ──sent──► Waiting ──reply in time──► Answered
-//!  │               │  ▲                       ▲
-//!  │               │  └─ an error is kept, ───┘
-//!  │               │     but a reply that still comes outweighs it
-//!  │               └──deadline──► lost (with the error, if one came)
-//!  ├──the target's result stands without it──► Spared
-//!  ├──our stack says the neighbour doesn't answer──► lost (unreachable)
-//!  └──our side can't send──► Fault
+//! Due ──sent──► Waiting ──reply in time (overrides an ICMP error)──► Answered
+//!  │               └──deadline──► lost (with the ICMP error, if any)
+//!  ├──the result is already certain──► Spared
+//!  ├──neighbour resolution failed──► lost (unreachable)
+//!  └──local send error──► Fault
 //! ```
 //!
-//! A target is asked for no more than its result takes, because many gateways limit how many echoes they answer a
-//! second, for all who ask. While nothing is lost, one answer is enough for whoever lost nothing in the round before.
+//! Many gateways rate-limit echo replies across all clients, so only the necessary probes are sent. One reply is enough
+//! from a target with no loss in this round or the previous one.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use super::icmp::ProbeReply;
 use crate::model::{FailReason, GatewayStatus};
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ProbeTarget`")]
+pub use self::ProbeTarget as Aim;
 
 /// How late a timer may be before the round says nothing. Beyond it we were stopped, paused or
 /// starved, and silence could be our own.
@@ -105,7 +108,7 @@ impl ProbeTally {
 
 /// Whom a round probes, and by which interface the probes leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Aim {
+pub struct ProbeTarget {
     /// The target's address.
     pub address: IpAddr,
     /// The interface that the probes leave by.
@@ -118,7 +121,7 @@ pub struct Aim {
 #[derive(Debug)]
 pub struct ProbeRound {
     plan: Plan,
-    aims: Vec<Aim>,
+    aims: Vec<ProbeTarget>,
     start: Instant,
     burst_pause: Duration,
     /// By sequence number: `k` is the probe for aim `k % aims` in phase `k / aims`.
@@ -132,7 +135,7 @@ pub struct ProbeRound {
 
 impl ProbeRound {
     /// A round that starts at `start`.
-    pub fn new(plan: Plan, aims: Vec<Aim>, start: Instant) -> Self {
+    pub fn new(plan: Plan, aims: Vec<ProbeTarget>, start: Instant) -> Self {
         let total = (aims.len() * usize::from(plan.count)).min(PROBES_MAX);
         let bursts = u32::try_from(aims.len().div_ceil(BURST).max(1)).unwrap_or(u32::MAX);
         ProbeRound {
@@ -149,7 +152,7 @@ impl ProbeRound {
     }
 
     /// The next probe, if one is due at `now`: its aim and sequence number.
-    pub fn due(&self, now: Instant) -> Option<(Aim, u16)> {
+    pub fn due(&self, now: Instant) -> Option<(ProbeTarget, u16)> {
         if self.next >= self.probes.len() || now < self.due_at(self.next) {
             return None;
         }
@@ -309,8 +312,8 @@ mod tests {
         enough: 4,
     };
 
-    fn aim(last: u8) -> Aim {
-        Aim {
+    fn aim(last: u8) -> ProbeTarget {
+        ProbeTarget {
             address: Ipv4Addr::new(192, 0, 2, last).into(),
             interface: 3,
             is_well: false,
@@ -326,7 +329,7 @@ mod tests {
     }
 
     /// Sends everything on time and returns (sequence number, aim, time sent) of each probe.
-    fn send_all(round: &mut ProbeRound) -> Vec<(u16, Aim, Instant)> {
+    fn send_all(round: &mut ProbeRound) -> Vec<(u16, ProbeTarget, Instant)> {
         let mut sent = Vec::new();
         while round.next < round.probes.len() {
             let now = round.wake_at();
@@ -367,7 +370,7 @@ mod tests {
     /// it, and how long it took.
     fn played(is_well: bool, answered: &[u16]) -> (ProbeTally, Duration) {
         let start = clock::now();
-        let aim = Aim { is_well, ..aim(1) };
+        let aim = ProbeTarget { is_well, ..aim(1) };
         let mut round = ProbeRound::new(Plan { enough: 2, ..PLAN }, vec![aim], start);
         let mut now = start;
         while !round.is_over(now) {
@@ -421,7 +424,7 @@ mod tests {
                     let before = running.take().map(|round| round.tallies()[0]);
                     lost +=
                         usize::from(before.is_some_and(|tally| tally.answered * 2 < tally.sent));
-                    let aim = Aim {
+                    let aim = ProbeTarget {
                         is_well: is_thrifty
                             && before.is_none_or(|tally| tally.answered == tally.sent),
                         ..aim(1)
@@ -570,7 +573,7 @@ mod tests {
     #[test]
     fn a_thousand_targets_are_spread_within_their_phase() {
         let start = clock::now();
-        let aims: Vec<Aim> = (0..1000).map(|_| aim(1)).collect();
+        let aims: Vec<ProbeTarget> = (0..1000).map(|_| aim(1)).collect();
         let mut round = ProbeRound::new(PLAN, aims, start);
         let sent = send_all(&mut round);
         assert_eq!(sent.len(), 4000);

@@ -1,5 +1,4 @@
-//! Asks the kernel about the path to a target: a route lookup and a look at the link, over one
-//! rtnetlink socket that lives for a round.
+//! Looks up the route and link state for a target over rtnetlink.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

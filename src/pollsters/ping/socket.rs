@@ -1,8 +1,7 @@
-//! An ICMP socket: unprivileged where the kernel allows it, raw otherwise; it sends by a given
-//! interface and hands over what arrives with the kernel's time of arrival.
+//! Wraps an ICMP socket, unprivileged if possible and raw otherwise, with kernel receive timestamps.
 //!
-//! A socket lives for one round, so that nothing of an earlier round (a late reply, a pending
-//! error, a count of drops) can be taken for news of this one.
+//! Each probe is sent on a given interface. A socket is used for one round only, so that late replies, pending errors and
+//! drop counts cannot leak into the next.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{IoSlice, IoSliceMut};
@@ -343,7 +342,7 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
         // Every probe of every gateway may fail alike.
         let error = std::io::Error::from(errno);
         if let Some(kept_back) = now_and_then(operation, &error.to_string(), clock::now()) {
-            tracing::warn!(operation, %error, kept_back, "an error of our own operating system");
+            tracing::warn!(operation, %error, kept_back, "ICMP probing failed with a local system error");
         }
     }
     reason

@@ -1,5 +1,8 @@
-//! Pure. ICMP timestamps (RFC 792): a host says when it got a question and when it answered, in
-//! milliseconds since midnight UTC, and whoever asked knows from that how far apart the two clocks are.
+//! Encodes ICMP timestamp requests (RFC 792) and computes the clock offset from a reply.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! Timestamps are in milliseconds since midnight UTC.
 
 use super::icmp::{HEADER_LEN, behind_ip_header, fill_in_checksum};
 

@@ -1,5 +1,6 @@
-//! Pure. One thing that a plug-in found, whichever format it was said in, and the bounds on all of
-//! them.
+//! Collects the samples of one plug-in run and enforces their limits, for any output format.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 
@@ -52,11 +53,9 @@ impl PluginItems {
     pub(super) fn add(&mut self, name: &str, item: Result<PluginItem, String>) {
         let key = |item: &PluginItem| (item.meter.clone(), item.resource.clone());
         let checked = match item {
-            Ok(_) if self.items.len() >= ITEMS_MAX => {
-                Err("more samples than one round may have".to_owned())
-            }
+            Ok(_) if self.items.len() >= ITEMS_MAX => Err("too many samples in one run".to_owned()),
             Ok(item) if !self.seen.insert(key(&item)) => {
-                Err("another one has the same meter and resource".to_owned())
+                Err("duplicate meter and resource".to_owned())
             }
             other => other,
         };
@@ -78,7 +77,7 @@ impl PluginItems {
     /// Nothing was found, for this reason.
     pub(super) fn nothing(why: &'static str) -> Self {
         let mut found = PluginItems::default();
-        found.refuse("the output", why);
+        found.refuse("plug-in output", why);
         found
     }
 
@@ -117,7 +116,7 @@ mod tests {
         assert_eq!((found.items.len(), found.refused), (3, 1));
         assert_eq!(
             found.told,
-            ["x: another one has the same meter and resource"]
+            ["x: duplicate meter and resource"]
         );
     }
 

@@ -1,4 +1,6 @@
-//! Pure. Reads samples as JSON: one object a line, or one array of objects.
+//! Parses plug-in output in JSON: one object per line, or one array of objects.
+//!
+//! Pure: no I/O and no clock.
 //!
 //! ```text
 //! {"meter": "disk_health.wear", "type": "gauge", "unit": "%", "volume": 3,
@@ -39,13 +41,13 @@ struct JsonSample {
 /// Reads one round of the plug-in of this name. Metadata under one of `reserved` is the agent's.
 pub(super) fn read(name: &str, output: &[u8], reserved: &[String]) -> PluginItems {
     let Ok(text) = std::str::from_utf8(output) else {
-        return PluginItems::nothing("text that isn't UTF-8");
+        return PluginItems::nothing("invalid UTF-8");
     };
     let text = text.trim();
     let mut found = PluginItems::default();
     if text.starts_with('[') {
         let Ok(items) = serde_json::from_str::<Vec<Json>>(text) else {
-            return PluginItems::nothing("an array that isn't JSON");
+            return PluginItems::nothing("invalid JSON array");
         };
         for value in &items {
             found.add(&called(value), item(name, value, reserved));
@@ -55,7 +57,7 @@ pub(super) fn read(name: &str, output: &[u8], reserved: &[String]) -> PluginItem
     for line in text.lines().filter(|line| !line.trim().is_empty()) {
         match serde_json::from_str(line) {
             Ok(value) => found.add(&called(&value), item(name, &value, reserved)),
-            Err(_) => found.add(line, Err("a line that isn't JSON".to_owned())),
+            Err(_) => found.add(line, Err("the line is not valid JSON".to_owned())),
         }
     }
     found
@@ -69,7 +71,7 @@ fn called(value: &Json) -> String {
 
 fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, String> {
     if !value.is_object() {
-        return Err("a sample that is no object".to_owned());
+        return Err("a sample must be a JSON object".to_owned());
     }
     let sample = JsonSample::deserialize(value).map_err(|error| error.to_string())?;
     let below = sample.meter.strip_prefix(name);
@@ -77,33 +79,33 @@ fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, Str
         below.is_some_and(|below| below.is_empty() || (below.starts_with('.') && below.len() > 1));
     if !is_own || !is_name(&sample.meter, "._-", METER_CHARS_MAX) {
         return Err(format!(
-            "a meter other than {name}, or {name}. with letters, digits, . _ - behind it"
+            "meter must be {name} or {name}.SUFFIX, using letters, digits, '.', '_' and '-'"
         ));
     }
     let resource = sample.resource_id.as_deref().unwrap_or("the host");
     if resource.is_empty() || !is_short(resource, RESOURCE_CHARS_MAX) {
-        return Err("a resource_id that is no text of 1 to 255 characters".to_owned());
+        return Err("resource_id must have 1 to 255 printable characters".to_owned());
     }
     let is_key = |key: &String| is_name(key, "_-", KEY_CHARS_MAX) && !reserved.contains(key);
     if sample.metadata.len() > METADATA_MAX || !sample.metadata.keys().all(is_key) {
         return Err(
-            "metadata with too many keys, a strange one, or one of the agent's own".to_owned(),
+            "metadata has too many keys, an invalid key or a key reserved by the agent".to_owned(),
         );
     }
     let metadata = sample.metadata.into_iter();
     let metadata = metadata.map(|(key, value)| Some((key, plain_value(&value)?)));
     Ok(PluginItem {
         kind: MeterType::from_name(&sample.kind)
-            .ok_or("a type other than gauge, delta and cumulative")?,
+            .ok_or("type must be gauge, delta or cumulative")?,
         meter: sample.meter,
         unit: Some(sample.unit)
             .filter(|unit| is_short(unit, UNIT_CHARS_MAX))
-            .ok_or("too long a unit")?,
-        volume: volume(&sample.volume).ok_or("a volume that is no number")?,
+            .ok_or("unit is too long or contains control characters")?,
+        volume: volume(&sample.volume).ok_or("volume must be a finite number")?,
         resource: sample.resource_id,
         metadata: metadata
             .collect::<Option<_>>()
-            .ok_or("metadata other than short texts, numbers and truth values")?,
+            .ok_or("metadata values must be short strings, numbers or booleans")?,
     })
 }
 

@@ -1,8 +1,7 @@
-//! Pollsters of the operator's own: an executable that prints what it found, in the format of Nagios'
-//! plug-ins or as JSON, declared under `[plugins]`. It is run as [`exec`](super::exec) runs
-//! everything: within limits, without privileges.
+//! Runs the external pollsters configured under `[plugins]`.
 //!
-//! Pure parts: [`nagios`], [`json`], [`item`].
+//! A plug-in is an executable that prints [`nagios`] or [`json`] output. It runs unprivileged, with the limits of
+//! [`exec`](super::exec).
 
 mod item;
 mod json;
@@ -27,7 +26,7 @@ metrics! {
     /// What plug-ins have.
     METRICS:
     REFUSED = Counter::new("ceilometer_ha_plugin_samples_refused_total", &["source", "pollster"],
-        "Samples of plug-ins that couldn't be read, beside others that could or not");
+        "Plug-in samples rejected as invalid");
 }
 
 /// One plug-in of one host.
@@ -85,7 +84,7 @@ impl Plugin {
         timestamp: UtcTime,
     ) -> Result<Vec<Sample>, FailReason> {
         self.refused += found.refused;
-        tracing::debug!(name = self.spec.name, refused = ?found.told, "a plug-in's output was read");
+        tracing::debug!(name = self.spec.name, refused = ?found.told, "parsed plug-in output");
         if found.is_garbage() {
             return Err(FailReason::PluginGarbage);
         }

@@ -1,7 +1,9 @@
-//! Pure. Reads what a plug-in for Nagios says: the exit status is the verdict, and behind a `|` in
-//! its text stand numbers. The source is the Monitoring Plugins Development Guidelines, "Plugin
-//! Output for Nagios" and "Performance data", and for texts of several lines Nagios' own
-//! documentation of its plug-in API.
+//! Parses the exit status and performance data of a Nagios plug-in.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! The format follows the Monitoring Plugins Development Guidelines ("Plugin Output for Nagios", "Performance data") and,
+//! for multi-line output, the Nagios plug-in API documentation.
 
 use super::item::{METER_CHARS_MAX, PluginItem, PluginItems, UNIT_CHARS_MAX};
 use crate::model::{MeterType, Value, Volume, metadata};
@@ -15,12 +17,12 @@ const DIGITS_MAX: usize = 64;
 /// Reads one round of the plug-in of this name.
 pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
     let Some(word) = usize::try_from(status).ok().and_then(|at| STATUS.get(at)) else {
-        return PluginItems::nothing("an exit status other than 0, 1, 2 and 3");
+        return PluginItems::nothing("exit status must be 0, 1, 2 or 3");
     };
     let text = String::from_utf8_lossy(output);
     // A program that fell over says nothing here and ends with 1, which is no warning of anything.
     if text.trim().is_empty() {
-        return PluginItems::nothing("no line of text");
+        return PluginItems::nothing("the status line is missing");
     }
     let mut found = PluginItems::default();
     let verdict = PluginItem {
@@ -104,12 +106,12 @@ fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'
         .rev()
         .find_map(split)
         .unwrap_or((f64::NAN, ""));
-    let volume = Volume::measured(number).ok_or("performance data without a number")?;
+    let volume = Volume::measured(number).ok_or("performance data has no numeric value")?;
     let unit = unit
         .replace(['\u{b5}', '\u{3bc}'], "u")
         .replace(['\u{b0}', '\u{ba}'], "");
     if unit.len() > UNIT_CHARS_MAX || !unit.chars().all(is_of_a_unit) {
-        return Err("performance data with a strange unit");
+        return Err("performance data has an invalid unit");
     }
     let (kind, unit) = match unit == "c" {
         true => (MeterType::Cumulative, String::new()),
@@ -134,7 +136,7 @@ fn is_of_a_unit(c: char) -> bool {
 fn meter(name: &str, label: &str) -> Result<String, &'static str> {
     let chars = name.len() + 1 + label.chars().count();
     if label.is_empty() || chars > METER_CHARS_MAX || label.chars().any(char::is_control) {
-        return Err("performance data with no label, too long a one or a strange one");
+        return Err("performance data has a missing, overlong or invalid label");
     }
     let plain = |c: char| match c.to_ascii_lowercase() {
         c if c.is_ascii_alphanumeric() || c == '-' => c,

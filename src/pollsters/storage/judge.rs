@@ -1,23 +1,27 @@
-//! Pure. What a round means (the table "what a probe means" in docs/invariants.md): a status for each
-//! gateway, or no reading and why, and from those a verdict about the node's storage.
+//! Derives each gateway's status and the node's storage verdict from a probe round.
 //!
-//! The two mistakes to avoid are opposites. A fault of our own, or a wrong word in a configuration, must not read
-//! as a lost storage, or a healthy node is fenced; a real loss must not read as a fault of our own, or a dead node is
-//! kept. So a 0 needs proof that this gateway ever answered this node, and a 1 an answer by a route that is as good as
-//! the best one it ever answered by.
+//! Pure: no I/O and no clock.
+//!
+//! A local fault or configuration error must not look like a storage outage, or a healthy node is fenced. A real outage
+//! must not look like a local fault, or a failed node keeps running. So 0 requires that the gateway has answered this
+//! node before, and 1 requires a reply over a route as direct as the best one seen. See docs/reference/evidence.md.
 
 use std::net::IpAddr;
 
 use super::super::ping::path::{LocalPath, PathState};
 use super::super::ping::round::ProbeTally;
-use super::super::ping::weigh::{PingResult, PingVerdict, weigh};
+use super::super::ping::verdict::{PingResult, PingVerdict, weigh};
 use super::memory::{BestRoute, Compared};
 use crate::config::Quorum;
 use crate::model::{FailReason, GatewayStatus};
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `GatewayVerdict`")]
+pub use self::GatewayVerdict as Judged;
+
 /// An address, or a whole gateway, after a round.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Judged {
+pub struct GatewayVerdict {
     /// The address that it is about; None for a gateway that has none.
     pub address: Option<IpAddr>,
     /// Its status, or why there is none.
@@ -68,7 +72,7 @@ pub fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> Pin
 
 /// The one of a gateway's addresses that speaks for it: one that answers; else one that answered before and of which
 /// nothing is known now; else one that answered before and is lost; else the first.
-pub fn speaker(addresses: &[Judged]) -> Option<&Judged> {
+pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
     addresses.iter().min_by_key(|judged| match judged.verdict {
         Ok(result) if result.is_up() => 0,
         Err(_) if judged.has_answered => 1,
@@ -80,7 +84,7 @@ pub fn speaker(addresses: &[Judged]) -> Option<&Judged> {
 /// The verdict from n gateways that ever answered, of which `quorum` says how many must be up: true once enough are, false
 /// once too many are down for that, otherwise none. A gateway without a reading counts neither way, and one that never
 /// answered isn't counted at all: it may be mistyped.
-pub fn storage(gateways: &[Judged], quorum: Quorum) -> Option<bool> {
+pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
     let known = gateways.iter().filter(|gateway| gateway.has_answered);
     let n = known.clone().count();
     let needed = quorum.needed(n);
@@ -99,9 +103,9 @@ pub fn storage(gateways: &[Judged], quorum: Quorum) -> Option<bool> {
 }
 
 /// Why there is no verdict: the common reason of the gateways that count, or that the quorum can't be had.
-pub fn why_no_verdict(gateways: &[Judged]) -> FailReason {
+pub fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
     let any_answered = gateways.iter().any(|gateway| gateway.has_answered);
-    let counts = |gateway: &&Judged| gateway.has_answered || !any_answered;
+    let counts = |gateway: &&GatewayVerdict| gateway.has_answered || !any_answered;
     let mut reasons = gateways
         .iter()
         .filter(counts)
@@ -383,7 +387,7 @@ mod tests {
         }
     }
 
-    const UP: Judged = Judged {
+    const UP: GatewayVerdict = GatewayVerdict {
         address: None,
         verdict: Ok(PingResult {
             status: Answered,
@@ -392,7 +396,7 @@ mod tests {
         }),
         has_answered: true,
     };
-    const DOWN: Judged = Judged {
+    const DOWN: GatewayVerdict = GatewayVerdict {
         address: None,
         verdict: Ok(PingResult {
             status: Silent,
@@ -401,12 +405,12 @@ mod tests {
         }),
         has_answered: true,
     };
-    const NONE: Judged = Judged {
+    const NONE: GatewayVerdict = GatewayVerdict {
         address: None,
         verdict: Err(NoPermission),
         has_answered: true,
     };
-    const NEVER: Judged = Judged {
+    const NEVER: GatewayVerdict = GatewayVerdict {
         address: None,
         verdict: Err(NeverAnswered),
         has_answered: false,
@@ -498,7 +502,7 @@ mod tests {
         ) {
             let quorum = Quorum::AtLeast(needed.min(gateways.len()));
             let before = storage(&gateways, quorum);
-            let full: Vec<Judged> = gateways.iter().zip(learnt)
+            let full: Vec<GatewayVerdict> = gateways.iter().zip(learnt)
                 .map(|(gateway, is_up)| match gateway.verdict {
                     Ok(_) => *gateway,
                     Err(_) => if is_up { UP } else { DOWN },

@@ -1,8 +1,9 @@
-//! Pure. What a node remembers about its gateways across restarts: by which routes they answered it, and the
-//! addresses of those that are named.
+//! Holds the gateway state that survives restarts: the routes on which gateways answered, and resolved names.
 //!
-//! It is what tells "the storage is lost" from "this was never configured right", so losing it is safe (no reading) and
-//! keeping it is what makes a loss known after a restart. No interface is remembered by its name: names change.
+//! Pure: no I/O and no clock.
+//!
+//! This distinguishes an outage from a configuration that never worked. Losing it is safe: an outage is then reported as
+//! unknown. Routes are identified by subnet, because interface names change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

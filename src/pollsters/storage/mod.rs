@@ -1,9 +1,10 @@
-//! Does this node reach its storage gateways? One round probes all of them at once and yields
-//! `storage_connectivity`, three meters for each gateway, and a `pollster.failed` for whatever
-//! couldn't be found out.
+//! Probes the node's storage gateways and produces `storage_connectivity`.
 //!
-//! Pure parts: [`round`] (whom to probe how), [`judge`] (what it means) and [`memory`]. IO: [`names`], and the probing
-//! itself, which is in [`ping`](super::ping).
+//! Each round probes all gateways concurrently. It also yields three meters per gateway, and `pollster.failed` for
+//! inconclusive results.
+//!
+//! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates the
+//! results and [`memory`] holds the persistent state.
 
 pub mod judge;
 pub mod memory;
@@ -16,14 +17,14 @@ use std::time::Instant;
 
 pub use memory::{AgentMemory, SharedMemory};
 
-use self::judge::Judged;
+use self::judge::GatewayVerdict;
 use self::memory::{BestRoute, gateway_key};
 use self::round::{Network, Rounds};
 use super::ping::path::{LocalPath, Subnet};
-use super::ping::prober::{self, Findings};
-use super::ping::round::{Aim, Plan};
+use super::ping::prober::{self, ProbeResults};
+use super::ping::round::{Plan, ProbeTarget};
 use super::ping::routes::{self, Routes};
-use super::ping::{attempt, reason_of, weigh};
+use super::ping::{attempt, reason_of, verdict};
 use super::{Context, Pollster, failed};
 use crate::clock;
 use crate::config::{self, ComputeSettings};
@@ -52,7 +53,7 @@ impl StoragePollster {
                 count: settings.ping_count,
                 spacing: settings.ping_interval,
                 timeout: config::effective_timeout(context.interval, settings),
-                enough: weigh::enough(settings.ping_count, settings.accepted_loss()),
+                enough: verdict::enough(settings.ping_count, settings.accepted_loss()),
             },
             rounds: Rounds::new(settings.clone(), context.memory.clone()),
             settings: settings.clone(),
@@ -68,7 +69,7 @@ impl StoragePollster {
     }
 
     /// One round: each configured gateway in its order, or the reason why none of it counts.
-    pub(crate) fn round(&mut self) -> Result<Vec<Judged>, FailReason> {
+    pub(crate) fn round(&mut self) -> Result<Vec<GatewayVerdict>, FailReason> {
         if self.settings.storage_server_address.is_empty() {
             return Err(FailReason::NotConfigured);
         }
@@ -79,7 +80,7 @@ impl StoragePollster {
         self.rounds.round(&mut node)
     }
 
-    fn samples(&self, gateways: &[Judged], at: UtcTime) -> Vec<Sample> {
+    fn samples(&self, gateways: &[GatewayVerdict], at: UtcTime) -> Vec<Sample> {
         let verdict = match judge::storage(gateways, self.settings.storage_quorum) {
             Some(is_reached) => {
                 let meter = meters::STORAGE_CONNECTIVITY;
@@ -94,7 +95,7 @@ impl StoragePollster {
         samples
     }
 
-    fn gateway_samples(&self, name: &str, gateway: &Judged, at: UtcTime) -> Vec<Sample> {
+    fn gateway_samples(&self, name: &str, gateway: &GatewayVerdict, at: UtcTime) -> Vec<Sample> {
         let result = match gateway.verdict {
             Ok(result) => result,
             Err(reason) => {
@@ -171,7 +172,7 @@ impl Network for ThisNode<'_> {
         path.map_err(ours)
     }
 
-    fn probe(&mut self, aims: Vec<Aim>) -> Findings {
+    fn probe(&mut self, aims: Vec<ProbeTarget>) -> ProbeResults {
         prober::probe(self.plan, aims, &self.settings.storage_source_address)
     }
 

@@ -1,5 +1,6 @@
-//! Keeps the addresses of gateways that are configured by name. Resolving may hang for as long as
-//! it likes: a round only ever uses what is known already.
+//! Resolves gateway host names in the background.
+//!
+//! Probe rounds use only cached addresses, so a hung resolver cannot delay them.
 
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::metrics::metrics;
 metrics! {
     /// What is counted of names.
     METRICS:
-    LOOKUPS = Counter::new("ceilometer_ha_name_lookups_total", &["result"], "Look-ups of gateways' names")
+    LOOKUPS = Counter::new("ceilometer_ha_name_lookups_total", &["result"], "DNS lookups of storage gateway names, by result")
         .last_label_is(|| vec!["done", "failed"]);
 }
 

@@ -1,15 +1,18 @@
-//! Pure. One round: whom to probe by which route, what it comes to, and what is remembered of it. The network is an
-//! argument ([`Network`]), so that its tests play through years of a node in a second.
+//! Runs one storage probe round: selects routes, evaluates the results and records the best routes.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! The network is a trait ([`Network`]), so that tests can simulate it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
 use super::super::ping::path::{Directness, LocalPath, PathState, Subnet};
-use super::super::ping::prober::Findings;
-use super::super::ping::round::Aim;
-use super::super::ping::weigh::PingVerdict;
-use super::judge::{self, Judged};
+use super::super::ping::prober::ProbeResults;
+use super::super::ping::round::ProbeTarget;
+use super::super::ping::verdict::PingVerdict;
+use super::judge::{self, GatewayVerdict};
 use super::memory::{BestRoute, Compared, SharedMemory, gateway_key};
 use crate::config::ComputeSettings;
 use crate::model::FailReason;
@@ -20,7 +23,7 @@ pub trait Network {
     /// is this very node's has none.
     fn path(&mut self, target: IpAddr, interface: Option<&str>) -> Result<LocalPath, FailReason>;
     /// Probes all aims at once.
-    fn probe(&mut self, aims: Vec<Aim>) -> Findings;
+    fn probe(&mut self, aims: Vec<ProbeTarget>) -> ProbeResults;
     /// The subnet that an address of ours is in.
     fn subnet_of(&mut self, ours: IpAddr) -> Subnet;
 }
@@ -60,7 +63,7 @@ impl Rounds {
     }
 
     /// One round: each configured gateway in its order, or the reason why none of it counts.
-    pub fn round(&mut self, network: &mut impl Network) -> Result<Vec<Judged>, FailReason> {
+    pub fn round(&mut self, network: &mut impl Network) -> Result<Vec<GatewayVerdict>, FailReason> {
         let mut attempts = self.attempts(network);
         let is_well = |address| !self.is_thorough && !self.lossy.contains(&address);
         let void = probe(&mut attempts, is_well, |aims| network.probe(aims));
@@ -156,22 +159,22 @@ impl Rounds {
         index: usize,
         attempts: &[Attempt<GatewayRoute>],
         network: &mut impl Network,
-    ) -> Judged {
+    ) -> GatewayVerdict {
         let its = attempts.iter().filter(|one| one.target.gateway == index);
         let by_settings = its.clone().filter(|one| !one.target.is_without);
-        let judged: Vec<Judged> = by_settings
+        let judged: Vec<GatewayVerdict> = by_settings
             .map(|one| {
                 let mut others = its.clone().filter(|other| other.target.is_without);
                 let without = others.find(|other| other.address == one.address);
                 self.address(one, without, network)
             })
             .collect();
-        let nothing = Judged {
+        let nothing = GatewayVerdict {
             address: None,
             verdict: Err(FailReason::NameUnresolved),
             has_answered: false,
         };
-        Judged {
+        GatewayVerdict {
             has_answered: judged.iter().any(|address| address.has_answered),
             ..*judge::speaker(&judged).unwrap_or(&nothing)
         }
@@ -183,7 +186,7 @@ impl Rounds {
         by_settings: &Attempt<GatewayRoute>,
         without: Option<&Attempt<GatewayRoute>>,
         network: &mut impl Network,
-    ) -> Judged {
+    ) -> GatewayVerdict {
         let address = by_settings.address;
         let recorded = self.best_route(address);
         let best = recorded.or_else(|| self.legacy_route(address, network));
@@ -204,7 +207,7 @@ impl Rounds {
         if let Some(without) = without {
             verdict = judge::without_interface(verdict, self.verdict(without, best.as_ref()));
         }
-        Judged {
+        GatewayVerdict {
             address: Some(address),
             verdict,
             has_answered: best.is_some() || verdict.is_ok(),

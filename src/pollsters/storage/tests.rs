@@ -1,5 +1,6 @@
-//! A small node with two networks, on which the rounds of the real pollster are played through. Two gateways belong to
-//! the storage network, one as a neighbour and one behind a router; management leads around to both, if it is asked to.
+//! Tests the storage pollster on a simulated node with a storage and a management network.
+//!
+//! One gateway is on the storage subnet and one behind a router. The management network can offer a detour to both.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,8 +8,8 @@ use std::net::IpAddr;
 use proptest::prelude::*;
 
 use super::super::ping::path::{Directness, LocalPath, PathState, Route, Subnet};
-use super::super::ping::prober::Findings;
-use super::super::ping::round::{Aim, ProbeTally};
+use super::super::ping::prober::ProbeResults;
+use super::super::ping::round::{ProbeTally, ProbeTarget};
 use super::SharedMemory;
 use super::memory::MemorySnapshot;
 use super::round::{Network, Rounds};
@@ -171,8 +172,8 @@ impl Network for Node {
         })
     }
 
-    fn probe(&mut self, aims: Vec<Aim>) -> Findings {
-        let tally = |aim: &Aim| {
+    fn probe(&mut self, aims: Vec<ProbeTarget>) -> ProbeResults {
+        let tally = |aim: &ProbeTarget| {
             let network = usize::try_from(aim.interface).unwrap();
             let answers = self.answers(gateway(aim.address), network);
             let sent = if answers && aim.is_well { 1 } else { 4 };
@@ -184,7 +185,7 @@ impl Network for Node {
                 ..ProbeTally::default()
             }
         };
-        Findings {
+        ProbeResults {
             tallies: aims.iter().map(tally).collect(),
             void: self
                 .fault

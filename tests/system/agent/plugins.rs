@@ -23,7 +23,7 @@ use ceilometer_ha::pollsters::exec::{
     self, CommandEnd, CommandLimits, CommandOrder, CommandReport,
 };
 use ceilometer_ha::pollsters::storage::SharedMemory;
-use ceilometer_ha::pollsters::{Context, Listed, Pollster, listed};
+use ceilometer_ha::pollsters::{Context, Pollster, PollsterEntry, listed};
 use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
@@ -871,7 +871,7 @@ fn the_check_of_the_configuration_lists_plug_ins_and_says_what_holds() {
 fn a_source_runs_the_plug_ins_whose_meters_it_may_want() {
     let _alone = alone();
     let settings = settings("pollster = a json /x\npollster = b nagios /y");
-    let names: Vec<&str> = listed(&settings).map(Listed::name).collect();
+    let names: Vec<&str> = listed(&settings).map(PollsterEntry::name).collect();
     assert_eq!(names[names.len() - 2..], ["a", "b"]);
     assert!(names.contains(&"storage_connectivity"));
 }

@@ -1,4 +1,4 @@
-//! libvirt's event loop, and the callbacks by which it tells what happens.
+//! Runs libvirt's event loop and converts its callbacks into events.
 
 use std::ffi::{c_char, c_int, c_void};
 use std::mem::transmute;
@@ -25,7 +25,7 @@ pub(super) fn start_event_loop() -> Result<(), LibvirtFailure> {
         let run = || while virt::event::event_run_default_impl().is_ok() {};
         let thread = std::thread::Builder::new().name("libvirt-events".to_owned());
         thread.spawn(run).map(drop).map_err(|error| {
-            let text = format!("starting libvirt's event loop: {error}");
+            let text = format!("failed to start the libvirt event loop: {error}");
             LibvirtFailure::new(FailReason::HypervisorError, text)
         })
     };

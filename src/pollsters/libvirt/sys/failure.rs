@@ -1,4 +1,4 @@
-//! What libvirt says when a call fails.
+//! Maps libvirt errors to failure reasons.
 
 use std::ffi::{CStr, c_char, c_int};
 
@@ -29,7 +29,10 @@ impl LibvirtFailure {
 pub(super) fn last_failure() -> LibvirtFailure {
     // SAFETY: the error is this thread's own and lives until its next call.
     let Some(error) = (unsafe { sys::virGetLastError().as_ref() }) else {
-        return LibvirtFailure::new(FailReason::HypervisorError, "libvirt doesn't say why");
+        return LibvirtFailure::new(
+            FailReason::HypervisorError,
+            "libvirt failed without an error message",
+        );
     };
     let code = u32::try_from(error.code).unwrap_or(sys::VIR_ERR_INTERNAL_ERROR);
     let is_of_connection = u32::try_from(error.domain) == Ok(sys::VIR_FROM_RPC);

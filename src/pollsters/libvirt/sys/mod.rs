@@ -1,9 +1,8 @@
-//! libvirt's C functions, made safe: the only folder of this crate with `unsafe` in it.
+//! Provides safe wrappers around libvirt's C API.
 //!
-//! The crate `virt` opens the connection and runs the event loop. Called from here, because `virt`
-//! has no good way to them: statistics (its `all_domain_stats` leaks every record), events and the
-//! close callback (it has none), the errno behind an error, and every release of an object (its
-//! `Drop` panics when libvirt refuses, and a panic ends the agent).
+//! The C functions are called directly where the `virt` crate falls short: authentication without a prompt callback,
+//! statistics (`all_domain_stats` leaks every record), events, the close callback, the errno of an error, and releasing
+//! objects (its `Drop` panics on failure, which would end the agent).
 #![allow(unsafe_code)]
 
 mod events;
@@ -111,7 +110,8 @@ impl LibvirtConnection {
         let records = take_records(records, count);
         if records.len() > DOMAINS_MAX {
             let found = records.len();
-            let text = format!("found {found} domains, expected {DOMAINS_MAX} at most");
+            let text =
+                format!("libvirt reports {found} domains, more than the limit of {DOMAINS_MAX}");
             return Err(LibvirtFailure::new(FailReason::HypervisorError, text));
         }
         // A domain that vanished while it was looked at has no state.

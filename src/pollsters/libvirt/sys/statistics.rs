@@ -1,4 +1,4 @@
-//! Records of statistics as libvirt hands them out.
+//! Copies and frees libvirt's domain statistics records.
 
 use std::ffi::c_int;
 use std::slice;

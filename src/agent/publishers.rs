@@ -1,5 +1,6 @@
-//! The ways out of the agent: a thread and a queue for each publisher of each sink. A queue is closed
-//! when nobody can put anything into it any more; its thread sends what is left and ends.
+//! Manages the publisher threads and their queues, one for each publisher of each sink.
+//!
+//! A queue closes when its last sender is dropped; its thread then drains it and exits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,21 +30,21 @@ metrics! {
 }
 
 /// Each publisher by its sink and its URL.
-pub(super) type Outlets = BTreeMap<(String, String), Arc<Outlet>>;
+pub(super) type Outlets = BTreeMap<(String, String), Arc<PublisherHandle>>;
 
 /// The way to one publisher. Its queue is closed when nobody has the way any more.
-pub(super) struct Outlet {
+pub(super) struct PublisherHandle {
     path: String,
     pub(super) queue: Arc<Queue>,
 }
 
-impl Drop for Outlet {
+impl Drop for PublisherHandle {
     fn drop(&mut self) {
         self.queue.close();
     }
 }
 
-impl Outlet {
+impl PublisherHandle {
     /// Hands a round over and never waits.
     pub(super) fn push(&self, batch: Batch, health: &AgentHealth) {
         let dropped = self.queue.push(batch);
@@ -89,10 +90,10 @@ impl Publishers {
         Ok(outlets)
     }
 
-    fn start(&mut self, publisher: &Publisher) -> Result<Arc<Outlet>, DaemonError> {
+    fn start(&mut self, publisher: &Publisher) -> Result<Arc<PublisherHandle>, DaemonError> {
         let path = publisher.path().to_owned();
         let queue = Arc::<Queue>::default();
-        let outlet = Arc::new(Outlet {
+        let outlet = Arc::new(PublisherHandle {
             path: path.clone(),
             queue: Arc::clone(&queue),
         });

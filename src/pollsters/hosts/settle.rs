@@ -1,27 +1,31 @@
-//! Pure. Since when each network has been seen clearly. A loss counts only after [`SETTLE`] of that.
+//! Suppresses "host down" verdicts until probing on a network has worked for [`SETTLE`].
 //!
-//! The end of an outage of our own isn't the same for every host: while the kernel waits for an
-//! answer to the ARP or neighbour request that the outage swallowed, that host's probes wait too,
-//! and those whose request was luckier answer everything and would witness against it. The same
-//! holds for a start, which may follow an outage.
+//! Pure: no I/O and no clock.
+//!
+//! After a local outage or a restart, hosts reappear at different times as ARP or NDP requests are retried. Without the
+//! delay, the slower ones would be reported as down.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::super::ping::weigh::PingVerdict;
+use super::super::ping::verdict::PingVerdict;
 use super::judge::missing;
 use crate::model::FailReason;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SettleTimer`")]
+pub use self::SettleTimer as Sight;
 
 /// How long Linux asks for a neighbour before it gives up: three requests, a second apart.
 pub const SETTLE: Duration = Duration::from_secs(3);
 
 /// What an observer knows of its own sight.
 #[derive(Debug, Clone, Default)]
-pub struct Sight {
+pub struct SettleTimer {
     clear_since: BTreeMap<String, Instant>,
 }
 
-impl Sight {
+impl SettleTimer {
     /// Takes in one network's verdicts of the round that was due `now`, and gives them back without
     /// the losses that come too soon.
     pub fn settled(
@@ -49,7 +53,7 @@ impl Sight {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::ping::weigh::PingResult;
+    use super::super::super::ping::verdict::PingResult;
     use super::*;
     use crate::clock;
     use crate::model::GatewayStatus;
@@ -66,7 +70,7 @@ mod tests {
         let (up, lost) = (of(GatewayStatus::Answered), of(GatewayStatus::Silent));
         let blind = Err(FailReason::NoWitness);
         let start = clock::now();
-        let mut sight = Sight::default();
+        let mut sight = SettleTimer::default();
         let mut see = |second, verdicts: &[PingVerdict]| {
             let now = start + Duration::from_secs(second);
             sight.settled("m", verdicts.to_vec(), now)

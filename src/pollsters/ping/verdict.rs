@@ -1,6 +1,9 @@
-//! Pure. What became of one target's probes: a status, or why there is none. What `LocalPathLost` means is for whoever
-//! asked: a node that lost its own way to its storage has lost its storage, an observer that lost its way to a node knows
-//! nothing about the node.
+//! Derives a target's status from its probe results, or the reason why it is unknown.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! The caller interprets `LocalPathLost`. For a storage gateway it is an outage; for an externally probed host it is
+//! inconclusive.
 
 use std::time::Duration;
 

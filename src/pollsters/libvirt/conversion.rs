@@ -1,6 +1,9 @@
-//! Pure. Ceilometer's meters from what libvirt counts about one domain. Names, units, types and
-//! arithmetic are those of Ceilometer's libvirt inspector and its compute pollsters
-//! (`ceilometer/compute/virt/libvirt/inspector.py`, `ceilometer/compute/pollsters/`).
+//! Converts libvirt's domain statistics into Ceilometer's meters.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! Names, units, types and formulas follow `ceilometer/compute/virt/libvirt/inspector.py` and
+//! `ceilometer/compute/pollsters/`.
 
 use super::domain::Domain;
 use super::report::Counters;
