@@ -156,6 +156,10 @@ fn spool(path: &str, folder: PathBuf, most: u64) -> Finding {
     let about = Check::Spool.about(path);
     let Used { bytes, damaged } = match within("spool", DISK_LIMIT, move || used(&folder)) {
         Ok(Ok(used)) => used,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::Unsupported => {
+            let advice = "install the release that wrote the spool; until then, undelivered readings are kept in memory only";
+            return about.fail(error.to_string(), advice);
+        }
         Ok(Err(error)) => return about.unseen(error.to_string(), "run the check as root"),
         Err(_) => return about.fail("the disk is not responding", HANGS),
     };

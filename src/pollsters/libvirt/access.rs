@@ -35,7 +35,7 @@ impl AccessProblem {
             Some(Self::Polkit)
         } else if has(&["no mechanism available"]) {
             Some(Self::NoMechanism)
-        } else if has(&["No authentication callback"]) {
+        } else if has(&["No authentication callback", "All-whitespace username"]) {
             Some(Self::NoCredentials(path))
         } else if has(&["authentication failed: authentication failed"]) {
             Some(Self::Rejected(path))
@@ -70,11 +70,11 @@ impl AccessProblem {
             }
             Self::Rejected(_) => {
                 "correct `authname` and `password` in that file (kolla-ansible: `libvirt_sasl_authname` and \
-                 `libvirt_sasl_password`)"
+                 `libvirt_sasl_password`); quotes, trailing spaces and comments count as part of the value"
             }
             Self::AuthFile { .. } => {
-                "save it as plain UTF-8 in libvirt's auth.conf format, readable by the agent's user: \
-                 `chgrp ceilometer-ha FILE; chmod 640 FILE`"
+                "save it as plain UTF-8 in libvirt's auth.conf format (no quotes or trailing spaces), readable by \
+                 the agent's user: `chgrp ceilometer-ha FILE; chmod 640 FILE`"
             }
         }
     }

@@ -114,10 +114,7 @@ mod tests {
             found.add("x", item(meter, resource));
         }
         assert_eq!((found.items.len(), found.refused), (3, 1));
-        assert_eq!(
-            found.told,
-            ["x: duplicate meter and resource"]
-        );
+        assert_eq!(found.told, ["x: duplicate meter and resource"]);
     }
 
     #[test]

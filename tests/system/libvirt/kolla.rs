@@ -89,6 +89,12 @@ fn an_unprivileged_agent_connects_with_sasl_and_check_explains_each_refusal() {
             "rejected",
             "libvirt_sasl_password",
         ),
+        (
+            AUTH.replace("nova", ""),
+            0o644,
+            "no credentials",
+            "auth.conf",
+        ),
         (AUTH.to_owned(), 0o600, "Permission denied", "chmod 640"),
         (
             format!("\u{feff}{AUTH}"),
