@@ -248,7 +248,10 @@ mod tests {
             news(&well).is_empty(),
             "being well from the start is no news"
         );
-        assert_eq!(news(&cut), ["a: unreachable on every network", "a/m: silent"]);
+        assert_eq!(
+            news(&cut),
+            ["a: unreachable on every network", "a/m: silent"]
+        );
         assert!(news(&cut).is_empty());
         assert_eq!(
             news(&blind),

@@ -84,7 +84,7 @@ fn a_node_that_has_lost_everything_is_reset_after_the_time_that_it_says_and_once
     // Its memory is as at the first start, and the cables are still pulled.
     machine.start_anew();
     machine.inside(START);
-    machine.wait_inside("cat /agent.log", "it reset this node");
+    machine.wait_inside("cat /agent.log", "was caused by the watchdog");
     assert_lives(&mut machine, TOTAL + SLACK);
 }
 
@@ -101,7 +101,7 @@ fn a_healthy_node_lives_and_so_does_one_that_can_say_what_it_lost() {
     wait_for_metric(&mut machine, "storage_reachable{source=\"fast\"} 1");
     assert_lives(&mut machine, TOTAL + SLACK);
     let log = machine.inside("cat /agent.log");
-    assert!(!log.contains("the watchdog is opened"), "{log}");
+    assert!(!log.contains("self-fencing pending"), "{log}");
 }
 
 #[test]
@@ -157,16 +157,13 @@ fn a_watchdog_that_cannot_be_stopped_is_named_and_bites_all_the_same() {
     let plan = machine.inside(&format!(
         "OS_SELF_FENCING__WATCHDOG_DEVICE=/dev/watchdog0 {check}"
     ));
-    assert!(
-        plan.contains("can't be stopped once it was opened"),
-        "{plan}"
-    );
+    assert!(plan.contains("cannot be stopped once started"), "{plan}");
 
     start_agent(&mut machine);
     pull_all(&mut machine);
     wait_for_metric(&mut machine, "self_fencing_stage 2");
     machine.plug("management", true);
-    machine.wait_inside("cat /agent.log", "the watchdog doesn't stop");
+    machine.wait_inside("cat /agent.log", "failed to stop the watchdog");
     let reset = machine.reset_within(COUNTDOWN, clock::now());
     assert!(reset.is_some(), "the watchdog was stopped");
 }

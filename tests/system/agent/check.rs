@@ -77,23 +77,28 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
         "",
     );
     told.expect(("storage", ""), "pass", "reachable", "");
-    told.expect(("path", "10.77.1.11"), "pass", "by st0, as a neighbour", "");
+    told.expect(
+        ("path", "10.77.1.11"),
+        "pass",
+        "via st0, on the local subnet",
+        "",
+    );
     told.expect(
         ("mtu", "10.77.1.12"),
         "pass",
-        "1500 bytes get through by st0",
+        "1500 bytes get through via st0",
         "",
     );
-    told.expect(("publisher", "udp://10.77.2.1:4953"), "pass", "by mg0", "");
+    told.expect(("publisher", "udp://10.77.2.1:4953"), "pass", "via mg0", "");
     told.expect(("ways", ""), "pass", "mg0, st0", "");
     told.expect(
         ("clock", ""),
         "pass",
-        "collector's at 10.77.2.1, by ICMP",
+        "collector's at 10.77.2.1, measured by ICMP",
         "",
     );
     told.expect(("secret", config.to_str().unwrap()), "pass", "mode 640", "");
-    told.expect(("state", ""), "pass", "remembers 2 gateways", "");
+    told.expect(("state", ""), "pass", "records 2 gateways", "");
     assert_eq!(listing(&lab.path("agent")), before, "nothing is written");
     let metrics = lab.inside("ctl", "curl -s http://127.0.0.1:9181/metrics");
     let refused =
@@ -116,9 +121,9 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
         .arg(program("ceilometer-polling-ha"));
     let told = Told::by(command.arg("--check").arg("--config-file").arg(&open));
     assert_eq!(told.with("fail"), [""; 0], "{:#}", told.json);
-    told.expect(("agent", ""), "pass", "one is ready", "");
+    told.expect(("agent", ""), "pass", "an agent is ready", "");
     for check in ["icmp", "gateway", "mtu", "publisher", "state"] {
-        told.expect((check, ""), "warn", "could not be looked at", "as root");
+        told.expect((check, ""), "warn", "could not be checked", "as root");
     }
 
     let told = check_at(&lab, &config, "+5s");
@@ -129,7 +134,7 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
         "NTP",
     );
     let told = check_at(&lab, &config, "-8000s");
-    told.expect(("clock", ""), "fail", "move no state", "NTP");
+    told.expect(("clock", ""), "fail", "do not update current state", "NTP");
 
     // The route to a gateway now leads another way than its first answer came.
     lab.default_route_over_management();
@@ -138,13 +143,13 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     told.expect(
         ("path", "10.77.1.12"),
         "fail",
-        "by mg0, by a route of its own; it has answered as a neighbour, from 10.77.1.2/24",
+        "via mg0, over a specific route; it previously answered on the local subnet, from 10.77.1.2/24",
         "ip route get 10.77.1.12",
     );
     told.expect(
         ("gateway", "10.77.1.12"),
         "fail",
-        "answers only around another network",
+        "answers only through another network",
         "ip route get 10.77.1.12",
     );
     told.expect(("storage", ""), "pass", "1 of 2 gateways must answer", "");
@@ -177,7 +182,7 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     told.expect(
         ("agent", ""),
         "warn",
-        "no agent runs",
+        "no agent is running",
         "start ceilometer-polling-ha",
     );
     told.expect(
@@ -196,37 +201,37 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
         ("storage", ""),
         "fail",
         "lost: 2 of 2 gateways",
-        "see its gateways",
+        "see the gateway checks",
     );
     told.expect(
         ("mtu", "10.77.1.11"),
         "fail",
-        "9000 bytes by st0 vanish, those of 1500",
+        "9000 bytes via st0 are dropped, those of 1500",
         "mtu 1500",
     );
     told.expect(
         ("mtu", "10.77.1.12"),
         "warn",
-        "could not be looked at",
+        "could not be checked",
         "ICMP echo requests",
     );
     let of = |url| ("publisher", url);
     told.expect(
         of("udp://10.77.2.1:5999"),
         "fail",
-        "nobody listens",
+        "no collector is listening",
         "start the collector",
     );
     told.expect(
         of("udp://10.77.2.99:4953"),
         "fail",
-        "can't be delivered",
+        "failed to deliver",
         "10.77.2.99",
     );
     told.expect(
         of("udp://10.77.1.254:4953"),
         "fail",
-        "own firewall",
+        "local firewall",
         "OUTPUT",
     );
     told.expect(
@@ -238,8 +243,8 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     told.expect(
         of("udp://collector.invalid:4953"),
         "fail",
-        "doesn't resolve",
-        "resolver",
+        "failed to resolve",
+        "DNS",
     );
 
     // One network for all: that of the storage itself.
@@ -252,7 +257,7 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     told.expect(
         ("ways", ""),
         "warn",
-        "leave by st0, by which the storage gateways",
+        "sent via st0, which also carries storage",
         "another network",
     );
 
@@ -269,7 +274,7 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     told.expect(
         ("ways", ""),
         "warn",
-        "va0, vb0 are one cable, mg0",
+        "va0, vb0 share the physical link mg0",
         "another network",
     );
     let config = lab.agent_config(&one);
@@ -349,32 +354,27 @@ fn what_the_agent_may_not_is_named_although_root_looks() {
     assert!(!told.json.to_string().contains("hunter2"));
     told.expect(("agent", ""), "fail", "no_permission", "grant CAP_NET_RAW");
     told.expect(("icmp", "IPv4"), "fail", "user nobody", "ping_group_range");
-    told.expect(("buffer", ""), "warn", "a round has 12000", "rmem_max");
+    told.expect(("buffer", ""), "warn", "one poll needs 12000", "rmem_max");
     told.expect(
         ("secret", ""),
         "fail",
-        "secret of its own, which notifier://?topic=ha can't verify",
+        "locally generated secret, which notifier://?topic=ha cannot verify",
         "telemetry_secret",
     );
     let file = config.to_str().unwrap();
     told.expect(
         ("secret", file),
         "warn",
-        "every user of this machine may read it",
+        "and is world-readable",
         "chmod o-r",
     );
     told.expect(("key", ""), "fail", "key 3 of node-1", "chown");
-    told.expect(
-        ("state", ""),
-        "fail",
-        "may not be written by the agent",
-        "chown",
-    );
+    told.expect(("state", ""), "fail", "not writable by the agent", "chown");
     told.expect(
         ("state", ""),
         "fail",
         "less than 1 MiB is free",
-        "make room",
+        "free up space",
     );
     told.expect(
         ("state", ""),
@@ -386,9 +386,14 @@ fn what_the_agent_may_not_is_named_although_root_looks() {
         ("self_fencing", ""),
         "fail",
         "/dev/nothing does not exist",
-        "A node that resets itself",
+        "docs/guide/self-fencing.md",
     );
-    told.expect(("spool", ""), "warn", "1 of 1 MiB wait", "mend the broker");
+    told.expect(
+        ("spool", ""),
+        "warn",
+        "1 of 1 MiB used",
+        "restore the connection",
+    );
     told.expect(
         ("broker", "127.0.0.1:1"),
         "fail",
@@ -398,7 +403,7 @@ fn what_the_agent_may_not_is_named_although_root_looks() {
     told.expect(
         ("publisher", "notifier://?topic=ha"),
         "fail",
-        "no member",
+        "no message broker node",
         "the broker",
     );
     let findings = told.json["findings"].as_array().unwrap().iter();
@@ -443,7 +448,7 @@ fn a_libvirt_that_is_gone_hangs_or_refuses_is_told_apart() {
     look(&missing).expect(
         ("libvirt", ""),
         "fail",
-        "isn't there",
+        "libvirt not found",
         "install and start libvirtd",
     );
     look("test:///no/such.xml").expect(("libvirt", ""), "fail", "'/no/such.xml'", "libvirt_uri");
@@ -469,7 +474,7 @@ fn a_libvirt_that_is_gone_hangs_or_refuses_is_told_apart() {
     look(&uri).expect(
         ("libvirt", ""),
         "fail",
-        "hangs or is dead",
+        "not responding",
         "systemctl status libvirtd",
     );
     hypervisor.thaw();

@@ -596,11 +596,15 @@ fn a_plug_in_that_has_nothing_to_say_in_json_has_not_failed() {
     }
 }
 
-/// The programs that docs/plugins.md shows, by the name in their first line's comment.
+/// The programs that docs/guide/plugins.md shows, by the name in their first line's comment.
 #[test]
 fn the_examples_of_the_documentation_run() {
     let _alone = alone();
-    let text = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/plugins.md")).unwrap();
+    let text = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/docs/guide/plugins.md"
+    ))
+    .unwrap();
     let folder = Folder::new();
     for (language, format, least) in [("sh", "nagios", 2), ("python", "json", 1)] {
         let fence = format!("```{language}\n");
@@ -856,7 +860,7 @@ fn the_check_of_the_configuration_lists_plug_ins_and_says_what_holds() {
         .arg(&config));
     assert!(
         text.contains(
-            "  pollster slow\n    runs /opt/check with 2 arguments, killed after 2s\n    which is the interval of its source: [plugins] timeout is 10s\n"
+            "  pollster slow\n    runs /opt/check with 2 arguments, killed after 2s\n    timeout limited to the source's interval; [plugins] timeout is 10s\n"
         ),
         "{text}"
     );

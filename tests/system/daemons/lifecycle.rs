@@ -452,7 +452,7 @@ mod log {
         wait_until("a real syslogd's lines", || {
             let text = fs::read_to_string(&messages).unwrap_or_default();
             let line = text.lines().find(|line| line.contains("local3.debug"));
-            let is_ours = line.is_some_and(|line| line.contains("round ended"));
+            let is_ours = line.is_some_and(|line| line.contains("round completed"));
             is_ours.then_some(()).ok_or(text)
         });
         assert_eq!(lines_lost(&site, "syslog"), 0);
@@ -508,7 +508,7 @@ mod disk {
         for said in [
             "no log in",
             "can't tell whether another agent runs",
-            "no state can be kept",
+            "state file unavailable",
         ] {
             second.wait_for_log(said);
         }

@@ -719,11 +719,11 @@ fn options_of_the_agent_take_effect() {
     assert_eq!(site.number(status), stored, "nobody wants the status");
 
     // Levels of the log.
-    assert!(!node.log().contains("round ended"));
+    assert!(!node.log().contains("round completed"));
     lines.default = "debug = true".into();
     node.reload(&lines, &sources, "applied");
     wait_for("debug lines", || {
-        node.log().contains("round ended").then_some(())
+        node.log().contains("round completed").then_some(())
     });
     lines.default = "verbose = false".into();
     node.reload(&lines, &sources, "applied");

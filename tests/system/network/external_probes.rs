@@ -361,7 +361,7 @@ fn three_hundred_hosts_are_seen_without_a_false_loss_and_the_cut_one_is_known() 
     assert_eq!(lab.zeros(), expected.into(), "and nobody else");
     wait_for("the log to say so", || {
         let log = agent.log();
-        (log.contains("answers on no network") && log.contains(&format!("{half}/storage")))
+        (log.contains("unreachable on every network") && log.contains(&format!("{half}/storage")))
             .then_some(())
     });
 
@@ -416,7 +416,7 @@ fn own_fault_is_no_loss(reason: i32, fail: impl Fn(&Outside, &str), heal: impl F
         2,
     );
     wait_for("the log to say that it is over", || {
-        agent.log().contains("has readings again").then_some(())
+        agent.log().contains("recovered").then_some(())
     });
     assert_eq!(lab.zeros(), BTreeSet::new());
     for network in NETWORKS {

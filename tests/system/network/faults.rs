@@ -230,7 +230,7 @@ fn stopped_for_five_seconds() {
         lab.wait_for_rounds(2);
     }
     no_zero(&lab);
-    agent.wait_for_log("rounds missed");
+    agent.wait_for_log("rounds skipped");
     let metrics = lab.inside("node", "curl -s http://127.0.0.1:9180/metrics");
     let missed = metrics
         .lines()
@@ -476,7 +476,7 @@ fn a_disk_that_hangs_delays_no_start() {
     run(Command::new("mkfifo").arg(lab.path("agent/agent.json")));
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    agent.wait_for_log("no state can be kept");
+    agent.wait_for_log("state file unavailable");
     assert!(agent.terminate().success());
 }
 
@@ -559,7 +559,7 @@ fn an_agent_says_that_its_collector_or_that_one_s_host_is_gone_as_long_as_it_is(
     let said = |error: &str| {
         wait_until(error, || {
             let troubles = lab.inside("node", "curl -s http://127.0.0.1:9180/readyz || true");
-            let is_said = troubles.contains("nobody takes what") && troubles.contains(error);
+            let is_said = troubles.contains("has been unreachable") && troubles.contains(error);
             is_said.then_some(()).ok_or(troubles)
         });
     };

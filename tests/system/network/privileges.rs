@@ -61,7 +61,7 @@ fn no_thread_keeps_a_right_that_the_agent_has_no_use_for() {
         let is_root_s = ["CapPrm:", "CapEff:"].contains(&set);
         assert!(!is_root_s || with(NET_ADMIN).count() == threads.len());
     }
-    agent.wait_for_log("CAP_NET_RAW was given up");
+    agent.wait_for_log("dropped CAP_NET_RAW");
 
     // Narrowed later, there is no way back but a restart.
     allow_unprivileged_icmp(&lab, false);
@@ -91,7 +91,7 @@ fn the_right_stays_where_unprivileged_sockets_are_not_allowed() {
         threads.iter().all(|(_, set)| set & NET_RAW != 0),
         "{threads:?}"
     );
-    agent.wait_for_log("CAP_NET_RAW is kept");
+    agent.wait_for_log("keeping CAP_NET_RAW");
 }
 
 /// A thread's name, its policy and its priority, from its `stat`.
@@ -205,9 +205,9 @@ fn where_nobody_may_go_first_it_runs_all_the_same_and_says_so_once() {
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
     let threads = of_threads(&agent, "stat");
     assert!(threads.iter().all(|stat| scheduling(stat).1 == SCHED_OTHER));
-    agent.wait_for_log("run as ordinary threads");
+    agent.wait_for_log("run at normal priority");
     assert_eq!(
-        agent.log().matches("run as ordinary threads").count(),
+        agent.log().matches("run at normal priority").count(),
         1,
         "{}",
         agent.log()

@@ -109,7 +109,7 @@ fn the_watchdog_is_opened_when_all_is_lost_for_long_enough_and_closed_when_a_way
     lab.wait_for_node("the loss to be known", |node| verdict(node) == "lost");
     cut_off(&lab, &agent, &device);
     wait_until("it to be said", || match agent.log() {
-        log if log.contains("not all is lost any more") => Ok(()),
+        log if log.contains("self-fencing cancelled") => Ok(()),
         log => Err(log),
     });
     lab.wait_for_node("the node to be heard again", |node| verdict(node) == "lost");
@@ -126,7 +126,7 @@ fn who_filters_pings_resets_nobody_and_a_dead_switch_does() {
     let rounds = usize::try_from(RESET_AFTER.as_secs()).unwrap() + 4;
     lab.wait_for_rounds(rounds);
     let log = agent.log();
-    assert!(!log.contains("every way to report are lost"), "{log}");
+    assert!(!log.contains("self-fencing pending"), "{log}");
 
     // The link stays up, and nobody at its other end answers any more. What the kernel knows of him it would
     // believe for half a minute.
@@ -162,7 +162,7 @@ fn a_node_that_cannot_reset_itself_says_so_and_is_watched() {
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
     let ready = lab.inside("node", "curl -s http://127.0.0.1:9180/readyz");
     assert!(
-        ready.contains("this node can't reset itself: there is no "),
+        ready.contains("self-fencing is unavailable: ") && ready.contains("missing does not exist"),
         "{ready}"
     );
     let sql = "SELECT count(*) AS n FROM metadata_int WHERE meta_key = 'self_fencing'";
