@@ -100,7 +100,7 @@ fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> 
     let Some(file) = to else {
         return output::write(&key.issued());
     };
-    key_files::write_own(file, &key.issued()).map_err(|error| not_written(file, error))?;
+    key_files::write_host_key(file, &key).map_err(|error| not_written(file, error))?;
     let (number, host, file) = (key.number(), printable(host), file.display());
     output::say!("wrote key {number} of {host} to {file}")
 }

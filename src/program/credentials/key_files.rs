@@ -1,9 +1,13 @@
-//! Writes the files of keys, for their owner alone: a collector's line by line, a node's as a whole.
+//! Writes the host key files, accessible only to their owner.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+
+use super::key_format::{check_version, with_version};
+use crate::program::files::decode_text;
+use crate::wire::keys::{HostKey, KeyRing};
 
 /// The mode of a file that holds a key.
 const OWNER_ALONE: u32 = 0o600;
@@ -13,7 +17,7 @@ const OWNER_ALONE: u32 = 0o600;
 pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
     let (mut text, mode, owner) = match fs::metadata(path) {
         Ok(found) => (
-            fs::read_to_string(path)?,
+            decode_text(fs::read(path)?),
             found.permissions().mode() & 0o7777,
             Some((found.uid(), found.gid())),
         ),
@@ -24,6 +28,11 @@ pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
         text.push('\n');
     }
     text.push_str(line);
+    let text = with_version(&text);
+    // Never replace the file with one that collectors would refuse.
+    check_version(&text)
+        .and_then(|()| KeyRing::parse(&text))
+        .map_err(io::Error::other)?;
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let draft = path.with_file_name(name);
@@ -36,6 +45,11 @@ pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Writes a host's key to a new file.
+pub(crate) fn write_host_key(path: &Path, key: &HostKey) -> io::Result<()> {
+    write_own(path, &with_version(&key.issued()))
 }
 
 /// Writes a file that must not be there yet, for its owner alone.

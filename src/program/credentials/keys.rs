@@ -1,14 +1,15 @@
-//! Reads the files of keys. They are for their owner alone: a key that others can read proves nothing.
+//! Loads the host key files, which must be accessible only to their owner.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use super::key_format::check_version;
 use crate::config::{Problem, Problems, Purpose, Settings, Severity};
 use crate::model::is_host_name;
 use crate::program::DaemonError;
-use crate::program::files::read_bounded;
+use crate::program::files::{decode_text, read_bounded};
 use crate::wire::keys::{HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError};
 
 /// The mode's bits for all but the owner.
@@ -33,8 +34,8 @@ impl Keys {
         let observes = matches!(purpose, Purpose::Agent | Purpose::Everything);
         if observes && !is_host_name(&settings.host) {
             let message = format!(
-                "found {:?}, which is no name of one host: collectors refuse what it says, so no agent starts under it. \
-                 Expected Nova's name of this host, set here or as the machine's own",
+                "{:?} is not a valid, unique host name, and collectors would reject its readings; \
+                 set it to this host's name in Nova",
                 settings.host
             );
             return Err(told(
@@ -61,7 +62,7 @@ fn own(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
     let key = HostKey::parse(&text).map_err(|error| in_line(path, OF_HOST, error))?;
     if key.host() != host {
         let message = format!(
-            "found the key of {:?}, expected that of {host:?}, as [DEFAULT] host has it",
+            "the key was issued for {:?}, but [DEFAULT] host is {host:?}",
             key.host()
         );
         return Err(wrong(path, OF_HOST, message));
@@ -76,25 +77,32 @@ pub(crate) fn ring(path: &Path) -> Result<KeyRing, DaemonError> {
 }
 
 fn read(path: &Path, option: &str, most: usize) -> Result<String, DaemonError> {
-    let failed = |error: io::Error| wrong(path, option, format!("can't be read: {error}"));
+    let failed = |error: io::Error| {
+        wrong(
+            path,
+            option,
+            format!("failed to read the key file: {error}"),
+        )
+    };
     let found = fs::metadata(path).map_err(failed)?;
     // A pipe might never answer.
     if !found.is_file() {
-        return Err(wrong(path, option, "found no regular file"));
+        return Err(wrong(path, option, "not a regular file"));
     }
     let mode = found.permissions().mode() & 0o7777;
     if mode & FOR_OTHERS != 0 {
         let message =
-            format!("found the mode {mode:o}, expected a file for its owner alone: chmod 600");
+            format!("mode {mode:o} gives other users access to the key file; run chmod 600");
         return Err(wrong(path, option, message));
     }
     let bytes = read_bounded(path, most).map_err(failed)?;
     if bytes.len() > most {
-        let message = format!("found more than {most} bytes, expected keys alone");
+        let message = format!("the key file is too large: more than {most} bytes");
         return Err(wrong(path, option, message));
     }
-    String::from_utf8(bytes)
-        .map_err(|_| wrong(path, option, "found bytes that are no UTF-8, expected text"))
+    let text = decode_text(bytes);
+    check_version(&text).map_err(|error| in_line(path, option, error))?;
+    Ok(text)
 }
 
 fn in_line(path: &Path, option: &str, error: KeysError) -> DaemonError {
@@ -114,8 +122,8 @@ fn told(problem: Problem) -> DaemonError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::key_files::{append, write_own};
-    use crate::wire::keys::master_line;
+    use crate::program::key_files::{append, write_host_key, write_own};
+    use crate::wire::keys::{master_line, retired_line};
 
     #[test]
     fn a_line_is_added_whole_and_the_mode_stays() {
@@ -173,5 +181,100 @@ mod tests {
             write_own(&path, "").is_err(),
             "what is there is not written over"
         );
+    }
+
+    fn private_file(content: impl AsRef<[u8]>) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, content).unwrap();
+        file
+    }
+
+    fn released(commit: &str, name: &str) -> String {
+        let root = env!("CARGO_MANIFEST_DIR");
+        fs::read_to_string(format!("{root}/tests/fixtures/releases/{commit}/{name}")).unwrap()
+    }
+
+    #[test]
+    fn released_key_files_keep_their_keys_and_gain_only_a_comment() {
+        let header = "# ceilometer-ha key file, format 1\n";
+        for commit in ["3bc7489", "f54a2a6"] {
+            let (ring_text, key_text) = (
+                released(commit, "host_keys"),
+                released(commit, "node-1.key"),
+            );
+            let key = own(private_file(&key_text).path(), "node-1").unwrap();
+            let file = private_file(&ring_text);
+            let added = [master_line(3, &[3; 32]), retired_line(3, None)];
+            for line in &added {
+                let keys = ring(file.path()).unwrap();
+                assert_eq!(keys.find("node-1", 2).as_ref(), Some(&key), "{commit}");
+                assert!(keys.is_retired("node-1", 1) && keys.is_retired("node-2", 2));
+                append(file.path(), line).unwrap();
+            }
+            assert_eq!(
+                fs::read_to_string(&file).unwrap(),
+                format!("{header}{ring_text}{}", added.concat())
+            );
+
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("key");
+            write_host_key(&path, &key).unwrap();
+            assert_eq!(own(&path, "node-1").unwrap(), key);
+            assert_eq!(
+                fs::read_to_string(path).unwrap(),
+                format!("{header}{key_text}")
+            );
+        }
+    }
+
+    #[test]
+    fn a_newer_key_file_is_refused_and_left_unchanged() {
+        let text = "# Ansible managed\n# ceilometer-ha key file, format 2\n";
+        let file = private_file(text);
+        for error in [
+            ring(file.path()).unwrap_err().to_string(),
+            own(file.path(), "node-1").unwrap_err().to_string(),
+            append(file.path(), &master_line(1, &[1; 32]))
+                .unwrap_err()
+                .to_string(),
+        ] {
+            assert!(error.contains("format version 2"), "{error}");
+        }
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+    }
+
+    #[test]
+    fn an_invalid_line_is_never_appended() {
+        let text = master_line(1, &[1; 32]);
+        let file = private_file(&text);
+        assert!(append(file.path(), &retired_line(1, Some("node 1"))).is_err());
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+    }
+
+    #[test]
+    fn key_files_are_read_in_any_encoding_and_line_ending() {
+        let key = HostKey::new("node-1", 1, [5; 32]);
+        let editors: [fn(&str) -> Vec<u8>; 4] = [
+            |text| format!("\u{feff}{text}").replace('\n', "\r\n").into(),
+            |text| format!("# comment\n{text}").replace('\n', "\r").into(),
+            |text| {
+                format!("\u{feff}{text}")
+                    .encode_utf16()
+                    .flat_map(u16::to_le_bytes)
+                    .collect()
+            },
+            |text| [b"# cl\xe9\n", text.as_bytes()].concat(),
+        ];
+        for save in editors {
+            assert_eq!(
+                own(private_file(save(&key.issued())).path(), "node-1").unwrap(),
+                key
+            );
+            let file = private_file(save(&format!("key {}", key.issued())));
+            append(file.path(), &master_line(2, &[2; 32])).unwrap();
+            let keys = ring(file.path()).unwrap();
+            assert_eq!(keys.find("node-1", 1).as_ref(), Some(&key));
+            assert_eq!(keys.next_number(), Some(3));
+        }
     }
 }

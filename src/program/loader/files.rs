@@ -96,9 +96,7 @@ pub fn read_error(path: &Path, source: io::Error) -> DaemonError {
 pub(crate) fn read(path: &Path) -> Result<ConfigText, DaemonError> {
     let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| read_error(path, error))?;
     // A stray byte in a comment must not keep a node unwatched; in a value it is told.
-    let text = String::from_utf8_lossy(&as_utf8(bytes))
-        .replace("\r\n", "\n")
-        .replace('\r', "\n");
+    let text = decode_text(bytes);
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     Ok(ConfigText { path, text })
 }
@@ -109,6 +107,13 @@ pub(crate) fn read_bounded(path: &Path, most: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(limit).read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Decodes a text file as any editor may have saved it: UTF-8 or UTF-16, with any line ending.
+pub(crate) fn decode_text(bytes: Vec<u8>) -> String {
+    String::from_utf8_lossy(&as_utf8(bytes))
+        .replace("\r\n", "\n")
+        .replace('\r', "\n")
 }
 
 /// UTF-8 without a byte order mark, of a file that may have been saved on Windows.

@@ -232,7 +232,7 @@ fn an_agent_of_many_names_does_not_start() {
     };
     let (code, errors) = check("ceilometer-polling-ha", site.agent_config());
     assert_eq!(code, 2, "{errors}");
-    assert!(errors.contains("no name of one host"), "{errors}");
+    assert!(errors.contains("not a valid, unique host name"), "{errors}");
     let (code, errors) = check("ceilometer-collector-ha", site.collector_config(""));
     assert_eq!(code, 0, "{errors}");
 }
@@ -261,7 +261,7 @@ fn files_of_keys_that_can_t_be_used_are_refused_by_name() {
             "{errors}"
         );
     };
-    says("can't be read");
+    says("failed to read");
     fs::write(&keys, "").unwrap();
     fs::set_permissions(&keys, fs::Permissions::from_mode(0o640)).unwrap();
     says("chmod 600");
