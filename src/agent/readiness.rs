@@ -461,7 +461,7 @@ mod tests {
         assert_eq!(
             book.troubles(start + SECOND * 13),
             [
-                "notifier://?topic=t has failed to send for 5 s: the broker refuses what is sent, as for a full queue"
+                "notifier://?topic=t has failed to send for 5 s: the broker rejected the message; its queue may be full"
             ]
         );
         let confirmed = Delivery::Confirmed {

@@ -662,7 +662,7 @@ fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
         }
     });
     server.start_app();
-    assert!(!agent.log().contains("publisher ended"), "the path goes on");
+    assert!(!agent.log().contains("publisher stopped"), "the path goes on");
     write_pipeline(&site, &[&site.url()]);
     agent.signal(Signal::SIGHUP);
     wait_until("its end", || {
