@@ -1,6 +1,6 @@
 //! What the dashboard costs, and how soon it shows a loss, on a fleet with three kinds of trouble: hosts without their storage,
 //! silent ones, and names that two agents use. Ten thousand hosts every 10 s unless a number is given. Prints each figure beside its
-//! limit. With `SHOT=FILE` it saves what the browser shows; docs/dashboard.png is made so with 300 hosts.
+//! limit. With `SHOT=FILE` it saves what the browser shows; 300 hosts give a picture like docs/dashboard.png.
 
 // A benchmark measures time and may stop at the first thing that is wrong.
 #![allow(
@@ -68,12 +68,12 @@ fn main() {
         told.sample.volume = Volume::Int(volume);
         site.send(&signed(&told));
     };
-    let kinds = ["without", "silent", "two agents"];
+    let kinds = ["no storage connectivity", "not reported", "two agents"];
     wait_within(START_LIMIT, "three kinds of trouble", || {
         tell(1);
         let (text, ..) = get(&page);
         // It begins with less than all, which it says.
-        let is_whole = !text.contains("So far it is known");
+        let is_whole = !text.contains("Showing host states only");
         let all_there = is_whole && kinds.iter().all(|kind| text.contains(kind));
         all_there.then_some(()).ok_or(text)
     });

@@ -1,4 +1,4 @@
-//! Who may look, and what browsers may do with what they see.
+//! Authenticates requests by token or trusted proxy, and sets security headers on responses.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -54,17 +54,16 @@ impl Access {
                     WWW_AUTHENTICATE,
                     "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
                 )];
-                let words = "Any user, and as the password the token that [dashboard] token has.\n";
+                let words = "Authentication required: use any user name and [dashboard] token as the password.\n";
                 Some((StatusCode::UNAUTHORIZED, ask, words).into_response())
             }
             None if !self.proxies.is_empty() => {
-                let words =
-                    "Come by a proxy that [dashboard] proxies names and that logs you in.\n";
+                let words = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
                 Some((StatusCode::FORBIDDEN, words).into_response())
             }
             None if !is_of_this_machine(headers) => {
-                let words = "Without a [dashboard] token this is for http://localhost and addresses alone: else a page \
-                             of somebody else could read it through the browser.\n";
+                let words = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
+                             or set [dashboard] token.\n";
                 Some((StatusCode::MISDIRECTED_REQUEST, words).into_response())
             }
             _ => None,

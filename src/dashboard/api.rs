@@ -1,4 +1,4 @@
-//! The API for programs: what the pages show, as JSON, and its description by OpenAPI.
+//! Implements the JSON API under `/v1` and generates its OpenAPI description.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,14 +13,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
-use super::events::Stretch;
+use super::events::EventQuery;
 use super::fleet::Filter;
 use super::live;
-use super::looks::{Look, Looks};
+use super::snapshot::{FleetSnapshot, SnapshotCache};
 use crate::model::UtcTime;
+use crate::status::i18n::Language;
 use crate::status::{Event, FleetView, HostView, PlacedInstanceView, text};
 
-/// What compute-ha status shows, for programs. It only reads.
+/// Read-only API for the data shown by `compute-ha status` and `compute-ha events`.
 #[derive(OpenApi)]
 #[openapi(
     paths(fleet, hosts, host, instances, events, follow_events, agents),
@@ -45,47 +46,47 @@ impl Modify for Token {
 static DESCRIPTION: LazyLock<String> =
     LazyLock::new(|| Api::openapi().to_json().unwrap_or_default());
 
-/// Why there is no answer, as RFC 9457 has it.
+/// An error response (RFC 9457 problem details).
 #[derive(Debug, Serialize, ToSchema)]
-pub(super) struct Trouble {
-    /// The status in words.
+pub(super) struct ApiError {
+    /// HTTP reason phrase.
     title: &'static str,
-    /// The status.
+    /// HTTP status code.
     status: u16,
-    /// What is wrong.
+    /// The cause of the error.
     detail: String,
 }
 
-/// The whole fleet at one moment, as `compute-ha status --format json` prints it.
+/// Get a snapshot of the fleet, as `compute-ha status --format json` prints it.
 #[utoipa::path(
     get,
     path = "/v1/fleet",
     responses(
         (status = 200, body = FleetView),
-        (status = 304, description = "Nothing but ages has changed since the ETag of If-None-Match"),
-        (status = 503, description = "The database can't be read", body = Trouble, content_type = "application/problem+json"),
+        (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn fleet(
-    State(looks): State<Arc<Looks>>,
+    State(cache): State<Arc<SnapshotCache>>,
     headers: HeaderMap,
-) -> Result<Response, Trouble> {
-    let look = looks.latest().await?;
-    tokio::task::block_in_place(|| unless_known(&look, &headers, || json(&*look.view)))
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    tokio::task::block_in_place(|| unless_known(&snapshot, &headers, || json(&*snapshot.view)))
 }
 
-/// A part of a long list.
+/// Pagination parameters.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-pub(super) struct Part {
-    /// The most that are wanted; all if it is missing.
+pub(super) struct Pagination {
+    /// Maximum number of results. Default: no limit.
     limit: Option<u32>,
-    /// What comes behind this one: the name or UUID of the last one of the part before.
+    /// Pagination marker: the last name or UUID of the previous page.
     after: String,
 }
 
-impl Part {
+impl Pagination {
     /// The part of a list that is in the order of its names. Those of one name stay together.
     fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
         let begin = all.partition_point(|one| !self.after.is_empty() && name(one) <= &*self.after);
@@ -101,141 +102,151 @@ impl Part {
     }
 }
 
-/// Hosts in the order of their names, with the filter of the first page.
+/// List hosts, sorted by name.
 #[utoipa::path(
     get,
     path = "/v1/hosts",
-    params(Filter, Part),
+    params(Filter, Pagination),
     responses(
         (status = 200, body = Vec<HostView>),
-        (status = 304, description = "Nothing but ages has changed since the ETag of If-None-Match"),
-        (status = 400, description = "There is no such state or problem, or a parameter is given twice"),
-        (status = 503, description = "The database can't be read", body = Trouble, content_type = "application/problem+json"),
+        (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
+        (status = 400, description = "Invalid state or problem, or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn hosts(
-    State(looks): State<Arc<Looks>>,
+    State(cache): State<Arc<SnapshotCache>>,
     Query(filter): Query<Filter>,
-    Query(part): Query<Part>,
+    Query(part): Query<Pagination>,
     headers: HeaderMap,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ApiError> {
     if let Some(trouble) = filter.trouble() {
-        return Err(Trouble::new(StatusCode::BAD_REQUEST, &trouble));
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, &trouble));
     }
-    let look = looks.latest().await?;
-    unless_known(&look, &headers, || {
-        let mut hosts = filter.hosts(&look.view);
+    let snapshot = cache.latest().await?;
+    unless_known(&snapshot, &headers, || {
+        let mut hosts = filter.hosts(&snapshot.view);
         hosts.sort_unstable_by_key(|host| &host.host);
         json(&part.of(&hosts, |host| &host.host))
     })
 }
 
-/// One host of it.
+/// Get one host.
 #[utoipa::path(
     get,
     path = "/v1/hosts/{host}",
     params(("host" = String, Path, description = "The host's name")),
     responses(
         (status = 200, body = HostView),
-        (status = 400, description = "The name is no UTF-8"),
-        (status = 404, description = "Nobody of that name is known", body = Trouble, content_type = "application/problem+json"),
-        (status = 503, description = "The database can't be read", body = Trouble, content_type = "application/problem+json"),
+        (status = 400, description = "The name is not valid UTF-8"),
+        (status = 404, description = "Host not found", body = ApiError, content_type = "application/problem+json"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn host(
-    State(looks): State<Arc<Looks>>,
+    State(cache): State<Arc<SnapshotCache>>,
     Path(host): Path<String>,
-) -> Result<Response, Trouble> {
-    let look = looks.latest().await?;
-    let unknown = || Trouble::new(StatusCode::NOT_FOUND, "nobody of that name is known");
-    json(look.host(&host).ok_or_else(unknown)?)
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    let unknown = || ApiError::new(StatusCode::NOT_FOUND, "host not found");
+    json(snapshot.host(&host).ok_or_else(unknown)?)
 }
 
-/// Which instances are meant; all if nothing is said.
+/// Instance filters.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-pub(super) struct Wanted {
-    /// The host that has or had them.
+pub(super) struct InstanceFilter {
+    /// Only instances that are or were on this host.
     host: Option<String>,
-    /// The UUID.
+    /// Only the instance with this UUID.
     uuid: Option<String>,
 }
 
-/// Where instances are, as each host says.
+/// List instances and the hosts that report them, sorted by UUID.
 #[utoipa::path(
     get,
     path = "/v1/instances",
-    params(Wanted, Part),
+    params(InstanceFilter, Pagination),
     responses(
         (status = 200, body = Vec<PlacedInstanceView>),
-        (status = 304, description = "Nothing but ages has changed since the ETag of If-None-Match"),
-        (status = 400, description = "A parameter is given twice, or is no number"),
-        (status = 503, description = "The database can't be read", body = Trouble, content_type = "application/problem+json"),
+        (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
+        (status = 400, description = "Invalid limit or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn instances(
-    State(looks): State<Arc<Looks>>,
-    Query(Wanted { host, uuid }): Query<Wanted>,
-    Query(part): Query<Part>,
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(InstanceFilter { host, uuid }): Query<InstanceFilter>,
+    Query(part): Query<Pagination>,
     headers: HeaderMap,
-) -> Result<Response, Trouble> {
-    let look = looks.latest().await?;
-    unless_known(&look, &headers, || {
-        let mut all: Vec<&PlacedInstanceView> = look.view.instances.iter().collect();
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    unless_known(&snapshot, &headers, || {
+        let mut all: Vec<&PlacedInstanceView> = snapshot.view.instances.iter().collect();
         all.retain(|one| host.as_ref().is_none_or(|host| one.host == *host));
         all.retain(|one| uuid.as_ref().is_none_or(|uuid| one.uuid == *uuid));
         json(&part.of(&all, |one| &one.uuid))
     })
 }
 
-/// What happened, the newest first, as `compute-ha events --format json` prints it.
+/// List events, newest first, as `compute-ha events --format json` does.
 #[utoipa::path(
     get,
     path = "/v1/events",
-    params(Stretch),
+    params(EventQuery),
     responses(
         (status = 200, body = Vec<Event>),
-        (status = 400, description = "A time can't be read, or a parameter is given twice"),
-        (status = 503, description = "The database can't be read", body = Trouble, content_type = "application/problem+json"),
+        (status = 400, description = "Invalid time or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn events(
-    State(looks): State<Arc<Looks>>,
-    Query(stretch): Query<Stretch>,
-) -> Result<Response, Trouble> {
-    let look = looks.latest().await?;
-    let times = stretch.times(look.view.now);
-    let times = times.map_err(|trouble| Trouble::new(StatusCode::BAD_REQUEST, &trouble))?;
-    json(&looks.events(&look, times, stretch.host()).await?)
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(stretch): Query<EventQuery>,
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    let times = stretch.times(Language::English, snapshot.view.now);
+    let times = times.map_err(|trouble| ApiError::new(StatusCode::BAD_REQUEST, &trouble))?;
+    json(
+        &cache
+            .events(Language::English, &snapshot, times, stretch.host())
+            .await?,
+    )
 }
 
-/// What happens from now on, one server-sent event each, its data as in `/v1/events`. One that is over comes again, with its end.
-/// Who connects again with `Last-Event-ID`, as browsers do, misses nothing.
+/// Stream new events as server-sent events, in the format of `/v1/events`.
+///
+/// An event is sent again when it ends. Reconnect with `Last-Event-ID` to receive missed events.
 #[utoipa::path(
     get,
     path = "/v1/events/stream",
     responses(
         (status = 200, body = String, content_type = "text/event-stream"),
-        (status = 503, description = "Too many follow already", body = Trouble, content_type = "application/problem+json"),
+        (status = 503, description = "Too many open event streams", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn follow_events(
-    State(looks): State<Arc<Looks>>,
+    State(cache): State<Arc<SnapshotCache>>,
     headers: HeaderMap,
-) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, Trouble> {
-    let busy = |_| Trouble::new(StatusCode::SERVICE_UNAVAILABLE, "too many follow already");
+) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, ApiError> {
+    let busy = |_| {
+        ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too many open event streams; retry later",
+        )
+    };
     // An event's id is the time at which it was told.
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let last = last.and_then(|id| id.parse().ok());
     let last = last.map(UtcTime::from_unix_micros);
-    live::events(looks, last).await.map_err(busy)
+    live::events(cache, last).await.map_err(busy)
 }
 
-/// Where an agent's metrics are, as Prometheus' `http_sd_configs` asks for it.
+/// An agent's metrics endpoint, in the format of Prometheus' `http_sd_configs`.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct AgentTargets {
-    /// The host with the port.
+    /// The endpoint as `host:port`.
     targets: [String; 1],
     /// The labels `host` and, if it has one, `cluster`.
     labels: BTreeMap<&'static str, String>,
@@ -246,7 +257,7 @@ pub(super) struct AgentTargets {
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(super) struct AgentPort {
-    /// `[agent] http_listen` of the agents has it; 9180 if it is missing.
+    /// The port of the agents' `[agent] http_listen`. Default: 9180.
     port: u16,
 }
 
@@ -256,23 +267,23 @@ impl Default for AgentPort {
     }
 }
 
-/// Every host that reports about itself, as a target for Prometheus.
+/// List agents as Prometheus scrape targets.
 #[utoipa::path(
     get,
     path = "/v1/agents",
     params(AgentPort),
     responses(
         (status = 200, body = Vec<AgentTargets>),
-        (status = 400, description = "The port is none, or given twice"),
-        (status = 503, description = "The database can't be read", body = Trouble, content_type = "application/problem+json"),
+        (status = 400, description = "Invalid or duplicate port"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn agents(
-    State(looks): State<Arc<Looks>>,
+    State(cache): State<Arc<SnapshotCache>>,
     Query(AgentPort { port }): Query<AgentPort>,
-) -> Result<Response, Trouble> {
-    let look = looks.latest().await?;
-    let hosts = look.view.hosts.iter();
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    let hosts = snapshot.view.hosts.iter();
     let hosts = hosts.filter(|host| host.heard_seconds.is_some());
     let mut agents: Vec<AgentTargets> = hosts
         .map(|host| {
@@ -295,13 +306,13 @@ pub(super) async fn description() -> Response {
     ([(CONTENT_TYPE, "application/json")], DESCRIPTION.as_str()).into_response()
 }
 
-/// An answer with the mark of its look, or the word that nothing but ages has changed since the one that the asker has.
+/// An answer with the mark of its snapshot, or the word that nothing but ages has changed since the one that the asker has.
 fn unless_known(
-    look: &Look,
+    snapshot: &FleetSnapshot,
     headers: &HeaderMap,
-    answer: impl FnOnce() -> Result<Response, Trouble>,
-) -> Result<Response, Trouble> {
-    let mark = format!("W/\"{:016x}\"", look.mark_of_all);
+    answer: impl FnOnce() -> Result<Response, ApiError>,
+) -> Result<Response, ApiError> {
+    let mark = format!("W/\"{:016x}\"", snapshot.mark_of_all);
     let known = headers.get(IF_NONE_MATCH).and_then(|it| it.to_str().ok());
     let is_known = known.is_some_and(|known| known.split(',').any(|one| one.trim() == mark));
     let answer = match is_known {
@@ -312,16 +323,16 @@ fn unless_known(
     Ok(([(ETAG, mark.as_str()), (CACHE_CONTROL, "no-cache")], answer).into_response())
 }
 
-fn json(value: &impl Serialize) -> Result<Response, Trouble> {
+fn json(value: &impl Serialize) -> Result<Response, ApiError> {
     let text = text::json(value);
     let text =
-        text.map_err(|error| Trouble::new(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))?;
+        text.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))?;
     Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
 }
 
-impl Trouble {
+impl ApiError {
     fn new(status: StatusCode, detail: &str) -> Self {
-        Trouble {
+        ApiError {
             title: status.canonical_reason().unwrap_or_default(),
             status: status.as_u16(),
             detail: detail.to_owned(),
@@ -330,13 +341,13 @@ impl Trouble {
 }
 
 /// Why the database couldn't be read.
-impl From<Arc<str>> for Trouble {
+impl From<Arc<str>> for ApiError {
     fn from(why: Arc<str>) -> Self {
-        Trouble::new(StatusCode::SERVICE_UNAVAILABLE, &why)
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, &why)
     }
 }
 
-impl IntoResponse for Trouble {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let kind = [(CONTENT_TYPE, "application/problem+json")];

@@ -1,36 +1,44 @@
-//! Pure. The page of what happened between two moments.
+//! Renders the events page and parses its query parameters.
+//!
+//! Pure: no I/O and no clock.
 
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::frame::{self, host_link, moment, table};
-use super::looks::Look;
+use super::context::Context;
+use super::layout::{self, host_link, moment, table, with_code};
+use super::snapshot::FleetSnapshot;
 use crate::model::UtcTime;
+use crate::status::i18n::{Language, tr};
 use crate::status::{self, Event};
 
 /// How many hosts of an event are named with links.
 const LINKS_MAX: usize = 20;
 
-/// What is asked for: texts as [`status::stretch`] reads them, and a host.
+/// The time range and host to list events for.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-pub(super) struct Stretch {
-    /// From when on: a time in UTC, or how long ago, such as `2h`; `24h` if it is missing.
+pub(super) struct EventQuery {
+    /// Start of the range: a time in UTC, or an age such as `2h`. Default: `24h`.
     since: String,
-    /// Until when, in the same way; now if it is missing.
+    /// End of the range, in the same format. Default: now.
     until: String,
-    /// Only what happened to this host.
+    /// Only list events of this host.
     host: String,
 }
 
 /// From when to when, and what happened then; or what is wrong with these times.
-pub(super) type Happened = Result<((UtcTime, UtcTime), Vec<Event>), String>;
+pub(super) type EventsResult = Result<((UtcTime, UtcTime), Vec<Event>), String>;
 
-impl Stretch {
+impl EventQuery {
     /// From when to when, or what is wrong with that.
-    pub(super) fn times(&self, now: UtcTime) -> Result<(UtcTime, UtcTime), String> {
-        status::stretch(&self.since, &self.until, now)
+    pub(super) fn times(
+        &self,
+        language: Language,
+        now: UtcTime,
+    ) -> Result<(UtcTime, UtcTime), String> {
+        status::time_range(language, &self.since, &self.until, now)
     }
 
     /// The host, if one is named.
@@ -39,9 +47,14 @@ impl Stretch {
     }
 }
 
-pub(super) fn page(look: &Look, stretch: &Stretch, happened: &Happened) -> Markup {
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    stretch: &EventQuery,
+    happened: &EventsResult,
+) -> Markup {
     let field = |label: &str, name: &str, value: &str, example: &str| {
-        html! { label { (label) " " input name=(name) value=(value) placeholder=(example); } }
+        html! { label { (cx.text(label)) " " input name=(name) value=(value) placeholder=(example); } }
     };
     let rows = |events: &[Event]| {
         html! {
@@ -49,33 +62,33 @@ pub(super) fn page(look: &Look, stretch: &Stretch, happened: &Happened) -> Marku
                 tr {
                     th scope="row" { (moment(event.at)) }
                     td .wide { (event.words) }
-                    td .wide { (hosts(event)) }
+                    td .wide { (hosts(cx, event)) }
                 }
             }
         }
     };
     let main = html! {
-        h1 { "What happened" @if let Some(host) = stretch.host() { " to " (host) } }
+        h1 { @if let Some(host) = stretch.host() { (tr!(cx.language, "events-of-host", host = host)) } @else { (cx.text("page-events")) } }
         form {
-            (field("Since (UTC)", "since", &stretch.since, "24h"))
-            (field("Until (UTC)", "until", &stretch.until, "now"))
-            (field("Host", "host", &stretch.host, "all"))
-            button { "Show" }
+            (field("events-since", "since", &stretch.since, "24h"))
+            (field("events-until", "until", &stretch.until, &cx.text("events-now")))
+            (field("column-host", "host", &stretch.host, &cx.text("page-all")))
+            button { (cx.text("page-apply")) }
         }
-        p .faint { "A time such as " code { "2026-03-01 02:00" } ", or how long ago, such as " code { "30min" } ", " code { "2h" } " or " code { "7d" } "." }
+        p .faint { (with_code(&cx.text("events-hint"))) }
         @match happened {
             Err(trouble) => p .lost { (trouble) },
-            Ok(((from, to), events)) if events.is_empty() => p { "Nothing happened from " (moment(*from)) " to " (moment(*to)) "." },
-            Ok((_, events)) => (table("Events, the newest first", &["When", "What", "Hosts"], &rows(events))),
+            Ok(((from, to), events)) if events.is_empty() => p { (cx.text("events-none")) " " (moment(*from)) " – " (moment(*to)) },
+            Ok((_, events)) => (table(cx, &cx.text("events-caption"), &["column-time", "column-event", "column-hosts"], &rows(events))),
         }
     };
-    frame::page(look, "/events", "Events", &main)
+    layout::page(cx, snapshot, Some("events"), &cx.text("page-events"), &main)
 }
 
-fn hosts(event: &Event) -> Markup {
+fn hosts(cx: Context, event: &Event) -> Markup {
     let more = event.hosts.len().saturating_sub(LINKS_MAX);
     html! {
-        @for host in event.hosts.iter().take(LINKS_MAX) { (host_link(host)) " " }
-        @if more > 0 { "and " (more) " more" }
+        @for host in event.hosts.iter().take(LINKS_MAX) { (host_link(cx, host)) " " }
+        @if more > 0 { (tr!(cx.language, "events-more", count = more)) }
     }
 }

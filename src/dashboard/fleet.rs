@@ -1,18 +1,22 @@
-//! Pure. The first page: what is wrong, then the whole fleet in small, then hosts by name. Everything that is chosen stands in the
-//! address, so that a link shows others the same.
+//! Renders the fleet page: incidents, a map of hosts by cluster, and the host table.
+//!
+//! Filters are query parameters, so a filtered view can be shared as a link.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::frame::{
-    self, badge, class_of, escaped, host_link, host_path, lasting, state_of, table,
+use super::context::Context;
+use super::layout::{
+    self, NaturalKey, advice, badge, class_of, escaped, host_link, host_path, lasting, natural_key,
+    state_label, table,
 };
-use super::looks::Look;
+use super::snapshot::FleetSnapshot;
 use crate::model::Place;
-use crate::status::table::EMPTY;
-use crate::status::text::counted;
+use crate::status::i18n::{code_name, tr};
 use crate::status::{FleetView, HostState, HostView, Incident, ProblemKind};
 
 /// How many hosts the table shows; filters lead to the others.
@@ -24,76 +28,76 @@ const SMALL_FROM: usize = 20;
 /// Up to how many hosts each cell has its host's name. In a larger fleet only those have it that are in trouble.
 const NAMED_MAX: usize = 1000;
 
-/// Which hosts are shown; an empty text chooses all.
+/// Host filters. An empty value matches all hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(super) struct Filter {
-    /// A part of the name of the host or of an instance there, or an instance's UUID.
+    /// Substring of a host or instance name, or a full instance UUID.
     name: String,
-    /// The cluster.
+    /// Cluster name.
     cluster: String,
     /// `lost`, `silent`, `unknown` or `reachable`.
     state: String,
-    /// The kind of a problem that the host has, such as `storage_lost`.
+    /// Problem kind, such as `storage_lost`.
     problem: String,
 }
 
-/// What a look in brief lacks.
-const SO_FAR: &str = "So far it is known which hosts are lost or silent. Gateways and instances follow within seconds.";
-
-pub(super) fn page(look: &Look, filter: &Filter) -> Markup {
-    let view = &look.view;
+pub(super) fn page(cx: Context, snapshot: &FleetSnapshot, filter: &Filter) -> Markup {
+    let view = &snapshot.view;
     let shown = filter.hosts(view);
     let main = html! {
-        h1 { (heading(look)) }
-        @if look.is_brief { p .faint { (SO_FAR) } }
-        (incidents(&look.incidents))
+        h1 { (heading(cx, snapshot)) }
+        @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
+        (incidents(cx, snapshot.incidents(cx.language)))
         @if view.hosts.is_empty() {
-            p { (EMPTY) }
+            p { (cx.text("fleet-empty-advice")) }
         } @else {
-            (counts(&view.hosts))
-            @if view.hosts.len() >= SMALL_FROM { (in_small(&shown)) }
-            (form(view, filter))
-            (hosts(view, &shown))
+            (counts(cx, &view.hosts))
+            @if view.hosts.len() >= SMALL_FROM { (cluster_map(cx, &shown)) }
+            (form(cx, view, filter))
+            (hosts(cx, view, &shown))
         }
     };
     // It is all that a tab in the background shows.
-    let title = match urgent(look) {
-        0 => "Fleet".to_owned(),
-        urgent => format!("{urgent} urgent"),
+    let title = match urgent(cx, snapshot) {
+        0 => cx.text("page-fleet"),
+        urgent => tr!(cx.language, "fleet-urgent-title", count = urgent),
     };
-    frame::page(look, "/", &title, &main)
+    layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
-fn urgent(look: &Look) -> usize {
-    let incidents = look.incidents.iter();
+fn urgent(cx: Context, snapshot: &FleetSnapshot) -> usize {
+    let incidents = snapshot.incidents(cx.language).iter();
     incidents.filter(|one| one.kind.is_urgent()).count()
 }
 
 /// What somebody wants to know first.
-fn heading(look: &Look) -> String {
-    let hosts = counted(look.view.hosts.len(), "host");
-    match (urgent(look), look.incidents.len()) {
-        (0, 0) if look.view.hosts.is_empty() => "No host has reported yet".to_owned(),
-        (0, _) if look.is_brief => format!("Looking at {hosts}"),
-        (0, 0) => format!("Nothing is wrong with {hosts}"),
-        (0, _) => format!("Nothing urgent is wrong with {hosts}"),
-        (urgent, _) => format!(
-            "{} in a fleet of {hosts}",
-            counted(urgent, "urgent problem")
-        ),
-    }
+fn heading(cx: Context, snapshot: &FleetSnapshot) -> String {
+    let hosts = tr!(
+        cx.language,
+        "fleet-hosts",
+        count = snapshot.view.hosts.len()
+    );
+    let count = urgent(cx, snapshot);
+    let key = match (count, snapshot.view.problems.len()) {
+        (0, 0) if snapshot.view.hosts.is_empty() => "fleet-empty",
+        (0, _) if snapshot.is_partial => "fleet-loading",
+        (0, 0) => "fleet-healthy",
+        (0, _) => "fleet-warnings",
+        _ => "fleet-urgent",
+    };
+    tr!(cx.language, key, hosts = hosts, count = count)
 }
 
-fn incidents(incidents: &[Incident]) -> Markup {
+fn incidents(cx: Context, incidents: &[Incident]) -> Markup {
     html! {
         @if !incidents.is_empty() {
-            ul .incidents aria-label="What is wrong" {
+            ul .incidents aria-label=(cx.text("page-problems")) {
                 @for incident in incidents {
                     li .urgent[incident.kind.is_urgent()] {
-                        (incident_words(incident))
-                        details { summary { "What to do" } p { (advice(incident.kind)) } }
+                        (incident_words(cx, incident))
+                        details { summary { (cx.text("fleet-advice")) } p { (advice(cx, incident.kind)) } }
                     }
                 }
             }
@@ -102,75 +106,58 @@ fn incidents(incidents: &[Incident]) -> Markup {
 }
 
 /// The sentence, which leads to the host or to the hosts.
-fn incident_words(incident: &Incident) -> Markup {
+fn incident_words(cx: Context, incident: &Incident) -> Markup {
     let path = match &incident.hosts[..] {
         [] => return html! { span { (incident.words) } },
         [host] => host_path(host),
-        _ => format!("/?problem={}", name_of(incident.kind)),
+        _ => format!("?problem={}", code_name(incident.kind)),
     };
-    html! { a href=(path) { (incident.words) } }
+    html! { a href=(cx.url(&path)) { (incident.words) } }
 }
 
-/// What somebody should do about it, with commands as such.
-pub(super) fn advice(kind: ProblemKind) -> Markup {
-    let parts = kind.advice().split('`').enumerate();
-    html! {
-        @for (index, part) in parts {
-            @if index % 2 == 1 { code { (part) } } @else { (part) }
-        }
-    }
-}
-
-/// The name that JSON has for it.
-fn name_of(kind: ProblemKind) -> String {
-    let name = serde_json::to_value(kind).ok();
-    name.and_then(|name| name.as_str().map(str::to_owned))
-        .unwrap_or_default()
-}
-
-fn counts(hosts: &[HostView]) -> Markup {
+fn counts(cx: Context, hosts: &[HostView]) -> Markup {
     let counts = tally(hosts.iter());
     html! {
-        ul .counts aria-label="Hosts by state" {
+        ul .counts aria-label=(cx.text("fleet-by-state")) {
             @for state in HostState::ALL {
-                @let count = counts.get(state.as_str()).copied().unwrap_or(0);
-                li { a href=(format!("/?state={state}")) .(state.as_str()) { strong { (count) } " " (state) } }
+                @let count = counts.get(&Some(state)).copied().unwrap_or(0);
+                li { a href=(format!("?state={state}")) .(state.as_str()) { strong { (count) } " " (state_label(cx, Some(state))) } }
             }
         }
     }
 }
 
-fn tally<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<&'static str, usize> {
+fn tally<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<Option<HostState>, usize> {
     let mut counts = BTreeMap::new();
     for host in hosts {
-        *counts.entry(state_of(host)).or_default() += 1;
+        *counts.entry(host.state()).or_default() += 1;
     }
     counts
 }
 
 /// A cell for each host, by cluster and name, so that each keeps its place whatever happens to it.
-fn in_small(hosts: &[&HostView]) -> Markup {
+fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
     let has_names = hosts.len() <= NAMED_MAX;
-    let mut clusters: BTreeMap<(InOrder<'_>, &str), Vec<&HostView>> = BTreeMap::new();
+    let mut clusters: BTreeMap<(NaturalKey<'_>, &str), Vec<&HostView>> = BTreeMap::new();
     for host in hosts {
         let cluster = host.cluster.as_deref().unwrap_or_default();
-        let place = (in_order(cluster), cluster);
+        let place = (natural_key(cluster), cluster);
         clusters.entry(place).or_default().push(host);
     }
     for hosts in clusters.values_mut() {
-        hosts.sort_by_cached_key(|host| in_order(&host.host));
+        hosts.sort_by_cached_key(|host| natural_key(&host.host));
     }
     html! {
-        section .clusters aria-label="The fleet in small" {
+        section .clusters aria-label=(cx.text("fleet-by-cluster")) {
             @for hosts in clusters.values() {
                 div {
                     h2 {
                         @match hosts.first().and_then(|host| host.cluster.as_deref()) {
-                            Some(cluster) => a translate="no" href=(format!("/?cluster={}", escaped(cluster))) { (cluster) },
-                            None => "No cluster",
+                            Some(cluster) => a translate="no" href=(format!("?cluster={}", escaped(cluster))) { (cluster) },
+                            None => (cx.text("fleet-no-cluster")),
                         }
                     }
-                    p { (states(hosts)) }
+                    p { (states(cx, hosts)) }
                     p .cells aria-hidden="true" {
                         @for host in hosts {
                             @let class = class_of(host);
@@ -184,101 +171,102 @@ fn in_small(hosts: &[&HostView]) -> Markup {
 }
 
 /// How many there are of each state, in words.
-fn states(hosts: &[&HostView]) -> String {
+fn states(cx: Context, hosts: &[&HostView]) -> String {
     let counts = tally(hosts.iter().copied());
-    let counts = counts
-        .iter()
-        .map(|(state, count)| format!("{count} {state}"));
-    Vec::from_iter(counts).join(", ")
+    let counts = counts.iter().map(|(state, count)| {
+        tr!(
+            cx.language,
+            "state-count",
+            count = *count,
+            state = state_label(cx, *state)
+        )
+    });
+    cx.language.list(counts)
 }
 
-/// Numbers and the texts behind them.
-type InOrder<'n> = Vec<(u64, &'n str)>;
-
-/// By what names are ordered as people do it: rack-2 comes before rack-10.
-fn in_order(name: &str) -> InOrder<'_> {
-    let is_digit = |c: char| c.is_ascii_digit();
-    let mut parts = Vec::new();
-    let mut rest = name;
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c| !is_digit(c)).unwrap_or(rest.len()));
-        let (text, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
-        parts.push((number.parse().unwrap_or(0), text));
-        rest = after;
-    }
-    parts
-}
-
-fn form(view: &FleetView, filter: &Filter) -> Markup {
+fn form(cx: Context, view: &FleetView, filter: &Filter) -> Markup {
     let clusters = view.hosts.iter().filter_map(|host| host.cluster.as_deref());
     let clusters: BTreeSet<&str> = clusters.collect();
-    let states = HostState::ALL.map(HostState::as_str);
+    let states = HostState::ALL.map(|state| (state.as_str(), state_label(cx, Some(state))));
+    let clusters = clusters.into_iter().map(|name| (name, name.to_owned()));
     html! {
         form role="search" {
-            label { "Host or instance " input type="search" name="name" value=(filter.name); }
-            (choice("Cluster", ("cluster", "no"), clusters.into_iter(), &filter.cluster))
-            (choice("State", ("state", "yes"), states.into_iter(), &filter.state))
-            button { "Show" }
-            @if *filter != Filter::default() { a href="/" { "Show all" } }
+            label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
+            (choice(cx, "column-cluster", "cluster", clusters, &filter.cluster))
+            (choice(cx, "column-state", "state", states.into_iter(), &filter.state))
+            button { (cx.text("page-apply")) }
+            @if *filter != Filter::default() { a href="./" { (cx.text("fleet-clear")) } }
         }
     }
 }
 
+/// A drop-down list of values with their labels.
 fn choice<'o>(
-    label: &str,
-    (name, is_translated): (&str, &str),
-    options: impl Iterator<Item = &'o str>,
+    cx: Context,
+    label_key: &str,
+    name: &str,
+    options: impl Iterator<Item = (&'o str, String)>,
     chosen: &str,
 ) -> Markup {
     html! {
         label {
-            (label) " "
+            (cx.text(label_key)) " "
             select name=(name) {
-                option value="" { "all" }
-                @for option in options { option value=(option) translate=(is_translated) selected[option == chosen] { (option) } }
+                option value="" { (cx.text("page-all")) }
+                @for (value, label) in options { option value=(value) selected[value == chosen] { (label) } }
             }
         }
     }
 }
 
-fn hosts(view: &FleetView, shown: &[&HostView]) -> Markup {
+fn hosts(cx: Context, view: &FleetView, shown: &[&HostView]) -> Markup {
     let columns = [
-        "Host",
-        "Storage",
-        "For",
-        "Last heard",
-        "Gateways",
-        "Instances",
-        "Cluster",
+        "column-host",
+        "column-storage",
+        "column-duration",
+        "column-last-seen",
+        "column-gateways",
+        "column-instances",
+        "column-cluster",
     ];
     let rows = html! {
         @for host in shown.iter().take(LISTED_MAX) {
             tr {
-                th scope="row" { (host_link(&host.host)) }
-                td { (badge(host)) }
+                th scope="row" { (host_link(cx, &host.host)) }
+                td { (badge(cx, host)) }
                 td { (lasting(view.now, host.storage.verdict_seconds)) }
                 td { (lasting(view.now, host.heard_seconds)) }
-                td { (gateways(host)) }
+                td { (gateways(cx, host)) }
                 td { (host.instances.as_ref().map_or("–".to_owned(), |it| it.there.to_string())) }
                 td translate="no" { (host.cluster.as_deref().unwrap_or("–")) }
             }
         }
     };
     let caption = match shown.len() {
-        0 => "No host is like that".to_owned(),
-        count @ ..=LISTED_MAX => counted(count, "host"),
-        count => format!("The first {LISTED_MAX} of {count} hosts, those with problems first"),
+        0 => cx.text("fleet-no-match"),
+        count @ ..=LISTED_MAX => tr!(cx.language, "fleet-hosts", count = count),
+        count => tr!(
+            cx.language,
+            "fleet-truncated",
+            shown = LISTED_MAX,
+            count = count
+        ),
     };
-    table(&caption, &columns, &rows)
+    table(cx, &caption, &columns, &rows)
 }
 
 /// How many of its gateways answer a host.
-fn gateways(host: &HostView) -> String {
+fn gateways(cx: Context, host: &HostView) -> String {
     let current = host.gateways.iter().filter(|gateway| !gateway.stale);
     let answering = current.clone().filter(|gateway| gateway.answers).count();
     match current.count() {
         0 => "–".to_owned(),
-        count => format!("{answering} of {count} answer"),
+        count => tr!(
+            cx.language,
+            "fleet-gateways",
+            count = answering,
+            total = count
+        ),
     }
 }
 
@@ -287,11 +275,15 @@ impl Filter {
     pub(super) fn trouble(&self) -> Option<String> {
         let Filter { state, problem, .. } = self;
         let is_state = HostState::ALL.iter().any(|it| it.as_str() == state);
-        let is_problem = ProblemKind::ALL.iter().any(|it| name_of(*it) == *problem);
+        let is_problem = ProblemKind::ALL.iter().any(|it| code_name(*it) == *problem);
         if !state.is_empty() && !is_state && state != "no storage" {
-            return Some("there is no such state".to_owned());
+            return Some(format!(
+                "invalid state {state:?}: expected lost, silent, unknown or reachable"
+            ));
         }
-        (!problem.is_empty() && !is_problem).then(|| "there is no such problem".to_owned())
+        (!problem.is_empty() && !is_problem).then(|| {
+            format!("invalid problem {problem:?}: expected a problem kind such as storage_lost")
+        })
     }
 
     /// Those that it chooses, in the order of their problems.
@@ -306,30 +298,16 @@ impl Filter {
         let with_instance: BTreeSet<&str> = instances.map(|one| one.host.as_str()).collect();
         let troubled = view.problems.iter();
         let troubled = troubled
-            .filter(|problem| !self.problem.is_empty() && name_of(problem.kind) == self.problem);
+            .filter(|problem| !self.problem.is_empty() && code_name(problem.kind) == self.problem);
         let troubled: BTreeSet<&str> = troubled.filter_map(|one| one.host.as_deref()).collect();
         let is_chosen = |host: &&HostView| {
             let cluster = host.cluster.as_deref().unwrap_or_default();
             (has_name(&host.host) || with_instance.contains(host.host.as_str()))
                 && (self.cluster.is_empty() || self.cluster == cluster)
-                && (self.state.is_empty() || self.state == state_of(host))
+                && (self.state.is_empty()
+                    || self.state == host.state().map_or("no storage", HostState::as_str))
                 && (self.problem.is_empty() || troubled.contains(host.host.as_str()))
         };
         view.hosts.iter().filter(is_chosen).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_in_the_order_of_their_numbers() {
-        let mut names = ["rack-10", "rack-2b", "rack-2", "9", "rack", "10", ""];
-        names.sort_by_key(|name| in_order(name));
-        assert_eq!(
-            names,
-            ["", "rack", "rack-2", "rack-2b", "rack-10", "9", "10"]
-        );
     }
 }

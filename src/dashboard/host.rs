@@ -1,77 +1,85 @@
-//! Pure. The page of one host: what is wrong and what to do, and then the evidence.
+//! Renders the host page: problems with advice, history, gateways, publishers, instances and raw readings.
+//!
+//! Pure: no I/O and no clock.
 
 use maud::{Markup, html};
 
-use super::fleet::advice;
-use super::frame::{self, badge, host_link, lasting, table};
-use super::looks::Look;
-use super::timeline::{Was, timeline};
+use super::context::Context;
+use super::layout::{self, advice, badge, host_link, lasting, natural_key, table};
+use super::snapshot::FleetSnapshot;
+use super::timeline::History;
 use crate::model::{Place, StateRow};
-use crate::status::text::{counted, printable};
+use crate::status::i18n::tr;
+use crate::status::text::printable;
 use crate::status::{GatewayView, HostView, PlacedInstanceView, Problem};
 
 /// How many instances and how many readings are listed; the API has all.
 const LISTED_MAX: usize = 500;
 
-pub(super) fn page(look: &Look, host: &HostView, was: &Was, states: &[StateRow]) -> Markup {
-    let view = &look.view;
-    let problems = view.problems.iter();
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    host: &HostView,
+    history: &History,
+) -> Markup {
+    let problems = snapshot.problems(cx.language).iter();
     let problems: Vec<&Problem> = problems
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
         .collect();
     let main = html! {
-        h1 { span translate="no" { (host.host) } " " (badge(host)) }
-        p {
-            (storage(look, host))
-            @if let Some(cluster) = &host.cluster { " Cluster " (cluster) "." }
+        h1 { span translate="no" { (host.host) } " " (badge(cx, host)) }
+        ul .facts {
+            (storage(cx, snapshot, host))
+            @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
+            @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
         }
         @if !problems.is_empty() {
-            ul .incidents aria-label="What is wrong" {
+            ul .incidents aria-label=(cx.text("page-problems")) {
                 @for problem in problems {
                     li .urgent[problem.urgent] {
                         span { (problem.words) }
-                        p { (advice(problem.kind)) }
+                        p { (advice(cx, problem.kind)) }
                     }
                 }
             }
         }
-        (timeline(view.now, was))
-        (gateways(look, host))
-        (ways(look, host))
-        (instances(look, host))
-        (readings(look, states))
+        (history.render(cx, host))
+        (gateways(cx, snapshot, host))
+        (sources(cx, snapshot, host))
+        (instances(cx, snapshot, host))
+        (readings(cx, snapshot, &history.data.states))
     };
-    frame::page(look, "", &host.host, &main)
+    layout::page(cx, snapshot, None, &host.host, &main)
 }
 
 /// In place of the page of a host that nobody knows.
-pub(super) fn unknown(look: &Look, name: &str) -> Markup {
+pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Markup {
+    let title = tr!(cx.language, "host-not-found", host = printable(name));
     let main = html! {
-        h1 { "Nobody knows " (printable(name)) }
-        p { "No host of that name has reported. " a href="/" { "The fleet" } " has all that did." }
+        h1 { (title) }
+        p { (cx.text("host-not-found-detail")) " " a href=(cx.url("")) { (cx.text("host-list-all")) } }
     };
-    frame::page(look, "", "Unknown host", &main)
+    layout::page(cx, snapshot, None, &title, &main)
 }
 
-fn storage(look: &Look, host: &HostView) -> Markup {
+fn storage(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
     let storage = &host.storage;
-    let words = match (&storage.words, storage.value) {
-        (Some(words), _) => format!("Nothing is known of its storage: {words}"),
-        (None, Some(0.0)) => "It doesn't reach its storage".to_owned(),
-        _ => "It reaches its storage".to_owned(),
+    let words = match (host.why_unknown(cx.language), storage.value) {
+        (Some(reason), _) => tr!(cx.language, "host-storage-unknown", reason = reason),
+        (None, Some(0.0)) => cx.text("host-storage-lost"),
+        _ => cx.text("host-storage-reachable"),
     };
     html! {
-        (words)
-        @if storage.verdict_seconds.is_some() { ", for " (lasting(look.view.now, storage.verdict_seconds)) }
-        "."
+        li { (words) }
+        @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (lasting(snapshot.view.now, storage.verdict_seconds)) } }
     }
 }
 
-fn gateways(look: &Look, host: &HostView) -> Markup {
-    let now = look.view.now;
-    let figure = |gateway: &GatewayView, value: Option<f64>, unit: &str| {
+fn gateways(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
+    let now = snapshot.view.now;
+    let figure = |gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str| {
         let value = value.filter(|_| !gateway.stale);
-        value.map_or("–".to_owned(), |value| format!("{value:.1} {unit}"))
+        value.map_or("–".to_owned(), |value| format!("{value:.digits$} {unit}"))
     };
     let rows = html! {
         @for gateway in &host.gateways {
@@ -79,80 +87,98 @@ fn gateways(look: &Look, host: &HostView) -> Markup {
                 th scope="row" translate="no" { (gateway.address) }
                 td {
                     span class=(if gateway.answers { "reachable" } else if gateway.stale { "unknown" } else { "lost" }) {
-                        @if gateway.stale { "stale: " }
-                        (gateway.status.as_ref().map_or("no status", |status| &status.words))
+                        @let status = gateway.status_words(cx.language);
+                        @if gateway.stale { (tr!(cx.language, "host-stale", status = status)) } @else { (status) }
                     }
-                    @if let Some(probed) = &gateway.probed { " at " (probed) }
+                    @if let Some(probed) = &gateway.probed { " (" (probed) ")" }
                 }
                 td { (lasting(now, Some(gateway.held_seconds).filter(|_| !gateway.stale))) }
-                td { (figure(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), "%")) }
-                td { (figure(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), "ms")) }
+                td { (figure(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), 1, "%")) }
+                td { (figure(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), 2, "ms")) }
                 td { (lasting(now, Some(gateway.age_seconds))) }
             }
         }
     };
     let columns = [
-        "Gateway",
-        "Status",
-        "For",
-        "Lost probes",
-        "Round trip",
-        "Last probed",
+        "column-gateway",
+        "column-state",
+        "column-duration",
+        "column-loss",
+        "column-rtt",
+        "column-last-probed",
     ];
-    table("Storage gateways", &columns, &rows)
+    table(cx, &cx.text("host-gateways"), &columns, &rows)
 }
 
 /// How it is heard, and how others see it.
-fn ways(look: &Look, host: &HostView) -> Markup {
-    let now = look.view.now;
+fn sources(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
+    let now = snapshot.view.now;
     let rows = html! {
         @for path in &host.paths {
             tr {
                 th scope="row" translate="no" { (path.path) }
-                td { span class=(if path.fresh { "reachable" } else { "unknown" }) { (if path.fresh { "reports" } else { "quiet" }) } }
+                td { span class=(if path.fresh { "reachable" } else { "unknown" }) { (cx.text(if path.fresh { "host-publisher-active" } else { "host-publisher-stale" })) } }
                 td { (lasting(now, Some(path.age_seconds))) }
             }
         }
         @for view in &host.outside {
             tr {
-                th scope="row" { "seen by " (host_link(&view.observer)) }
+                th scope="row" { (cx.text("host-probe-from")) " " (host_link(cx, &view.observer)) }
                 td {
                     @match view.answers {
-                        Some(true) => span .reachable { "answers" },
-                        Some(false) => span .lost { "doesn't answer" },
-                        None => span .unknown { "unknown" },
+                        Some(true) => span .reachable { (cx.text("state-reachable")) },
+                        Some(false) => span .lost { (cx.text("host-unreachable")) },
+                        None => span .unknown { (cx.text("state-unknown")) },
                     }
                 }
                 td { (lasting(now, Some(view.age_seconds))) }
             }
         }
     };
-    table("How it is heard", &["Way", "State", "Last heard"], &rows)
+    table(
+        cx,
+        &cx.text("host-sources"),
+        &["column-source", "column-state", "column-last-seen"],
+        &rows,
+    )
 }
 
-fn instances(look: &Look, host: &HostView) -> Markup {
-    let all = look.view.instances.iter();
+fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
+    let all = snapshot.view.instances.iter();
     let is_here = |one: &&PlacedInstanceView| one.host == host.host && one.place != Place::Gone;
-    let here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
+    let mut here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
+    // Unnamed instances come last, in UUID order.
+    here.sort_by_cached_key(|&one| (one.name.is_none(), one.name.as_deref().map(natural_key)));
     let rows = html! {
         @for instance in here.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
-                td { (instance.state.words) @if instance.two_hosts { " " strong .lost { "on two hosts" } } }
+                td { (cx.language.reported("instance", &instance.state)) @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } } }
                 td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
                 td { code { (instance.uuid) } }
-                td { (lasting(look.view.now, Some(instance.age_seconds))) }
+                td { (lasting(snapshot.view.now, Some(instance.age_seconds))) }
             }
         }
     };
-    let columns = ["Name", "State", "Project", "UUID", "Last seen"];
-    table(&counted(here.len(), "instance"), &columns, &rows)
+    let columns = [
+        "column-name",
+        "column-state",
+        "column-project",
+        "column-uuid",
+        "column-last-seen",
+    ];
+    table(
+        cx,
+        &tr!(cx.language, "host-instances", count = here.len()),
+        &columns,
+        &rows,
+    )
 }
 
 /// All that it says, as it said it.
-fn readings(look: &Look, states: &[StateRow]) -> Markup {
+fn readings(cx: Context, snapshot: &FleetSnapshot, states: &[StateRow]) -> Markup {
     let rows = states.iter().take(LISTED_MAX);
-    let now = look.view.now;
+    let now = snapshot.view.now;
     let rows = html! {
         @for row in rows {
             tr {
@@ -165,6 +191,13 @@ fn readings(look: &Look, states: &[StateRow]) -> Markup {
             }
         }
     };
-    let columns = ["Meter", "About", "Value", "For", "Last seen", "Proven by"];
-    html! { details { summary { "All readings" } (table("Readings", &columns, &rows)) } }
+    let columns = [
+        "column-meter",
+        "column-resource",
+        "column-value",
+        "column-duration",
+        "column-last-seen",
+        "column-authentication",
+    ];
+    html! { details { summary { (cx.text("host-all-readings")) } (table(cx, &cx.text("host-readings"), &columns, &rows)) } }
 }

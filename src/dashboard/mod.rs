@@ -1,22 +1,25 @@
-//! The dashboard: what `compute-ha status` shows, as pages for people and as JSON for programs. It reads the database and changes
-//! nothing.
+//! Serves the read-only dashboard and its JSON API (`compute-ha serve`).
 //!
-//! One task reads the fleet as long as somebody looks ([`looks`]); all requests share what it found. Pages are complete without a
-//! script. With one they are asked for again when something has changed ([`live`]).
+//! One task polls the database while clients are connected, and all requests share its result ([`snapshot`]). Pages
+//! work without JavaScript; with it, they update when the state changes ([`live`]).
 
 mod access;
 mod api;
+mod axis;
+mod chart;
+mod context;
 mod events;
 mod fleet;
-mod frame;
 mod host;
+mod layout;
 mod live;
-mod looks;
+mod pages;
 mod pipeline;
+mod series;
 mod server;
+mod snapshot;
 mod timeline;
 mod tls;
-mod translation;
 
 use crate::config::{Loaded, Purpose};
 use crate::program::signals::{End, Hangups};
@@ -31,7 +34,7 @@ pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
         return Ok(());
     };
     let Some(address) = settings.dashboard.http_listen else {
-        let why = "[dashboard] http_listen is empty";
+        let why = "[dashboard] http_listen is empty; set it to an address such as 127.0.0.1:8780";
         return Err(DaemonError::failed("serving the dashboard", why));
     };
     let runtime = signals::runtime()?;

@@ -1,11 +1,15 @@
-//! Pure. The page of the pipeline itself: who hears the fleet, and what keeps readings from being heard or believed.
+//! Renders the pipeline page: collector health, clock skew and superseded host keys.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use super::frame::{self, host_link, lasting, table};
-use super::looks::Look;
+use super::context::Context;
+use super::layout::{self, host_link, lasting, table, with_code};
+use super::snapshot::FleetSnapshot;
+use crate::status::i18n::tr;
 use crate::status::identity::CLOCK_OFF_SECONDS;
 use crate::status::text::age;
 use crate::status::{CollectorView, HostView, Problem, ProblemKind};
@@ -24,43 +28,48 @@ const OF_PIPELINE: [ProblemKind; 6] = [
 const NAMED_MAX: usize = 20;
 
 /// The page, with the hosts that prove themselves by each key.
-pub(super) fn page(look: &Look, keys: &BTreeMap<u32, Vec<String>>) -> Markup {
-    let view = &look.view;
-    let problems = view.problems.iter();
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    keys: &BTreeMap<u32, Vec<String>>,
+) -> Markup {
+    let problems = snapshot.problems(cx.language).iter();
     let problems: Vec<&Problem> = problems
         .filter(|problem| OF_PIPELINE.contains(&problem.kind))
         .collect();
     let main = html! {
         h1 {
-            @if problems.is_empty() { "Readings arrive as they should" } @else { "Not all readings arrive" }
+            @if problems.is_empty() { (cx.text("pipeline-healthy")) } @else { (cx.text("pipeline-degraded")) }
         }
         @if !problems.is_empty() {
-            ul .incidents aria-label="What is wrong" {
+            ul .incidents aria-label=(cx.text("page-problems")) {
                 @for problem in problems { li .urgent[problem.urgent] { span { (problem.words) } } }
             }
         }
-        (collectors(look))
-        (clocks(look))
-        (old_keys(keys))
-        p .faint {
-            "More figures are metrics of each collector, by default at " code { "http://127.0.0.1:9181/metrics" }
-            " on its machine. " code { "compute-ha quarantine list" } " shows what no table could hold, and "
-            code { "compute-ha doctor" } " checks the rest."
-        }
+        (collectors(cx, snapshot))
+        (clocks(cx, snapshot))
+        (old_keys(cx, keys))
+        p .faint { (with_code(&cx.text("pipeline-hint"))) }
     };
-    frame::page(look, "/pipeline", "Pipeline", &main)
+    layout::page(
+        cx,
+        snapshot,
+        Some("pipeline"),
+        &cx.text("page-pipeline"),
+        &main,
+    )
 }
 
-fn collectors(look: &Look) -> Markup {
-    let now = look.view.now;
+fn collectors(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+    let now = snapshot.view.now;
     let state = |collector: &CollectorView| match collector.trouble {
         Some(_) => {
-            html! { span .lost { "nothing is known of " (collector.unknown_hosts) " hosts" } }
+            html! { span .lost { (tr!(cx.language, "evidence-unknown-hosts", count = collector.unknown_hosts)) } }
         }
-        None => html! { span .reachable { "listens" } },
+        None => html! { span .reachable { (cx.text("pipeline-listening")) } },
     };
     let rows = html! {
-        @for collector in &look.view.collectors {
+        @for collector in &snapshot.view.collectors {
             tr {
                 th scope="row" translate="no" { (collector.collector) }
                 td { (state(collector)) }
@@ -73,50 +82,48 @@ fn collectors(look: &Look) -> Markup {
         }
     };
     let columns = [
-        "Collector",
-        "State",
-        "Hosts",
-        "Sign of life",
-        "Heard a host",
-        "Lag",
-        "Refused since its start",
+        "column-collector",
+        "column-state",
+        "column-hosts",
+        "column-heartbeat",
+        "column-last-reading",
+        "column-lag",
+        "column-rejected",
     ];
-    table("Collectors", &columns, &rows)
+    table(cx, &cx.text("pipeline-collectors"), &columns, &rows)
 }
 
 /// Hosts whose clock is off, the worst first.
-fn clocks(look: &Look) -> Markup {
+fn clocks(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     let off = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
-    let hosts = look.view.hosts.iter();
+    let hosts = snapshot.view.hosts.iter();
     let mut hosts: Vec<&HostView> = hosts.filter(|host| off(host) > CLOCK_OFF_SECONDS).collect();
     hosts.sort_by(|a, b| off(b).total_cmp(&off(a)));
     let rows = html! {
         @for host in &hosts {
             tr {
-                th scope="row" { (host_link(&host.host)) }
-                td {
-                    (age(off(host)))
-                    @if host.clock_behind_seconds > Some(0.0) { " behind" } @else { " ahead" }
-                }
+                th scope="row" { (host_link(cx, &host.host)) }
+                @let key = if host.clock_behind_seconds > Some(0.0) { "pipeline-behind" } else { "pipeline-ahead" };
+                td { (tr!(cx.language, key, age = age(off(host)))) }
             }
         }
     };
-    html! { @if !hosts.is_empty() { (table("Clocks that are off", &["Host", "Clock"], &rows)) } }
+    html! { @if !hosts.is_empty() { (table(cx, &cx.text("pipeline-clocks"), &["column-host", "column-offset"], &rows)) } }
 }
 
 /// Keys that another one has followed: they end as soon as nobody uses them.
-fn old_keys(users: &BTreeMap<u32, Vec<String>>) -> Markup {
+fn old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
     let newest = users.last_key_value().map(|(number, _)| *number);
     let old = || users.iter().filter(|(number, _)| Some(**number) != newest);
     let rows = html! {
         @for (number, hosts) in old() {
             tr {
-                th scope="row" { "Key " (number) }
+                th scope="row" { (number) }
                 td { (hosts.len()) }
-                td .wide { @for host in hosts.iter().take(NAMED_MAX) { (host_link(host)) " " } }
+                td .wide { @for host in hosts.iter().take(NAMED_MAX) { (host_link(cx, host)) " " } }
             }
         }
     };
-    let columns = ["Key", "Hosts", "Issue a new one to"];
-    html! { @if old().next().is_some() { (table("Keys that are about to end", &columns, &rows)) } }
+    let columns = ["column-key", "column-hosts", "column-needs-key"];
+    html! { @if old().next().is_some() { (table(cx, &cx.text("pipeline-old-keys"), &columns, &rows)) } }
 }

@@ -1,11 +1,11 @@
-//! The server: which path leads where, and how many may ask at once.
+//! Accepts HTTP connections, limits their number and duration, and routes requests.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Path, Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
@@ -17,7 +17,6 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use maud::Markup;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -26,11 +25,8 @@ use tokio_rustls::TlsAcceptor;
 use tower_http::compression::CompressionLayer;
 
 use super::access::{self, Access, Peer};
-use super::events::Stretch;
-use super::fleet::Filter;
-use super::looks::Looks;
-use super::timeline::{Past, Was, first_heard};
-use super::{api, events, fleet, frame, host, live, pipeline, tls, translation};
+use super::snapshot::SnapshotCache;
+use super::{api, layout, live, pages, tls};
 use crate::config::Settings;
 use crate::model::Secret;
 use crate::program::DaemonError;
@@ -75,10 +71,10 @@ impl Dashboard {
 
     /// Serves until the runtime ends.
     pub(crate) async fn serve(self) -> Infallible {
-        let looks = Arc::new(Looks::new(&self.connection));
-        let routes = routes(&looks, self.access);
+        let cache = Arc::new(SnapshotCache::new(&self.connection));
+        let routes = routes(&cache, self.access);
         tokio::select! {
-            never = looks.read() => never,
+            never = cache.read() => never,
             never = accept(&self.listener, self.tls.as_ref(), &routes) => never,
         }
     }
@@ -125,12 +121,12 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, peer: Peer, routes:
     let _ = timeout(CONNECTION_LIMIT, serving).await;
 }
 
-fn routes(looks: &Arc<Looks>, access: Arc<Access>) -> Router {
+fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>) -> Router {
     Router::new()
-        .route("/", get(fleet_page))
-        .route("/hosts/{host}", get(host_page))
-        .route("/events", get(events_page))
-        .route("/pipeline", get(pipeline_page))
+        .route("/", get(pages::fleet))
+        .route("/hosts/{host}", get(pages::host))
+        .route("/events", get(pages::events))
+        .route("/pipeline", get(pages::pipeline))
         .route("/live", get(live::changes))
         .route("/v1/fleet", get(api::fleet))
         .route("/v1/hosts", get(api::hosts))
@@ -141,16 +137,15 @@ fn routes(looks: &Arc<Looks>, access: Arc<Access>) -> Router {
         .route("/v1/agents", get(api::agents))
         .route("/v1/openapi.json", get(api::description))
         .route("/readyz", get(ready))
-        .with_state(Arc::clone(looks))
+        .with_state(Arc::clone(cache))
         .route(
             "/dashboard.css",
-            get(async || asset("text/css", include_str!("assets/dashboard.css"))),
+            get(async || asset("text/css", layout::STYLE)),
         )
         .route(
             "/live.js",
-            get(async || asset("text/javascript", include_str!("assets/live.js"))),
+            get(async || asset("text/javascript", layout::SCRIPT)),
         )
-        .layer(middleware::from_fn(translation::translate))
         .layer(middleware::from_fn_with_state(access, access::guard))
         .route("/healthz", get("ok\n"))
         .layer(CompressionLayer::new())
@@ -166,79 +161,9 @@ fn asset(kind: &'static str, text: &'static str) -> Response {
     (headers, text).into_response()
 }
 
-/// Why the database couldn't be read.
-struct Unread(Arc<str>);
-
-impl From<Arc<str>> for Unread {
-    fn from(why: Arc<str>) -> Self {
-        Unread(why)
-    }
-}
-
-impl IntoResponse for Unread {
-    fn into_response(self) -> Response {
-        let page = frame::no_database(&self.0);
-        (StatusCode::SERVICE_UNAVAILABLE, page).into_response()
-    }
-}
-
-async fn fleet_page(
-    State(looks): State<Arc<Looks>>,
-    Query(filter): Query<Filter>,
-) -> Result<Markup, Unread> {
-    let look = match filter == Filter::default() {
-        true => looks.soon().await?,
-        // Whoever searches looks for instances and problems as well.
-        false => looks.latest().await?,
-    };
-    // Of ten thousand hosts it takes some ten milliseconds.
-    Ok(tokio::task::block_in_place(|| fleet::page(&look, &filter)))
-}
-
-async fn host_page(
-    State(looks): State<Arc<Looks>>,
-    Path(host): Path<String>,
-    Query(past): Query<Past>,
-) -> Result<Response, Unread> {
-    let look = looks.latest().await?;
-    let Some(view) = look.host(&host) else {
-        return Ok((StatusCode::NOT_FOUND, host::unknown(&look, &host)).into_response());
-    };
-    let to = look.view.now;
-    let stretch = (past.span.begin(to), to);
-    let changes = looks.changes(stretch, Some(&host)).await?;
-    let was = Was {
-        span: past.span,
-        events: looks
-            .events_of(&look, stretch, Some(&host), &changes)
-            .await?,
-        first_heard: first_heard(&changes),
-        figures: looks.figures(&host, stretch, past.span.one_of()).await?,
-    };
-    let states = looks.states_of(&host).await?;
-    Ok(host::page(&look, view, &was, &states).into_response())
-}
-
-async fn events_page(
-    State(looks): State<Arc<Looks>>,
-    Query(stretch): Query<Stretch>,
-) -> Result<Markup, Unread> {
-    let look = looks.latest().await?;
-    let happened = match stretch.times(look.view.now) {
-        Ok(times) => Ok((times, looks.events(&look, times, stretch.host()).await?)),
-        Err(trouble) => Err(trouble),
-    };
-    Ok(events::page(&look, &stretch, &happened))
-}
-
-async fn pipeline_page(State(looks): State<Arc<Looks>>) -> Result<Markup, Unread> {
-    let look = looks.latest().await?;
-    Ok(pipeline::page(&look, &looks.key_users().await?))
-}
-
 /// Whether the database can be read.
-async fn ready(State(looks): State<Arc<Looks>>) -> Response {
-    match looks.latest().await {
+async fn ready(State(cache): State<Arc<SnapshotCache>>) -> Response {
+    match cache.latest().await {
         Ok(_) => "ok\n".into_response(),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }

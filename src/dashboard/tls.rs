@@ -1,4 +1,4 @@
-//! The dashboard's own certificate.
+//! Loads the dashboard's TLS certificate and private key.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -22,7 +22,11 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
         .and_then(Iterator::collect)
         .map_err(|error| unreadable("certificate", file, &error))?;
     if chain.is_empty() {
-        return Err(unreadable("certificate", file, &"there is none in it"));
+        return Err(unreadable(
+            "certificate",
+            file,
+            &"the file contains no PEM certificate",
+        ));
     }
     let key_file = settings.key_file.as_ref().unwrap_or(file);
     let key = PrivateKeyDer::from_pem_file(key_file)

@@ -1,4 +1,6 @@
-//! Pure. A view some seconds later, as long as nothing new is heard: every age in it grows.
+//! Advances all ages in a fleet view without reading the database again.
+//!
+//! Pure: no I/O and no clock.
 
 use super::view::{
     CollectorView, ConflictView, FailureView, FleetView, GatewayView, HeartbeatView, HostView,
@@ -15,7 +17,7 @@ fn grow<'a>(seconds: f64, ages: impl IntoIterator<Item = &'a mut f64>) {
 
 impl FleetView {
     /// Lets so many seconds pass. What is said in words stays.
-    pub(super) fn grow_old(&mut self, seconds: f64) {
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
         for CollectorView {
             age_seconds,
             heard_seconds,
@@ -26,9 +28,9 @@ impl FleetView {
         }
         self.hosts
             .iter_mut()
-            .for_each(|host| host.grow_old(seconds));
+            .for_each(|host| host.advance_ages(seconds));
         for observer in &mut self.observers {
-            observer.grow_old(seconds);
+            observer.advance_ages(seconds);
         }
         for PlacedInstanceView {
             age_seconds,
@@ -45,7 +47,7 @@ impl FleetView {
 }
 
 impl HostView {
-    fn grow_old(&mut self, seconds: f64) {
+    fn advance_ages(&mut self, seconds: f64) {
         let StorageView {
             age_seconds,
             held_seconds,
@@ -78,7 +80,7 @@ impl HostView {
             grow(seconds, [age_seconds, held_seconds]);
         }
         if let Some(instances) = &mut self.instances {
-            instances.grow_old(seconds);
+            instances.advance_ages(seconds);
         }
         of_outside(&mut self.outside, seconds);
         of_failures(&mut self.failures, seconds);
@@ -87,7 +89,7 @@ impl HostView {
 }
 
 impl ObserverView {
-    fn grow_old(&mut self, seconds: f64) {
+    fn advance_ages(&mut self, seconds: f64) {
         grow(seconds, [&mut self.age_seconds]);
         of_conflict(&mut self.conflict, seconds);
         of_heartbeat(&mut self.heartbeat, seconds);
@@ -98,7 +100,7 @@ impl ObserverView {
 }
 
 impl InstancesView {
-    fn grow_old(&mut self, seconds: f64) {
+    fn advance_ages(&mut self, seconds: f64) {
         for InstanceView {
             age_seconds,
             held_seconds,

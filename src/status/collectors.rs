@@ -1,4 +1,6 @@
-//! Pure. Who hears the hosts, and of how many nothing is known because of a collector.
+//! Derives each collector's health and counts the hosts whose state is unknown because of it.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 

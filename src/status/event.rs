@@ -1,4 +1,6 @@
-//! Pure. An event: something that happened, as it is shown.
+//! Defines the events listed by `compute-ha events` and the API.
+//!
+//! Pure: no I/O and no clock.
 
 use serde::Serialize;
 
@@ -10,16 +12,16 @@ pub(super) const TOGETHER_SECONDS: f64 = 10.0;
 /// How many hosts or instances a sentence names.
 pub(super) const NAMED_MAX: usize = 5;
 
-/// What can happen, the worst first. The names in JSON are a contract.
+/// The kind of an event, most severe first. The JSON names are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
-    /// Nobody was heard: the collector or its network was away.
+    /// No readings arrived from any host: the collector or its network was unavailable.
     CollectorAway,
     /// A host didn't reach its storage.
     StorageLost,
-    /// Nothing came from a host. Whether it was silent or nobody listened isn't known afterwards.
+    /// No readings arrived from a host. History does not record whether the host or its collector was at fault.
     HostUnheard,
     /// libvirt didn't answer.
     HypervisorSilent,
@@ -27,30 +29,30 @@ pub enum EventKind {
     GatewayLost,
     /// An instance got another state.
     InstanceChanged,
-    /// Nova told by a notification what became of an instance, or whether a host may have new ones.
+    /// Nova reported an instance operation or a change to a compute service.
     Notification,
 }
 
-/// Something that happened.
+/// A past or ongoing event.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct Event {
-    /// When it began, by the database's clock, of a notification by Nova's; ISO 8601 in UTC without a zone. What had begun more than a
-    /// week before the time that was asked for begins with that.
+    /// Start time by the database clock, or Nova's clock for a notification (ISO 8601, UTC, no zone suffix). An event
+    /// that started over a week before the requested range is clipped to the start of the range.
     #[serde(serialize_with = "crate::model::as_text")]
     #[cfg_attr(feature = "decider", schema(value_type = String))]
     pub at: UtcTime,
-    /// When it was over; null if it wasn't, and for what has no end. The same as `at` where nobody knows, because its host was forgotten or
-    /// asks that gateway no more.
+    /// End time; null for ongoing and instantaneous events. Equal to `at` if the end is unknown because the host or
+    /// gateway was removed.
     #[serde(serialize_with = "crate::model::as_text")]
     #[cfg_attr(feature = "decider", schema(value_type = Option<String>))]
     pub until: Option<UtcTime>,
-    /// What happened.
+    /// The kind of event.
     pub kind: EventKind,
-    /// To whom, by name.
+    /// Names of the affected hosts.
     pub hosts: Vec<String>,
-    /// The gateway, the new state of the instances, or Nova's name of the event.
+    /// The gateway, the new instance state, or Nova's event type.
     pub subject: Option<String>,
-    /// All of it in a sentence.
+    /// Human-readable description. The wording may change.
     pub words: String,
 }

@@ -1,16 +1,20 @@
-//! Pure. What happened: changes of states become events in words. What happened to several hosts together is one event, and so is
-//! the loss of a storage and its return.
+//! Converts stored state changes into events.
+//!
+//! A failure and its recovery form one event, and simultaneous failures on several hosts are merged.
+//!
+//! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
+use super::i18n::{Language, tr};
 use super::incidents::tally;
 use super::nova;
 use super::printer::{Printer, TableOptions};
 use super::problem::{Problem, ProblemKind};
 use super::rows::code_of;
-use super::text::{age, counted, printable, some_of};
+use super::text::{age, printable};
 use super::view::FleetView;
 use crate::model::{
     ChangeRow, GatewayStatus, NovaNotification, UtcTime, instance_state_name, meters,
@@ -25,7 +29,7 @@ const EDGE_SECONDS: f64 = 30.0;
 
 /// One thing that happened to one host.
 #[derive(Debug, Clone)]
-struct Single<'a> {
+struct HostEvent<'a> {
     at: UtcTime,
     until: Option<UtcTime>,
     kind: EventKind,
@@ -43,10 +47,30 @@ pub fn events(
     changes: &[ChangeRow],
     notifications: &[NovaNotification],
 ) -> Vec<Event> {
-    let problems = view.problems.iter();
+    events_in(
+        Language::English,
+        view,
+        &view.problems,
+        stretch,
+        host,
+        changes,
+        notifications,
+    )
+}
+
+/// Like [`events`], given the fleet's problems in `language`.
+pub(crate) fn events_in(
+    language: Language,
+    view: &FleetView,
+    problems: &[Problem],
+    stretch: (UtcTime, UtcTime),
+    host: Option<&str>,
+    changes: &[ChangeRow],
+    notifications: &[NovaNotification],
+) -> Vec<Event> {
     let is_about =
         |one: &&Problem| host.is_none() || one.host.is_none() || one.host.as_deref() == host;
-    let problems = problems.filter(is_about);
+    let problems = problems.iter().filter(is_about);
     let known = view.hosts.iter().map(|host| {
         let gateways = host.gateways.iter().map(|gateway| &*gateway.address);
         let beat = host.heartbeat.as_ref();
@@ -56,8 +80,8 @@ pub fn events(
         };
         (&*host.host, known)
     });
-    let mut events = happened(stretch, changes, problems, &known.collect());
-    events.extend(nova::events(notifications, host));
+    let mut events = happened(language, stretch, changes, problems, &known.collect());
+    events.extend(nova::events(language, notifications, host));
     newest_first(events)
 }
 
@@ -78,6 +102,7 @@ fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
 }
 
 fn happened<'v>(
+    language: Language,
     (from, to): (UtcTime, UtcTime),
     changes: &'v [ChangeRow],
     problems: impl Iterator<Item = &'v Problem>,
@@ -98,7 +123,7 @@ fn happened<'v>(
     for problem in problems {
         match (problem.kind, problem.since.filter(|at| *at < to)) {
             (ProblemKind::HostSilent | ProblemKind::HostDead, Some(at)) => {
-                singles.extend(problem.host.as_deref().map(|host| Single {
+                singles.extend(problem.host.as_deref().map(|host| HostEvent {
                     at,
                     until: None,
                     kind: EventKind::HostUnheard,
@@ -120,7 +145,7 @@ fn happened<'v>(
         }
     }
     end_where_unheard(&mut singles);
-    let pauses = take_pauses(&mut singles, changes, known).into_iter();
+    let pauses = take_pauses(language, &mut singles, changes, known).into_iter();
     events.extend(pauses.filter(|pause| pause.at < to && pause.until >= Some(from)));
     singles.retain(|single| {
         let is_over = match single.until {
@@ -137,11 +162,11 @@ fn happened<'v>(
         single.kind != EventKind::GatewayLost || near.next().is_none()
     });
     singles.sort_by(|a, b| (a.kind, &a.subject, a.at).cmp(&(b.kind, &b.subject, b.at)));
-    for begun_together in singles.chunk_by_mut(Single::began_with) {
+    for begun_together in singles.chunk_by_mut(HostEvent::began_with) {
         begun_together.sort_by_key(|single| single.until);
     }
     let together = singles.chunk_by(|a, b| a.began_with(b) && a.ended_with(b));
-    events.extend(together.filter_map(event));
+    events.extend(together.filter_map(|alike| event(language, alike)));
     newest_first(events)
 }
 
@@ -150,7 +175,7 @@ type Times<'a> = BTreeMap<&'a str, Vec<(UtcTime, Option<UtcTime>)>>;
 
 /// From when to when none of the hosts was heard.
 fn pauses(
-    singles: &[Single<'_>],
+    singles: &[HostEvent<'_>],
     changes: &[ChangeRow],
     known: &Known<'_>,
 ) -> Vec<(UtcTime, UtcTime)> {
@@ -192,7 +217,8 @@ fn pauses(
 
 /// Makes events of the times in which none of the hosts was heard, and takes out what happened to each host because of that.
 fn take_pauses(
-    singles: &mut Vec<Single<'_>>,
+    language: Language,
+    singles: &mut Vec<HostEvent<'_>>,
     changes: &[ChangeRow],
     known: &Known<'_>,
 ) -> Vec<Event> {
@@ -203,7 +229,7 @@ fn take_pauses(
     for (from, until) in pauses {
         let length = until.seconds_since(from);
         let edge = length.min(EDGE_SECONDS);
-        let is_of_it = |single: &Single<'_>| {
+        let is_of_it = |single: &HostEvent<'_>| {
             single.kind == EventKind::HostUnheard
                 && from.seconds_since(single.at) <= edge
                 && single
@@ -220,10 +246,11 @@ fn take_pauses(
             at: from,
             until: Some(until),
             kind: EventKind::CollectorAway,
-            words: format!(
-                "none of {} was heard for {}: the collector or its network was away",
-                counted(hosts.len(), "host"),
-                age(length)
+            words: tr!(
+                language,
+                "event-collector-outage",
+                count = hosts.len(),
+                age = age(length)
             ),
             hosts: hosts.into_iter().collect(),
             subject: None,
@@ -233,7 +260,7 @@ fn take_pauses(
 }
 
 /// All that is of one kind.
-fn times_of<'a>(kind: EventKind, singles: &[Single<'a>]) -> Times<'a> {
+fn times_of<'a>(kind: EventKind, singles: &[HostEvent<'a>]) -> Times<'a> {
     let mut times = Times::new();
     for single in singles.iter().filter(|single| single.kind == kind) {
         let of_host = times.entry(single.host).or_default();
@@ -243,7 +270,7 @@ fn times_of<'a>(kind: EventKind, singles: &[Single<'a>]) -> Times<'a> {
 }
 
 /// What was over when its host was heard again is known to have lasted until nobody heard the host any more.
-fn end_where_unheard(singles: &mut [Single<'_>]) {
+fn end_where_unheard(singles: &mut [HostEvent<'_>]) {
     let unheard = times_of(EventKind::HostUnheard, singles);
     for single in singles {
         let of_host = unheard.get(single.host).into_iter().flatten();
@@ -265,23 +292,29 @@ fn is_near(a: UtcTime, b: UtcTime) -> bool {
 
 /// From when to when two texts mean, each a time in UTC, or how long ago: from a day ago, and until now, where they are empty.
 pub fn stretch(since: &str, until: &str, now: UtcTime) -> Result<(UtcTime, UtcTime), String> {
+    time_range(Language::English, since, until, now)
+}
+
+/// Like [`stretch`], with errors in `language`.
+pub(crate) fn time_range(
+    language: Language,
+    since: &str,
+    until: &str,
+    now: UtcTime,
+) -> Result<(UtcTime, UtcTime), String> {
     let read = |text: &str, default: &str| {
         let meant = if text.trim().is_empty() {
             default
         } else {
             text
         };
-        moment(meant, now).ok_or_else(|| {
-            format!(
-                "found {}, expected a time in UTC such as 2026-03-01 02:00, or 30min, 2h or 7d",
-                printable(text)
-            )
-        })
+        moment(meant, now)
+            .ok_or_else(|| tr!(language, "events-invalid-time", text = printable(text)))
     };
     let (from, to) = (read(since, "24h")?, read(until, "0s")?);
     match from <= to {
         true => Ok((from, to)),
-        false => Err("the beginning is after the end".to_owned()),
+        false => Err(language.text("events-reversed")),
     }
 }
 
@@ -308,13 +341,13 @@ pub fn render_events(events: &[Event], options: &TableOptions) -> String {
         printer.paragraph(&prefix, &event.words, None);
     }
     if events.is_empty() {
-        printer.line("Nothing happened.");
+        printer.line("No events.");
     }
     printer.text
 }
 
-fn singles(from: UtcTime, changes: &[ChangeRow]) -> Vec<Single<'_>> {
-    let mut all: Vec<Single<'_>> = Vec::new();
+fn singles(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
+    let mut all: Vec<HostEvent<'_>> = Vec::new();
     // Which of them last, by what they are about.
     let mut lasting: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
     for row in changes {
@@ -329,7 +362,7 @@ fn singles(from: UtcTime, changes: &[ChangeRow]) -> Vec<Single<'_>> {
         if let Some(begun) = begun.and_then(|index| all.get_mut(index)) {
             begun.until = Some(row.since);
         }
-        let single = |(kind, subject): (EventKind, String), at, until| Single {
+        let single = |(kind, subject): (EventKind, String), at, until| HostEvent {
             at,
             until,
             kind,
@@ -386,15 +419,15 @@ fn what_began(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
     })
 }
 
-impl Single<'_> {
+impl HostEvent<'_> {
     /// Whether both may be the same event.
-    fn began_with(&self, next: &Single<'_>) -> bool {
+    fn began_with(&self, next: &HostEvent<'_>) -> bool {
         (self.kind, &self.subject) == (next.kind, &next.subject)
             && (self.host != next.host || self.kind == EventKind::InstanceChanged)
             && is_near(self.at, next.at)
     }
 
-    fn ended_with(&self, next: &Single<'_>) -> bool {
+    fn ended_with(&self, next: &HostEvent<'_>) -> bool {
         match (self.until, next.until) {
             (Some(a), Some(b)) => is_near(a, b),
             (a, b) => a == b,
@@ -402,47 +435,42 @@ impl Single<'_> {
     }
 }
 
-fn event(alike: &[Single<'_>]) -> Option<Event> {
+fn event(language: Language, alike: &[HostEvent<'_>]) -> Option<Event> {
     let first = alike.first()?;
     let at = alike.iter().map(|single| single.at).min()?;
     let names = tally(alike.iter().map(|single| printable(single.host)));
     let until = alike.iter().filter_map(|single| single.until).max();
-    let who = some_of(names.keys().map(|name| (name.clone(), 1)), NAMED_MAX);
-    let (was, has, its) = match names.len() {
-        1 => ("was", "has", "its"),
-        _ => ("were", "have", "their"),
-    };
-    // `was silent for 42 s`, or as long as it lasts `has been silent since`.
-    let lasted = |was: &str, been: &str, what: &str| match until {
-        Some(until) if until <= at => format!("{was} {what}, for how long isn't known"),
-        Some(until) => format!("{was} {what} for {}", age(until.seconds_since(at))),
-        None => format!("{been} {what} since"),
-    };
-    let been = format!("{has} been");
-    let subject = &first.subject;
-    let words = match first.kind {
-        EventKind::StorageLost => {
-            let what = format!("without {its} storage");
-            format!("{who} {}", lasted(was, &been, &what))
-        }
-        // That a collector was away is said in words of its own.
-        EventKind::HostUnheard | EventKind::CollectorAway => format!(
-            "{who} {}",
-            lasted(&format!("{was} not"), &format!("{has} not been"), "heard")
+    let who = language.some_of(names.keys().map(|name| (name.clone(), 1)), NAMED_MAX);
+    let duration = match until {
+        Some(until) if until <= at => language.text("duration-unknown"),
+        Some(until) => tr!(
+            language,
+            "duration-ended",
+            age = age(until.seconds_since(at))
         ),
-        EventKind::HypervisorSilent => {
-            format!("libvirt of {who} {}", lasted("was", "has been", "silent"))
-        }
-        EventKind::GatewayLost => {
-            let what = format!("no answer from gateway {subject}");
-            format!("{who} {}", lasted("had", &format!("{has} had"), &what))
-        }
-        // Notifications have words of their own.
-        EventKind::InstanceChanged | EventKind::Notification => {
-            let instances = counted(alike.len(), "instance");
-            format!("{instances} on {who} became {subject}")
-        }
+        None => language.text("duration-ongoing"),
     };
+    let subject = &first.subject;
+    // Collector outages and notifications are described where they are detected.
+    let key = match first.kind {
+        EventKind::StorageLost => "event-storage-lost",
+        EventKind::HostUnheard | EventKind::CollectorAway => "event-not-reporting",
+        EventKind::HypervisorSilent => "event-libvirt",
+        EventKind::GatewayLost => "event-gateway-lost",
+        EventKind::InstanceChanged | EventKind::Notification => "event-instance-changed",
+    };
+    let translated = match first.kind {
+        EventKind::InstanceChanged => language.code("instance", subject, subject),
+        _ => subject.clone(),
+    };
+    let words = tr!(
+        language,
+        key,
+        hosts = who,
+        subject = translated,
+        count = alike.len(),
+        duration = duration
+    );
     Some(Event {
         at,
         until,
@@ -491,7 +519,13 @@ mod tests {
     }
 
     fn told(changes: &[ChangeRow], hosts: usize) -> Vec<String> {
-        let events = happened((at(100.0), at(1000.0)), changes, [].iter(), &known(hosts));
+        let events = happened(
+            Language::English,
+            (at(100.0), at(1000.0)),
+            changes,
+            [].iter(),
+            &known(hosts),
+        );
         let words =
             |event: Event| format!("{:.0} {}", event.at.seconds_since(at(0.0)), event.words);
         events.into_iter().map(words).collect()
@@ -527,8 +561,8 @@ mod tests {
         assert_eq!(
             told(&changes, 9),
             [
-                "400 c has been without its storage since",
-                "200 a, b were without their storage for 62 s"
+                "400 c lost storage connectivity (ongoing)",
+                "200 a, b lost storage connectivity for 62 s"
             ]
         );
     }
@@ -536,7 +570,10 @@ mod tests {
     #[test]
     fn what_had_begun_before_begins_with_the_time_that_was_asked_for() {
         let back = change(130.0, "a", (STORAGE, "a"), 1.0, Some((0.0, 129.0)));
-        assert_eq!(told(&[back], 9), ["100 a was without its storage for 30 s"]);
+        assert_eq!(
+            told(&[back], 9),
+            ["100 a lost storage connectivity for 30 s"]
+        );
     }
 
     #[test]
@@ -545,7 +582,10 @@ mod tests {
         let lost = change(20.0, "a", storage, 0.0, Some((1.0, 19.0)));
         let again = change(60.0, "a", storage, 0.0, Some((0.0, 40.0)));
         let known = [lost, again];
-        assert_eq!(told(&known, 9), ["20 a has been without its storage since"]);
+        assert_eq!(
+            told(&known, 9),
+            ["20 a lost storage connectivity (ongoing)"]
+        );
         let [lost, again] = known;
         let back = change(90.0, "a", storage, 1.0, Some((0.0, 89.0)));
         assert_eq!(
@@ -567,8 +607,8 @@ mod tests {
             )
         };
         let all = ["a", "b", "c"].map(heard);
-        assert_eq!(told(&all, 4), ["200 a, b, c were not heard for 30 s"]);
-        let away = "200 none of 3 hosts was heard for 30 s: the collector or its network was away";
+        assert_eq!(told(&all, 4), ["200 a, b, c stopped reporting for 30 s"]);
+        let away = "200 no readings from any of 3 hosts for 30 s: the collector or its network was unavailable";
         assert_eq!(told(&all, 3), [away]);
         // One that died meanwhile doesn't acquit it.
         let dead = Problem {
@@ -583,7 +623,13 @@ mod tests {
         };
         let mut four = known(4);
         four.get_mut("d").unwrap().heard_at = dead.since;
-        let events = happened((at(100.0), at(1000.0)), &all, [&dead].into_iter(), &four);
+        let events = happened(
+            Language::English,
+            (at(100.0), at(1000.0)),
+            &all,
+            [&dead].into_iter(),
+            &four,
+        );
         let kinds: Vec<EventKind> = events.iter().map(|event| event.kind).collect();
         assert_eq!(kinds, [EventKind::CollectorAway, EventKind::HostUnheard]);
         let first = change(230.0, "new", ("compute.heartbeat", "new"), 9.0, None);
@@ -604,8 +650,8 @@ mod tests {
         assert_eq!(
             told(&[lost(200.0), heard, back(500.0, 220.0)], 9),
             [
-                "220 a was not heard for 5 min",
-                "200 a was without its storage for 20 s"
+                "220 a stopped reporting for 5 min",
+                "200 a lost storage connectivity for 20 s"
             ]
         );
         assert_eq!(
@@ -619,8 +665,8 @@ mod tests {
                 9
             ),
             [
-                "206 a was without its storage for 3.0 s",
-                "200 a was without its storage for 3.0 s"
+                "206 a lost storage connectivity for 3.0 s",
+                "200 a lost storage connectivity for 3.0 s"
             ]
         );
         // It began after the time that was asked for.
@@ -638,9 +684,9 @@ mod tests {
         assert_eq!(
             told(&changes, 1),
             [
-                "300 z was without its storage, for how long isn't known",
-                "200 a has had no answer from gateway 10.0.0.1 since",
-                "200 a had no answer from gateway 10.0.0.9, for how long isn't known",
+                "300 z lost storage connectivity (duration unknown)",
+                "200 a lost connectivity to gateway 10.0.0.1 (ongoing)",
+                "200 a lost connectivity to gateway 10.0.0.9 (duration unknown)",
             ]
         );
     }
@@ -682,14 +728,20 @@ mod tests {
             ..host.clone()
         };
         known.extend([("j", host.clone()), ("new", host), ("router", outside)]);
-        let events = happened((at(100.0), at(1000.0)), &changes, [].iter(), &known);
+        let events = happened(
+            Language::English,
+            (at(100.0), at(1000.0)),
+            &changes,
+            [].iter(),
+            &known,
+        );
         let words: Vec<&str> = events.iter().map(|event| &*event.words).collect();
         assert_eq!(
             words,
             [
-                "none of 9 hosts was heard for 48 s: the collector or its network was away",
-                "j was not heard for 2 min",
-                "a was not heard for 20 s",
+                "no readings from any of 9 hosts for 48 s: the collector or its network was unavailable",
+                "j stopped reporting for 2 min",
+                "a stopped reporting for 20 s",
             ]
         );
     }
@@ -721,6 +773,9 @@ mod tests {
             state("2", 3.0, Some((1.0, 299.0))),
             state("3", 1.0, None),
         ];
-        assert_eq!(told(&changes, 1), ["300 2 instances on a became paused"]);
+        assert_eq!(
+            told(&changes, 1),
+            ["300 2 instances on a changed state to paused"]
+        );
     }
 }

@@ -1,10 +1,13 @@
-//! Pure. Sorts rows by the host that reported them, and hosts by what is wrong with them.
+//! Builds the fleet view: groups rows by reporting host and sorts hosts by severity.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::collectors::collector_views;
+use super::external::ExternalProbes;
+use super::i18n::Language;
 use super::instances::{on_two_hosts, placed_instances};
-use super::outside::OutsideRows;
 use super::problems::problems;
 use super::rows::HostRows;
 use super::text::printable;
@@ -20,7 +23,7 @@ pub fn view(fleet: &Fleet) -> FleetView {
 /// as it was: how others see a host, which instances two hosts have, and of how many hosts a collector hides the state.
 pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
     let mut fleet = before.clone();
-    fleet.grow_old(news.now.seconds_since(before.now));
+    fleet.advance_ages(news.now.seconds_since(before.now));
     fleet.now = news.now;
     for collector in &mut fleet.collectors {
         let mut rows = news.collectors.iter();
@@ -53,7 +56,7 @@ pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
         }
     }
     fleet.hosts.extend(new.into_values());
-    fleet.problems = problems(&fleet);
+    fleet.problems = problems(Language::English, &fleet);
     by_urgency(&mut fleet);
     fleet
 }
@@ -81,7 +84,7 @@ fn view_knowing(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetView {
     let mut outside: BTreeMap<&str, Vec<OutsideView>> = BTreeMap::new();
     let (mut itself, mut observers) = (Vec::new(), Vec::new());
     for (host, rows) in &by_observer {
-        let about_others = OutsideRows::of(rows);
+        let about_others = ExternalProbes::of(rows);
         let is_host = about_others.is_none() || rows.senses_itself();
         if is_host {
             itself.push(rows);
@@ -113,7 +116,7 @@ fn view_knowing(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetView {
         instances,
         collectors: collector_views(fleet),
     };
-    fleet.problems = problems(&fleet);
+    fleet.problems = problems(Language::English, &fleet);
     by_urgency(&mut fleet);
     fleet
 }

@@ -1,15 +1,16 @@
-//! Pure. What the rows of one observer say about that observer's own host.
+//! Builds a host's view from the readings that its own agent reported.
 //!
-//! An observer may report about other hosts too (a controller that looks at compute nodes): such
-//! rows have another resource, and nothing here takes them for the observer's own. They are told
-//! in [`outside`](super::outside).
+//! Readings about other hosts are handled in [`external`](super::external).
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use super::external::is_outside_pollster;
+use super::i18n::{Language, tr};
 use super::identity::{conflict_view, conflict_words};
 use super::instances::instances_view;
-use super::outside::is_outside_pollster;
 use super::rows::{HostRows, gateway_status, has_answered, is_now, is_same_round, order, text_of};
 use super::text::{age, printable};
 use super::view::{
@@ -56,7 +57,7 @@ impl<'a> HostRows<'a> {
         let is_tagged = |row: &&&StateRow| row.resource_id == self.host && row.cluster.is_some();
         let tagged = self.states.values().filter(is_tagged);
         let tagged = tagged.max_by_key(|row| order(row));
-        HostView {
+        let mut view = HostView {
             host: printable(self.host),
             cluster: tagged.and_then(|row| row.cluster.as_deref()).map(printable),
             storage: self.storage(),
@@ -71,7 +72,9 @@ impl<'a> HostRows<'a> {
             outside,
             failures: self.own_failures(),
             paths: self.path_views(),
-        }
+        };
+        view.storage.words = view.why_unknown(Language::English);
+        view
     }
 
     fn heartbeat(&self) -> Option<&'a StateRow> {
@@ -112,7 +115,8 @@ impl<'a> HostRows<'a> {
         StorageView {
             verdict,
             reason,
-            words: reason.map(|reason| self.why_unknown(reason, row)),
+            // Derived from the finished host view.
+            words: None,
             value: row.map(|row| row.volume).filter(|value| value.is_finite()),
             age_seconds: row.map(|row| row.age_seconds),
             held_seconds: row.map(|row| self.held_seconds(row)),
@@ -161,50 +165,6 @@ impl<'a> HostRows<'a> {
             .filter(|reason| *reason != UnknownReason::EarlierLife)
             .or(failure.map(|_| UnknownReason::ProbeFailed))
             .unwrap_or(UnknownReason::NoReading)
-    }
-
-    /// A reason in words, beside the last reading, if there is one.
-    fn why_unknown(&self, reason: UnknownReason, row: Option<&StateRow>) -> String {
-        let age_of = |row: Option<&StateRow>| age(row.map_or(0.0, |row| row.age_seconds.abs()));
-        let words = match reason {
-            UnknownReason::IdentityConflict => {
-                let conflict = self.observer.and_then(conflict_view);
-                return conflict.as_ref().map_or_else(String::new, conflict_words);
-            }
-            UnknownReason::Silent => {
-                return format!("no heartbeat for {}", age_of(self.heartbeat().or(row)));
-            }
-            UnknownReason::ProbeFailed => {
-                let name = &meters::STORAGE_CONNECTIVITY.name;
-                let failure = self.active_failure(name);
-                let why = failure.map(|row| self.failure_view(name, row).words());
-                return format!("the probe failed: {}", why.unwrap_or_default());
-            }
-            UnknownReason::ClockWentBack => {
-                let age = age_of(row.or(self.heartbeat()));
-                return format!(
-                    "the last reading is from {age} ahead: the database's clock went back"
-                );
-            }
-            UnknownReason::StrangeValue => {
-                let value = row.map_or(f64::NAN, |row| row.volume);
-                return format!("the last reading is {value:e}, neither 0 nor 1");
-            }
-            UnknownReason::Stale => return format!("the last reading is {} old", age_of(row)),
-            UnknownReason::ClockOff => "it sends, and its clock is too far from the collector's",
-            UnknownReason::CollectorSilent => {
-                "the collector that last heard it gives no sign of life"
-            }
-            UnknownReason::CollectorDeaf => {
-                "it is overdue, and its collector has not listened for long enough to call it silent"
-            }
-            UnknownReason::EarlierLife => "the last reading is from before the agent's restart",
-            UnknownReason::NoReading => "no reading of its storage has arrived",
-            UnknownReason::NeverReported => {
-                "only seen from outside: nothing has arrived from an agent of its own"
-            }
-        };
-        words.to_owned()
     }
 
     fn gateways(&self) -> Vec<GatewayView> {
@@ -332,5 +292,55 @@ impl<'a> HostRows<'a> {
     /// For how long a reading's value has held.
     pub(super) fn held_seconds(&self, row: &StateRow) -> f64 {
         self.now.seconds_since(row.since)
+    }
+}
+
+impl HostView {
+    /// Explains why the storage state is unknown, if it is.
+    pub(crate) fn why_unknown(&self, language: Language) -> Option<String> {
+        let reading = self.storage.age_seconds;
+        let heartbeat = self.heartbeat.as_ref().map(|beat| beat.age_seconds);
+        let with_age = |key, seconds: Option<f64>| {
+            tr!(language, key, age = age(seconds.map_or(0.0, f64::abs)))
+        };
+        Some(match self.storage.reason? {
+            UnknownReason::IdentityConflict => {
+                let conflict = self.conflict.as_ref();
+                conflict.map_or_else(String::new, |conflict| conflict_words(language, conflict))
+            }
+            UnknownReason::Silent => with_age("unknown-silent", heartbeat.or(reading)),
+            UnknownReason::ProbeFailed => match self.storage_failure() {
+                Some(failure) => tr!(
+                    language,
+                    "unknown-probe-failed",
+                    reason = failure.words(language)
+                ),
+                None => language.text("evidence-probe-failed"),
+            },
+            UnknownReason::ClockWentBack => {
+                with_age("unknown-clock-went-back", reading.or(heartbeat))
+            }
+            UnknownReason::StrangeValue => match self.storage.value {
+                Some(value) => tr!(
+                    language,
+                    "unknown-strange-value",
+                    value = format!("{value:e}")
+                ),
+                None => language.text("evidence-strange-value"),
+            },
+            UnknownReason::Stale => with_age("unknown-stale", reading),
+            UnknownReason::ClockOff => language.text("unknown-clock-off"),
+            UnknownReason::CollectorSilent => language.text("unknown-collector-silent"),
+            UnknownReason::CollectorDeaf => language.text("unknown-collector-deaf"),
+            UnknownReason::EarlierLife => language.text("unknown-earlier-epoch"),
+            UnknownReason::NoReading => language.text("unknown-no-reading"),
+            UnknownReason::NeverReported => language.text("unknown-never-reported"),
+        })
+    }
+
+    /// The current failure of the storage pollster.
+    pub(super) fn storage_failure(&self) -> Option<&FailureView> {
+        let mut failures = self.failures.iter();
+        failures.find(|failure| failure.pollster == meters::STORAGE_CONNECTIVITY.name)
     }
 }

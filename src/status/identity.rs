@@ -1,7 +1,10 @@
-//! Pure. Who an observer is, and by which clock: whether two agents use one name, and how far a clock
-//! is off. Two agents of one name are a conflict: nobody can tell whose reading is whose, so nothing
-//! that the name says is believed.
+//! Describes host name conflicts and clock skew.
+//!
+//! When two agents use one host name, their readings cannot be told apart and none of them is trusted.
+//!
+//! Pure: no I/O and no clock.
 
+use super::i18n::{Language, tr};
 use super::text::age;
 use super::view::ConflictView;
 use crate::model::ObserverRow;
@@ -21,24 +24,24 @@ pub(super) fn conflict_view(row: &ObserverRow) -> Option<ConflictView> {
 }
 
 /// What to tell a person of a conflict, and what to do.
-pub(super) fn conflict_words(conflict: &ConflictView) -> String {
-    format!(
-        "two agents use this name: epoch {}, and {} {} ago. Stop one of them, or give it a name of its \
-         own ([DEFAULT] host); then restart the other",
-        conflict.epoch,
-        conflict.rival_epoch,
-        age(conflict.age_seconds)
+pub(super) fn conflict_words(language: Language, conflict: &ConflictView) -> String {
+    tr!(
+        language,
+        "unknown-conflict",
+        epoch = conflict.epoch.to_string(),
+        rival = conflict.rival_epoch.to_string(),
+        age = age(conflict.age_seconds)
     )
 }
 
 /// What to tell of a clock that is off.
 pub(super) fn clock_words(behind_seconds: f64) -> Option<String> {
     let way = match behind_seconds > 0.0 {
-        true => "behind the database's, or its readings take that long",
-        false => "ahead of the database's",
+        true => "behind the database clock, or readings are delayed",
+        false => "ahead of the database clock",
     };
     let off = behind_seconds.abs();
-    (off > CLOCK_OFF_SECONDS).then(|| format!("its clock is {} {way}", age(off)))
+    (off > CLOCK_OFF_SECONDS).then(|| format!("host clock is {} {way}", age(off)))
 }
 
 #[cfg(test)]

@@ -1,11 +1,15 @@
-//! Pure. Problems in sentences. Those of one kind that began together are one incident: a switch that dies under three
-//! hundred hosts is a line, and not three hundred.
+//! Groups problems of one kind that started together into incidents, one sentence each.
+//!
+//! A switch failure that affects 300 hosts is thus reported in a single line.
+//!
+//! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::i18n::{Language, code_name, tr};
 use super::problem::{Problem, ProblemKind};
-use super::text::{age, some_of};
+use super::text::age;
 use super::view::FleetView;
 use crate::model::UtcTime;
 
@@ -36,22 +40,31 @@ pub struct Incident {
 
 /// All that is wrong in a few sentences, the most urgent first, and of each kind the newest.
 pub fn incidents(fleet: &FleetView) -> Vec<Incident> {
+    incidents_in(Language::English, fleet, &fleet.problems)
+}
+
+/// Like [`incidents`], given the fleet's problems in `language`.
+pub(crate) fn incidents_in(
+    language: Language,
+    fleet: &FleetView,
+    problems: &[Problem],
+) -> Vec<Incident> {
     // How many hosts each cluster has.
     let clusters = fleet
         .hosts
         .iter()
         .filter_map(|host| host.cluster.as_deref());
     let clusters = tally(clusters);
-    let kinds = fleet.problems.chunk_by(|a, b| a.kind == b.kind);
+    let kinds = problems.chunk_by(|a, b| a.kind == b.kind);
     let groups = kinds.flat_map(together);
     groups
-        .filter_map(|group| incident(&group, &clusters, fleet.now))
+        .filter_map(|group| incident(language, &group, &clusters, fleet.now))
         .collect()
 }
 
 /// One problem in words.
-pub(super) fn sentence(problem: &Problem, now: UtcTime) -> String {
-    let alone = incident(&[problem], &BTreeMap::new(), now);
+pub(super) fn sentence(language: Language, problem: &Problem, now: UtcTime) -> String {
+    let alone = incident(language, &[problem], &BTreeMap::new(), now);
     alone.map_or_else(String::new, |incident| incident.words)
 }
 
@@ -96,6 +109,7 @@ fn apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
 }
 
 fn incident(
+    language: Language,
     problems: &[&Problem],
     clusters: &BTreeMap<&str, usize>,
     now: UtcTime,
@@ -104,73 +118,60 @@ fn incident(
     let hosts = problems.iter();
     let hosts = hosts.filter_map(|one| Some((one.host.as_deref()?, one.cluster.as_deref())));
     let hosts: BTreeMap<&str, Option<&str>> = hosts.collect();
-    let fact = fact(problems, &who(&hosts, clusters), hosts.len() > 1, now)?;
-    let evidence = evidence(problems);
+    let fact = fact(
+        language,
+        problems,
+        &who(language, &hosts, clusters),
+        hosts.len(),
+        now,
+    )?;
+    let evidence = evidence(language, problems);
     Some(Incident {
         kind,
         words: match evidence.is_empty() {
             true => fact,
-            false => format!("{fact}: {evidence}"),
+            false => tr!(language, "text-with-detail", text = fact, detail = evidence),
         },
         hosts: hosts.into_keys().map(str::to_owned).collect(),
     })
 }
 
 /// What is wrong with whom, and since when.
-fn fact(problems: &[&Problem], who: &str, are_many: bool, now: UtcTime) -> Option<String> {
-    let (has, its) = match are_many {
-        true => ("have", "their"),
-        false => ("has", "its"),
-    };
+fn fact(
+    language: Language,
+    problems: &[&Problem],
+    who: &str,
+    count: usize,
+    now: UtcTime,
+) -> Option<String> {
     let since = problems.iter().filter_map(|problem| problem.since);
     let ages = [since.clone().min(), since.max()];
     let ages = ages.map(|since| since.map(|since| age(now.seconds_since(since))));
     let lasts = match ages {
-        [Some(first), Some(last)] if first == last => format!(" for {first}"),
-        [Some(first), Some(_)] => format!(" for up to {first}"),
+        [Some(first), Some(last)] if first == last => tr!(language, "duration-exact", age = first),
+        [Some(first), Some(_)] => tr!(language, "duration-up-to", age = first),
         _ => String::new(),
     };
     let subjects = problems.iter().filter_map(|one| one.subject.clone());
     let subjects: BTreeSet<String> = subjects.collect();
-    let subject = some_of(subjects.into_iter().map(|subject| (subject, 1)), 1);
-    Some(match problems.first()?.kind {
-        ProblemKind::CollectorSilent => {
-            format!("collector {subject} has given no sign of life{lasts}")
-        }
-        ProblemKind::CollectorGone => {
-            format!("collector {subject} has given no sign of life{lasts}; others hear its hosts")
-        }
-        ProblemKind::CollectorDeaf => format!("collector {subject} has heard nobody{lasts}"),
-        ProblemKind::GatewayDead => format!("gateway {subject} has been lost{lasts}"),
-        ProblemKind::InstanceTwice => format!(
-            "{who} {has} an instance that another host has too{lasts}, so that two may write to its disks"
-        ),
-        ProblemKind::StorageLost => {
-            format!("{who} {has} been without {its} storage{lasts}")
-        }
-        ProblemKind::HostDead => format!("{who} {has} been dead or cut off{lasts}"),
-        ProblemKind::HostSilent => format!("{who} {has} been silent{lasts}"),
-        ProblemKind::IdentityConflict => {
-            format!("two agents use the name of {who}, so that nothing it says is believed")
-        }
-        ProblemKind::StorageUnknown => {
-            format!("nothing has been known of the storage of {who}{lasts}")
-        }
-        ProblemKind::GatewayLost => {
-            format!("{who} {has} had no answer from gateway {subject}{lasts}")
-        }
-        ProblemKind::HypervisorSilent => format!("libvirt of {who} has not answered{lasts}"),
-        ProblemKind::InstanceTrouble => {
-            format!("{who} {has} had instances in trouble{lasts} ({subject})")
-        }
-        ProblemKind::NetworkLost => format!("{who} {has} not answered on network {subject}{lasts}"),
-        ProblemKind::ProbeFailed => format!("{who} {has} been unable to look at {subject}{lasts}"),
-        ProblemKind::PublisherQuiet => format!("nothing of {who} has come by {subject}{lasts}"),
-    })
+    let subject = language.some_of(subjects.into_iter().map(|subject| (subject, 1)), 1);
+    let key = format!("problem-{}", code_name(problems.first()?.kind));
+    Some(tr!(
+        language,
+        &key,
+        hosts = who,
+        count = count,
+        subject = subject,
+        duration = lasts
+    ))
 }
 
 /// `all 12 hosts of cluster rack-a, node-7 and 3 more`.
-fn who(hosts: &BTreeMap<&str, Option<&str>>, clusters: &BTreeMap<&str, usize>) -> String {
+fn who(
+    language: Language,
+    hosts: &BTreeMap<&str, Option<&str>>,
+    clusters: &BTreeMap<&str, usize>,
+) -> String {
     let mut hit = tally(hosts.values().flatten().copied());
     hit.retain(|cluster, count| *count > 1 && clusters.get(cluster) == Some(count));
     let is_other =
@@ -178,13 +179,16 @@ fn who(hosts: &BTreeMap<&str, Option<&str>>, clusters: &BTreeMap<&str, usize>) -
     let others = hosts.iter().filter(|(_, cluster)| is_other(cluster));
     let others = others.map(|(host, _)| ((*host).to_owned(), 1));
     let whole = |(cluster, count): (&&str, &usize)| {
-        (format!("all {count} hosts of cluster {cluster}"), *count)
+        (
+            tr!(language, "list-cluster", count = *count, cluster = *cluster),
+            *count,
+        )
     };
-    some_of(hit.iter().map(whole).chain(others), NAMED_MAX)
+    language.some_of(hit.iter().map(whole).chain(others), NAMED_MAX)
 }
 
 /// What shows it; where hosts differ, of how many each is so.
-fn evidence(problems: &[&Problem]) -> String {
+fn evidence(language: Language, problems: &[&Problem]) -> String {
     let told = tally(problems.iter().filter_map(|one| one.evidence.as_deref()));
     let mut told: Vec<(&str, usize)> = told.into_iter().collect();
     if let [(evidence, count)] = told[..]
@@ -193,12 +197,43 @@ fn evidence(problems: &[&Problem]) -> String {
         return evidence.to_owned();
     }
     told.sort_by_key(|(_, count)| Reverse(*count));
-    let more = if told.len() > EVIDENCE_MAX {
-        " and more"
-    } else {
-        ""
-    };
+    let has_more = told.len() > EVIDENCE_MAX;
     let told = told.iter().take(EVIDENCE_MAX);
     let told = told.map(|(evidence, count)| format!("{evidence} ({count})"));
-    Vec::from_iter(told).join(", ") + more
+    match has_more {
+        true => tr!(language, "list-truncated", items = language.list(told)),
+        false => language.list(told),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_of_problem_has_a_sentence_in_both_languages() {
+        let now = UtcTime::from_unix_micros(0);
+        for kind in ProblemKind::ALL {
+            let problems = ["n7", "n8"].map(|host| Problem {
+                kind: *kind,
+                urgent: true,
+                host: Some(host.to_owned()),
+                cluster: None,
+                subject: Some("10.0.0.1".to_owned()),
+                since: Some(now.before(42.0)),
+                words: String::new(),
+                evidence: None,
+            });
+            let problems = problems.each_ref();
+            for group in [&problems[..1], &problems] {
+                for language in Language::ALL {
+                    let text = incident(language, group, &BTreeMap::new(), now)
+                        .unwrap()
+                        .words;
+                    assert!(text.contains("n7") || text.contains("10.0.0.1"), "{text}");
+                    assert_eq!(text.is_ascii(), language == Language::English, "{text}");
+                }
+            }
+        }
+    }
 }

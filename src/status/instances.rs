@@ -1,4 +1,6 @@
-//! Pure. Which instances a host has, as the view of the present says, and which of them two hosts have.
+//! Lists each host's instances and detects instances that are active on two hosts.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 

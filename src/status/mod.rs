@@ -1,20 +1,22 @@
-//! Pure. What a person sees of the fleet: rows of the database's current state become one
-//! [`FleetView`], which is printed as JSON or as a table.
+//! Builds the fleet status, problems and events shown by the CLI, the dashboard and the API.
 //!
-//! Whether a reading says anything about now is decided by the database's view `ha_present`. Where it doesn't,
-//! the verdict is `unknown` with the reason in words, and never `lost`.
+//! Current-state rows become one [`FleetView`]. The SQL view `ha_present` decides whether a reading is still valid. If
+//! it is not, the verdict is `unknown` with a reason, never `lost`.
+//!
+//! Pure: no I/O and no clock.
 
 mod ageing;
 mod collectors;
 mod event;
 mod events;
+mod external;
 mod fleet;
 mod host;
+pub(crate) mod i18n;
 pub(crate) mod identity;
 mod incidents;
 mod instances;
-pub(crate) mod nova;
-mod outside;
+mod nova;
 pub(crate) mod printer;
 mod problem;
 mod problems;
@@ -33,6 +35,11 @@ pub use incidents::{Incident, incidents};
 pub use printer::TableOptions;
 pub use table::{render_problems, render_table};
 pub use view::*;
+
+pub(crate) use events::{events_in, time_range};
+pub(crate) use incidents::incidents_in;
+pub(crate) use problems::problems as problems_in;
+pub(crate) use rows::gateway_status;
 
 pub use crate::model::{Place, UnknownReason};
 

@@ -1,13 +1,22 @@
-//! Pure. What Nova told, in words. What befell several instances together is one event, and so is what Nova tells in both of its formats.
+//! Converts Nova notifications into events.
+//!
+//! Simultaneous operations on several instances are merged, as are versioned and legacy copies of a notification.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
 use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
-use super::text::{printable, some_of};
+use super::i18n::{Language, tr};
+use super::text::printable;
 use crate::model::{NovaEvent, NovaNotification};
 
 /// The events behind notifications; those of one host if one is named.
-pub(crate) fn events(notifications: &[NovaNotification], host: Option<&str>) -> Vec<Event> {
+pub(super) fn events(
+    language: Language,
+    notifications: &[NovaNotification],
+    host: Option<&str>,
+) -> Vec<Event> {
     let about = |one: &&NovaNotification| {
         let hosts = [&one.host, &one.destination];
         host.is_none() || hosts.iter().any(|name| name.as_deref() == host)
@@ -17,7 +26,9 @@ pub(crate) fn events(notifications: &[NovaNotification], host: Option<&str>) -> 
     let together = alike.chunk_by(|a, b| {
         what(a) == what(b) && b.sent_at.seconds_since(a.sent_at) < TOGETHER_SECONDS
     });
-    together.filter_map(event).collect()
+    together
+        .filter_map(|alike| event(language, alike))
+        .collect()
 }
 
 /// What is the same of notifications that are one event.
@@ -26,7 +37,7 @@ fn what(one: &NovaNotification) -> (NovaEvent, [Option<&str>; 3]) {
     (one.event, texts.map(Option::as_deref))
 }
 
-fn event(alike: &[&NovaNotification]) -> Option<Event> {
+fn event(language: Language, alike: &[&NovaNotification]) -> Option<Event> {
     let first = alike.first()?;
     // One without a name is known by its id.
     let names = alike.iter().filter_map(|one| {
@@ -37,38 +48,35 @@ fn event(alike: &[&NovaNotification]) -> Option<Event> {
         ))
     });
     let names: BTreeMap<&str, (String, usize)> = names.collect();
-    let (noun, was) = match names.len() {
-        0 | 1 => ("instance", "was"),
-        _ => ("instances", "were"),
-    };
-    let who = format!("{noun} {}", some_of(names.into_values(), NAMED_MAX));
+    let count = names.len().max(1);
+    let names = language.some_of(names.into_values(), NAMED_MAX);
     let name = |host: &Option<String>| {
         host.as_deref()
-            .map_or("an unknown host".to_owned(), printable)
+            .map_or_else(|| language.text("nova-unknown-host"), printable)
     };
-    let (host, destination) = (name(&first.host), name(&first.destination));
-    let words = match first.event {
-        NovaEvent::Created => format!("{who} {was} created on {host}"),
-        NovaEvent::LiveMigrated => {
-            format!("{who} {was} live-migrated from {host} to {destination}")
-        }
-        NovaEvent::Migrated => format!("{who} {was} migrated from {host} to {destination}"),
-        NovaEvent::Evacuated => format!("{who} {was} evacuated from {host} to {destination}"),
-        NovaEvent::Deleted => format!("{who} {was} deleted on {host}"),
-        NovaEvent::CreateFailed | NovaEvent::CreateRefused => format!("{who} could not be created"),
-        NovaEvent::LiveMigrationFailed | NovaEvent::MigrateRefused => {
-            format!("{who} could not be migrated")
-        }
-        NovaEvent::RebuildFailed | NovaEvent::RebuildRefused => {
-            format!("{who} could not be evacuated or rebuilt")
-        }
-        NovaEvent::Disabled => match &first.reason {
-            Some(reason) => format!("{host} was disabled: {}", printable(reason)),
-            None => format!("{host} was disabled"),
-        },
-        NovaEvent::Enabled => format!("{host} was enabled"),
-        NovaEvent::ForcedDown => format!("{host} was forced down"),
+    let key = match first.event {
+        NovaEvent::Created => "nova-created",
+        NovaEvent::LiveMigrated => "nova-live-migrated",
+        NovaEvent::Migrated => "nova-migrated",
+        NovaEvent::Evacuated => "nova-evacuated",
+        NovaEvent::Deleted => "nova-deleted",
+        NovaEvent::CreateFailed | NovaEvent::CreateRefused => "nova-create-failed",
+        NovaEvent::LiveMigrationFailed | NovaEvent::MigrateRefused => "nova-migrate-failed",
+        NovaEvent::RebuildFailed | NovaEvent::RebuildRefused => "nova-rebuild-failed",
+        NovaEvent::Disabled if first.reason.is_some() => "nova-disabled-because",
+        NovaEvent::Disabled => "nova-disabled",
+        NovaEvent::Enabled => "nova-enabled",
+        NovaEvent::ForcedDown => "nova-forced-down",
     };
+    let words = tr!(
+        language,
+        key,
+        instances = tr!(language, "nova-instances", count = count, names = names),
+        count = count,
+        host = name(&first.host),
+        destination = name(&first.destination),
+        reason = printable(first.reason.as_deref().unwrap_or_default())
+    );
     let hosts = [&first.host, &first.destination];
     Some(Event {
         at: first.sent_at,
@@ -110,7 +118,7 @@ mod tests {
             evacuated(3, "4", "other", "c"),
         ];
         let words = |host| -> Vec<String> {
-            let events = events(&told, host).into_iter();
+            let events = events(Language::English, &told, host).into_iter();
             events.map(|event| event.words).collect()
         };
         assert_eq!(
@@ -123,5 +131,15 @@ mod tests {
         );
         assert_eq!(words(Some("c")).len(), 1);
         assert_eq!(words(Some("d")), [""; 0]);
+        for event in NovaEvent::ALL {
+            let notification = [NovaNotification {
+                event,
+                ..told[1].clone()
+            }];
+            for language in Language::ALL {
+                let text = events(language, &notification, None).remove(0).words;
+                assert_eq!(text.is_ascii(), language == Language::English, "{text}");
+            }
+        }
     }
 }

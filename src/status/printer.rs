@@ -1,5 +1,6 @@
-//! Pure. Prints lines for a terminal: as wide as it is, and coloured where that is wanted. Every table for people
-//! goes through here.
+//! Wraps and colours terminal output for all CLI tables.
+//!
+//! Pure: no I/O and no clock.
 
 use super::text::{columns, wrap};
 

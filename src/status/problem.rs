@@ -1,4 +1,6 @@
-//! Pure. One thing that is wrong.
+//! Defines the kinds of problem, their urgency and the advice for each.
+//!
+//! Pure: no I/O and no clock.
 
 use serde::Serialize;
 
@@ -7,7 +9,7 @@ use crate::model::UtcTime;
 /// Writes the closed list: variant, and what to do about it.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident => $advice:literal,)+) => {
-        /// What can be wrong, the most urgent first. The names in JSON are a contract.
+        /// The kind of a problem, most urgent first. The JSON names are stable.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
         #[serde(rename_all = "snake_case")]
@@ -26,62 +28,61 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// A collector gives no sign of life, so that nothing is known of its hosts.
+    /// A collector's heartbeat has stopped, so the state of its hosts is unknown.
     CollectorSilent =>
-        "look at that collector and its machine, and at none of the hosts: does it run, what does \
-         its `/readyz` say?",
-    /// A collector hears nobody, or has only begun to listen, so that nothing is known of its hosts.
+        "check the collector, not the compute nodes: verify that the service is running and query its \
+         `/readyz`",
+    /// A collector receives no readings or has only just started, so the state of its hosts is unknown.
     CollectorDeaf =>
-        "look at that collector and its machine, and at none of the hosts: does it run, what does \
-         its `/readyz` say?",
-    /// A gateway answers none of the hosts that ask it, and these are two or more.
+        "check the collector, not the compute nodes: verify that the service is running and query its \
+         `/readyz`",
+    /// A gateway is down for all hosts that probe it (at least two).
     GatewayDead =>
-        "look at the gateway and the network of the storage, and at none of the hosts",
-    /// An instance is on two hosts, and isn't migrating.
+        "check the gateway and the storage network, not the compute nodes",
+    /// An instance is active on two hosts and is not migrating.
     InstanceTwice =>
-        "find out at once which host should have it, and stop it on the other",
-    /// A host doesn't reach its storage.
+        "check immediately which host Nova assigns the instance to, and stop it on the other",
+    /// A host cannot reach its storage.
     StorageLost =>
-        "begin with what the hosts share, such as a switch; then do what the status of the gateway \
-         asks for (docs/troubleshooting.md)",
-    /// Nothing comes from a host, and it answers nobody who looks at it from outside.
+        "check shared equipment such as switches first, then follow the advice for the gateway status \
+         (docs/guide/troubleshooting.md)",
+    /// A host neither reports nor replies to external probes.
     HostDead =>
-        "look at its power and its console; `compute-ha forget HOST` removes one that is no more",
-    /// Nothing comes from a host.
+        "check the host's power and console; remove a decommissioned host with `compute-ha forget HOST`",
+    /// A host has stopped reporting.
     HostSilent =>
-        "run `ceilometer-polling-ha --check` there, and `compute-ha doctor` on its collector, which may refuse \
-         what it says; `compute-ha forget HOST` removes one that is no more",
-    /// Two agents use one name.
+        "run `ceilometer-polling-ha --check` on the host, and `compute-ha doctor` on its collector, which \
+         may be rejecting its messages; remove a decommissioned host with `compute-ha forget HOST`",
+    /// Two agents use the same host name.
     IdentityConflict =>
-        "stop one of the two, or give it a name of its own, `[DEFAULT] host`; then restart the \
-         other",
-    /// A host lives, and nobody knows whether it reaches its storage.
+        "stop one agent or give it a unique `[DEFAULT] host`, then restart the other",
+    /// A host is up, but its storage state is unknown.
     StorageUnknown =>
-        "run `ceilometer-polling-ha --check` there",
-    /// A host gets no answer from a gateway that answers others, or that nobody else asks.
+        "run `ceilometer-polling-ha --check` on the host",
+    /// A host cannot reach a gateway that other hosts reach or do not probe.
     GatewayLost =>
-        "begin with what the hosts share, such as a switch; then do what the status of the gateway \
-         asks for (docs/troubleshooting.md)",
-    /// libvirt hangs or is dead.
+        "check shared equipment such as switches first, then follow the advice for the gateway status \
+         (docs/guide/troubleshooting.md)",
+    /// libvirt is not responding.
     HypervisorSilent =>
-        "`systemctl status libvirtd` there; its instances run on unseen",
-    /// Something happened to instances.
+        "run `systemctl status libvirtd` on the host; its instances keep running but are not monitored",
+    /// Instances have crashed or were paused by a fault.
     InstanceTrouble =>
-        "`compute-ha status` names them: look at their volumes and consoles",
-    /// A host that lives doesn't answer on a network, as seen from outside.
+        "list the instances with `compute-ha status`, then check their volumes and consoles",
+    /// A running host does not reply to external probes on one network.
     NetworkLost =>
-        "look at the link, switch port and address of the host there",
-    /// Something can't be looked at, for a reason on the own side of who looks.
+        "check the host's link, switch port and address on that network",
+    /// A pollster failed because of a local error.
     ProbeFailed =>
-        "run `ceilometer-polling-ha --check` there",
-    /// A publisher brings nothing new, while another one does.
+        "run `ceilometer-polling-ha --check` on the host",
+    /// One of a host's publishers delivers no readings while another does.
     PublisherQuiet =>
-        "look for a firewall or a dead network; `compute-ha forget HOST` removes what was taken \
-         out of the pipeline",
-    /// A collector gives no sign of life, and others hear its hosts.
+        "check for a firewall rule or network outage; if the publisher was removed from the pipeline, \
+         clear it with `compute-ha forget HOST`",
+    /// A collector's heartbeat has stopped, but other collectors cover its hosts.
     CollectorGone =>
-        "start it again: until then one more that fails leaves the fleet unseen. One that was \
-         taken away for good is forgotten after a day",
+        "restart the collector to restore redundancy; a decommissioned collector is removed automatically \
+         after a day",
 }
 
 impl ProblemKind {
@@ -91,26 +92,26 @@ impl ProblemKind {
     }
 }
 
-/// One thing that is wrong with one host, or with what several have in common.
+/// A current problem with a host or a shared component.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct Problem {
-    /// What is wrong.
+    /// The kind of problem.
     pub kind: ProblemKind,
-    /// Whether somebody should be woken.
+    /// Whether it warrants paging an operator.
     pub urgent: bool,
-    /// The host, or who looks at hosts; null for what several have in common.
+    /// The affected host or observer; null for a shared component.
     pub host: Option<String>,
     /// The cluster of the host.
     pub cluster: Option<String>,
-    /// Which collector, gateway, network, pollster or publisher.
+    /// The affected collector, gateway, network, pollster or publisher.
     pub subject: Option<String>,
-    /// Since when, by the database's clock, ISO 8601 in UTC without a zone; null if nobody knows.
+    /// Start time by the database clock (ISO 8601, UTC, no zone suffix); null if unknown.
     #[serde(serialize_with = "crate::model::as_text")]
     #[cfg_attr(feature = "decider", schema(value_type = Option<String>))]
     pub since: Option<UtcTime>,
-    /// All of it in a sentence.
+    /// Human-readable description. The wording may change.
     pub words: String,
-    /// What shows it, or why it is so.
+    /// Human-readable evidence or cause.
     pub evidence: Option<String>,
 }

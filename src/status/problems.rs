@@ -1,11 +1,14 @@
-//! Pure. What is wrong with the fleet, and since when: one list. `compute-ha status` begins with it and puts hosts in
-//! its order; the doctor tells it, and the collector's metrics count by it.
+//! Derives the list of current problems from a fleet view.
+//!
+//! `compute-ha status`, the doctor, the dashboard and the collector's metrics all use this list.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::i18n::{Language, code_name, tr};
 use super::incidents::{sentence, tally};
 use super::problem::{Problem, ProblemKind};
-use super::text::{counted, some_of};
 use super::view::{
     CollectorView, FailureView, FleetView, GatewayView, HostView, HypervisorView, ObserverView,
     OutsideView, PathView, Trouble, Verdict,
@@ -17,6 +20,7 @@ const COLLECTOR_GONE_SECONDS: f64 = 15.0;
 
 /// What is wrong, and whom the next problem is about.
 struct Problems<'a> {
+    language: Language,
     now: UtcTime,
     /// The host, or who looks at hosts; None for what several have in common.
     host: Option<&'a str>,
@@ -27,8 +31,9 @@ struct Problems<'a> {
 }
 
 /// Everything that is wrong, the most urgent first, and of each kind the newest.
-pub(super) fn problems(fleet: &FleetView) -> Vec<Problem> {
+pub(crate) fn problems(language: Language, fleet: &FleetView) -> Vec<Problem> {
     let mut problems = Problems {
+        language,
         now: fleet.now,
         host: None,
         cluster: None,
@@ -51,7 +56,7 @@ pub(super) fn problems(fleet: &FleetView) -> Vec<Problem> {
     }
     let mut problems = problems.all;
     for problem in &mut problems {
-        problem.words = sentence(problem, fleet.now);
+        problem.words = sentence(language, problem, fleet.now);
     }
     problems.sort_by(|a, b| {
         let newest = b.since.cmp(&a.since);
@@ -88,8 +93,11 @@ impl Problems<'_> {
 
     fn of_collector(&mut self, collector: &CollectorView) {
         let (name, age) = (&collector.collector, collector.age_seconds);
-        let hosts = counted(collector.unknown_hosts, "host");
-        let unknown = format!("nothing is known of {hosts}");
+        let unknown = tr!(
+            self.language,
+            "evidence-unknown-hosts",
+            count = collector.unknown_hosts
+        );
         let (kind, held, evidence) = match collector.trouble {
             Some(UnknownReason::CollectorSilent) => {
                 (ProblemKind::CollectorSilent, Some(age), unknown)
@@ -115,10 +123,17 @@ impl Problems<'_> {
         for (address, views) in &asked {
             // Nobody has had an answer since the last of them had one.
             let held = views.iter().map(|gateway| gateway.held_seconds);
-            let statuses = views.iter().map(|gateway| gateway.status_name());
+            let statuses = views
+                .iter()
+                .map(|gateway| gateway.status_words(self.language));
             let statuses: BTreeSet<String> = statuses.collect();
-            let statuses = Vec::from_iter(statuses).join(" or ");
-            let evidence = format!("{statuses} to all {} hosts that ask it", views.len());
+            let statuses = Vec::from_iter(statuses).join(&self.language.text("list-or"));
+            let evidence = tr!(
+                self.language,
+                "evidence-dead-gateway",
+                statuses = statuses,
+                count = views.len()
+            );
             let held = held.reduce(f64::min);
             self.add(ProblemKind::GatewayDead, address, held, evidence);
         }
@@ -133,7 +148,7 @@ impl Problems<'_> {
         if host.storage.verdict != Verdict::Lost {
             let lost = host.gateways.iter().filter(|gateway| gateway.is_lost());
             for gateway in lost.filter(|gateway| !dead.contains(gateway.address.as_str())) {
-                let (held, status) = (gateway.held_seconds, gateway.status_words());
+                let (held, status) = (gateway.held_seconds, gateway.status_words(self.language));
                 self.add(ProblemKind::GatewayLost, &gateway.address, held, status);
             }
         }
@@ -159,7 +174,7 @@ impl Problems<'_> {
         match storage.reason {
             _ if host.conflict.is_some() => self.add(ProblemKind::IdentityConflict, "", held, ""),
             None if storage.verdict == Verdict::Lost => {
-                let evidence = lost_gateways(&host.gateways);
+                let evidence = lost_gateways(self.language, &host.gateways);
                 self.add(ProblemKind::StorageLost, "", held, evidence);
             }
             // Nobody said that an agent should run there: a router may serve as a witness.
@@ -168,7 +183,7 @@ impl Problems<'_> {
             Some(reason) if reason.is_of_collector() && self.is_collector_blamed => {}
             Some(_) if host.is_silent() => self.silent(&host.outside, held),
             Some(reason) => {
-                let evidence = why_unknown(host, reason);
+                let evidence = unknown_evidence(self.language, host, reason);
                 self.add(ProblemKind::StorageUnknown, "", held, evidence);
             }
         }
@@ -185,11 +200,11 @@ impl Problems<'_> {
             ("", "") => (ProblemKind::HostSilent, String::new()),
             ("", nobody) => (
                 ProblemKind::HostDead,
-                format!("no answer to {nobody} either"),
+                tr!(self.language, "evidence-no-ping", observers = nobody),
             ),
             (some, _) => (
                 ProblemKind::HostSilent,
-                format!("the machine answers {some}"),
+                tr!(self.language, "evidence-ping", observers = some),
             ),
         };
         self.add(kind, "", held_seconds, evidence);
@@ -203,17 +218,22 @@ impl Problems<'_> {
             let names = instances
                 .iter()
                 .map(|one| one.name.as_ref().unwrap_or(&one.uuid));
-            let evidence = some_of(names.map(|name| (name.clone(), 1)), 1);
+            let evidence = self
+                .language
+                .some_of(names.map(|name| (name.clone(), 1)), 1);
             let held = instances.iter().map(|instance| instance.held_seconds);
             let held = held.reduce(f64::max);
             let (kind, subject) = match instances.first().and_then(|one| one.trouble) {
-                Some(Trouble::TwoHosts) => (ProblemKind::InstanceTwice, ""),
+                Some(Trouble::TwoHosts) => (ProblemKind::InstanceTwice, String::new()),
                 trouble => (
                     ProblemKind::InstanceTrouble,
-                    trouble.map_or("", Trouble::words),
+                    trouble.map_or_else(String::new, |fault| {
+                        self.language
+                            .code("fault", &code_name(fault), fault.words())
+                    }),
                 ),
             };
-            self.add(kind, subject, held, evidence);
+            self.add(kind, &subject, held, evidence);
         }
     }
 
@@ -228,7 +248,11 @@ impl Problems<'_> {
             }
         }
         for (network, (held, observers)) in lost {
-            let evidence = format!("seen by {}", observers.join(", "));
+            let evidence = tr!(
+                self.language,
+                "evidence-observers",
+                observers = observers.join(", ")
+            );
             self.add(ProblemKind::NetworkLost, network, held, evidence);
         }
     }
@@ -236,7 +260,12 @@ impl Problems<'_> {
     fn failed_probes<'f>(&mut self, failures: impl Iterator<Item = &'f FailureView>) {
         for failure in failures {
             let (pollster, held) = (&failure.pollster, failure.held_seconds);
-            self.add(ProblemKind::ProbeFailed, pollster, held, failure.words());
+            self.add(
+                ProblemKind::ProbeFailed,
+                pollster,
+                held,
+                failure.words(self.language),
+            );
         }
     }
 
@@ -269,43 +298,54 @@ impl Problems<'_> {
         }
         self.failed_probes(observer.failures.iter());
         if observer.stale && beats {
-            let evidence = "no new reading of them comes";
-            self.add(ProblemKind::ProbeFailed, "other hosts", age, evidence);
+            let evidence = self.language.text("evidence-stale");
+            let subject = self.language.text("evidence-other-hosts");
+            self.add(ProblemKind::ProbeFailed, &subject, age, evidence);
         }
     }
 }
 
-/// `2 of 2 gateways silent`, or of each status how many.
-fn lost_gateways(gateways: &[GatewayView]) -> String {
-    let asked = gateways.iter().filter(|gateway| gateway.is_judged());
-    let lost = asked.clone().filter(|gateway| !gateway.answers);
-    let lost = tally(lost.map(|gateway| match gateway.status_name() {
-        name if name.contains(' ') => format!("({})", gateway.status_words()),
-        name => name,
-    }));
-    let mut of = format!(" of {} gateways", asked.count());
-    let words = lost.into_iter();
-    let words = words.map(|(status, count)| format!("{count}{} {status}", std::mem::take(&mut of)));
-    Vec::from_iter(words).join(", ")
+/// How many gateways are down and why, with a count per status if they differ. Empty if none is known to be down.
+fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
+    let total = gateways
+        .iter()
+        .filter(|gateway| gateway.is_judged())
+        .count();
+    let lost = gateways.iter().filter(|gateway| gateway.is_lost());
+    let statuses = tally(lost.map(|gateway| gateway.status_words(language)));
+    let count: usize = statuses.values().sum();
+    if count == 0 {
+        return String::new();
+    }
+    let statuses = statuses
+        .into_iter()
+        .map(|(status, share)| match share == count {
+            true => status,
+            false => format!("{share} {status}"),
+        });
+    tr!(
+        language,
+        "evidence-lost-gateways",
+        count = count,
+        total = total,
+        statuses = language.list(statuses)
+    )
 }
 
-/// Without numbers that differ from host to host.
-fn why_unknown(host: &HostView, reason: UnknownReason) -> String {
-    let words = match reason {
-        UnknownReason::ProbeFailed => {
-            let name = &meters::STORAGE_CONNECTIVITY.name;
-            let mut failures = host.failures.iter();
-            let failure = failures.find(|failure| failure.pollster == *name);
-            return failure.map_or_else(|| "the probe failed".to_owned(), FailureView::words);
-        }
-        UnknownReason::NoReading => "no reading of it has ever come",
-        UnknownReason::EarlierLife => "no reading of it has come since the agent's restart",
-        UnknownReason::ClockOff => "its clock is too far from the collector's",
-        UnknownReason::ClockWentBack => "the database's clock went back",
-        UnknownReason::StrangeValue => "what is read is neither 0 nor 1",
-        _ => "no new reading of it comes",
-    };
-    words.to_owned()
+/// Why the storage state is unknown, without per-host figures, so that hosts can be grouped by it.
+fn unknown_evidence(language: Language, host: &HostView, reason: UnknownReason) -> String {
+    language.text(match reason {
+        UnknownReason::ProbeFailed => match host.storage_failure() {
+            Some(failure) => return failure.words(language),
+            None => "evidence-probe-failed",
+        },
+        UnknownReason::NoReading => "unknown-no-reading",
+        UnknownReason::EarlierLife => "unknown-earlier-epoch",
+        UnknownReason::ClockOff => "unknown-clock-off",
+        UnknownReason::ClockWentBack => "evidence-clock-went-back",
+        UnknownReason::StrangeValue => "evidence-strange-value",
+        _ => "evidence-stale",
+    })
 }
 
 closed_list! {
@@ -367,10 +407,11 @@ impl HostView {
 
 impl FailureView {
     /// The reason and the detail, for people.
-    pub(super) fn words(&self) -> String {
+    pub(super) fn words(&self, language: Language) -> String {
+        let reason = language.reported("failure", &self.reason);
         match &self.detail {
-            Some(detail) => format!("{} ({detail})", self.reason.words),
-            None => self.reason.words.clone(),
+            Some(detail) => format!("{reason} ({detail})"),
+            None => reason,
         }
     }
 }
@@ -386,19 +427,12 @@ impl GatewayView {
         self.is_judged() && !self.answers
     }
 
-    /// Its status in a word or some, such as `silent` or `local path lost`.
-    fn status_name(&self) -> String {
-        let name = self.status.as_ref().and_then(|status| status.name.as_ref());
-        name.map_or_else(
-            || self.status_words().to_owned(),
-            |name| name.replace('_', " "),
-        )
-    }
-
-    /// The same for people.
-    pub(super) fn status_words(&self) -> &str {
-        let status = self.status.as_ref();
-        status.map_or("no status has arrived", |status| status.words.as_str())
+    /// Describes its status.
+    pub(crate) fn status_words(&self, language: Language) -> String {
+        match &self.status {
+            Some(status) => language.reported("gateway", status),
+            None => language.text("evidence-no-status"),
+        }
     }
 }
 
@@ -421,6 +455,7 @@ mod tests {
                 trouble: None,
             };
             let mut problems = Problems {
+                language: Language::English,
                 now,
                 host: None,
                 cluster: None,

@@ -1,5 +1,6 @@
-//! Pure. The quarantine for people. All that is in there was refused, so nothing of it may reach a terminal that
-//! obeys it.
+//! Formats quarantined messages for a terminal, replacing control characters in their untrusted content.
+//!
+//! Pure: no I/O and no clock.
 
 use super::printer::{Printer, TableOptions};
 use super::text::{age, harmless, json, printable};
@@ -13,7 +14,7 @@ pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
         false => "    ID      AGE  REASON                  FROM",
     });
     for row in rows {
-        let who = row.observer.as_deref().unwrap_or("an old sender");
+        let who = row.observer.as_deref().unwrap_or("legacy sender");
         let [who, meter, resource] = [who, &row.meter, &row.resource_id].map(printable);
         let (id, age, reason) = (row.id, age(row.age_seconds), printable(&row.reason));
         let prefix = format!("{id:>6}  {age:>7}  {reason:<22}  ");
@@ -30,7 +31,7 @@ pub fn message_text(message: &QuarantinedMessage) -> String {
     for (name, value) in [
         ("id", about.id.to_string()),
         (
-            "put here",
+            "quarantined",
             format!("{at} UTC, {} ago", age(about.age_seconds)),
         ),
         ("reason", about.reason.clone()),

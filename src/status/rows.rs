@@ -1,4 +1,6 @@
-//! Pure. The rows of one observer, and what is asked of a row.
+//! Indexes one agent's current-state rows by meter and resource.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +91,7 @@ pub(super) fn has_answered(status: &StateRow) -> bool {
     code_of(status.volume) == Some(GatewayStatus::Answered.code())
 }
 
-pub(super) fn gateway_status(volume: f64) -> CodeView {
+pub(crate) fn gateway_status(volume: f64) -> CodeView {
     let known = |code| GatewayStatus::from_code(code).map(|one| (one.as_str(), one.words()));
     CodeView::new(volume, known, None)
 }

@@ -1,7 +1,11 @@
-//! Pure. The fleet for a terminal: what is wrong, and then a table. It has one line a host, and below it, indented, its
-//! gateways, what can't be probed, its instances, how it is seen from outside, and the paths by which it is heard. Those
-//! who look from outside come after the hosts.
+//! Renders `compute-ha status`: the problems, then a table of hosts.
+//!
+//! Each host's line is followed by its gateways, pollster failures, instances, external probes and publishers. Nodes
+//! that run external probes are listed last.
+//!
+//! Pure: no I/O and no clock.
 
+use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
 use super::incidents::incidents;
 use super::printer::{Printer, TableOptions, Tone, tied};
@@ -14,7 +18,7 @@ use crate::model::UnknownReason;
 
 /// The columns from STORAGE to CLUSTER, with the gaps of two columns. The widest that they hold are `reachable`,
 /// `119 min` and `119 min ago`.
-const FIXED_COLUMNS: usize = "  STORAGE    FOR      LAST HEARD   ".len();
+const FIXED_COLUMNS: usize = "  STORAGE    FOR      LAST SEEN    ".len();
 
 /// The columns that CLUSTER has at least. A longer tag is cut where there is no more room, unlike a
 /// host's name, by which someone may switch a machine off.
@@ -33,12 +37,6 @@ const RTT_US_MAX: f64 = 99e6;
 /// How many instances of one host that something happened to are listed: a storage that is gone
 /// pauses all of them at once, and their host must leave room for others. JSON has them all.
 const INSTANCES_LISTED_MAX: usize = 10;
-
-/// What to say when there is nothing to show.
-pub(crate) const EMPTY: &str = "No host has reported yet. Check that ceilometer-polling-ha runs on the compute \
-    nodes, that a publisher in their pipeline_ha.yaml names this collector's address and port, that \
-    telemetry_secret is the same on both sides, and that [database] connection is the one that \
-    ceilometer-collector-ha writes to.";
 
 /// What is wrong, and the table below it; every line ends in a line feed and is at most `options.width` columns wide.
 pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
@@ -65,7 +63,8 @@ fn is_empty(view: &FleetView) -> bool {
 /// A sentence for each, and whose they are.
 fn print_problems(printer: &mut Printer, view: &FleetView) {
     if is_empty(view) {
-        return printer.hanging("", 0, EMPTY, None);
+        let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
+        return printer.hanging("", 0, &sentences.join(". "), None);
     }
     let incidents = incidents(view);
     for incident in &incidents {
@@ -105,7 +104,7 @@ impl<'p> Table<'p> {
 
     fn print(&mut self, view: &FleetView) {
         let host = pad_right("HOST", self.host_columns);
-        let heading = format!("{host}  STORAGE    FOR      LAST HEARD   CLUSTER");
+        let heading = format!("{host}  STORAGE    FOR      LAST SEEN    CLUSTER");
         self.printer.line(&heading);
         for host in &view.hosts {
             self.host(host);
@@ -134,7 +133,7 @@ impl<'p> Table<'p> {
             self.gateway(gateway);
         }
         if host.dead_hypervisor().is_some() {
-            let words = "libvirt hangs or is dead: its instances can't be looked at";
+            let words = "libvirt is not responding: instances cannot be polled";
             self.printer.paragraph("  ! ", words, Some(Tone::Bad));
         }
         self.failures(host.failures_to_tell());
@@ -145,7 +144,10 @@ impl<'p> Table<'p> {
         self.paths(&host.paths);
         // Only where it is better than what every sender of the fleet has.
         if host.quality.as_deref() == Some("host_key") {
-            self.printer.line("  proven by a key of its own");
+            self.printer.line("  authenticated with a per-host key");
+        }
+        if host.quality.as_deref() == Some("legacy") {
+            self.doubt("  ! ", &English.text("host-legacy-agent"));
         }
     }
 
@@ -156,7 +158,7 @@ impl<'p> Table<'p> {
         // What is said of a host stands there.
         if !observer.is_host {
             if let Some(conflict) = &observer.conflict {
-                let words = conflict_words(conflict);
+                let words = conflict_words(English, conflict);
                 self.printer.paragraph("  ! ", &words, Some(Tone::Bad));
             }
             self.clock(observer.clock_behind_seconds);
@@ -211,7 +213,7 @@ impl<'p> Table<'p> {
             false if gateway.is_lost() => Some(Tone::Bad),
             false => Some(Tone::Doubtful),
         };
-        let mut words = gateway.status_words().to_owned();
+        let mut words = gateway.status_words(English);
         if gateway.stale {
             words = format!("{}: {words}", ago_words(gateway.age_seconds));
         }
@@ -224,7 +226,7 @@ impl<'p> Table<'p> {
 
     fn failures<'a>(&mut self, failures: impl Iterator<Item = &'a FailureView>) {
         for failure in failures {
-            let words = format!("{}: {}", failure.pollster, failure.words());
+            let words = format!("{}: {}", failure.pollster, failure.words(English));
             self.doubt("  ! ", &words);
         }
     }
@@ -256,7 +258,7 @@ impl<'p> Table<'p> {
                 false => Tone::Doubtful,
             };
             self.printer
-                .paragraph("  outside ", &outside_words(view), Some(tone));
+                .paragraph("  probe from ", &outside_words(view), Some(tone));
         }
     }
 
@@ -264,12 +266,12 @@ impl<'p> Table<'p> {
     fn outside_calm(&mut self, outside: &[OutsideView]) {
         let calm = outside.iter().filter(|view| is_calm(view));
         let calm = calm.map(|view| format!("{} {}", view.observer, age(view.age_seconds)));
-        self.list("  outside answers ", calm, None);
+        self.list("  reachable from ", calm, None);
     }
 
     fn paths(&mut self, paths: &[PathView]) {
         let words = paths.iter().map(|path| {
-            let quiet = if path.fresh { "" } else { "quiet " };
+            let quiet = if path.fresh { "" } else { "stale " };
             format!("{} {quiet}{}", path.path, age(path.age_seconds))
         });
         let is_doubtful = paths.iter().any(|path| !path.fresh);
@@ -309,7 +311,7 @@ fn caption(view: &FleetView) -> String {
     let hosts = counted(view.hosts.len(), "host");
     let now = view.now.to_second_text();
     let well = match view.problems.is_empty() {
-        true => ": nothing is wrong",
+        true => ": no problems",
         false => "",
     };
     format!("{hosts} at {now} UTC{well}")
@@ -336,16 +338,16 @@ fn instances_words(instances: &InstancesView) -> (String, bool) {
     let stale = aside_if(instances.stale, instances.age_seconds);
     let mut doubt = String::new();
     match &instances.round {
-        None => doubt += "; no complete round has arrived",
+        None => doubt += "; no complete poll received",
         Some(round) if round.missing_readings > 0 => {
             doubt = format!(
-                "; {} of the last round's {} readings missing, {} not confirmed",
+                "; {} of the last poll's {} readings missing, {} not confirmed",
                 round.missing_readings,
                 round.instances,
                 instances.unconfirmed.len(),
             );
             if let Some(round) = &instances.complete_round {
-                doubt += &format!("; last complete round {} ago", age(round.age_seconds));
+                doubt += &format!("; last complete poll {} ago", age(round.age_seconds));
             }
         }
         Some(_) => {}
@@ -359,15 +361,15 @@ fn is_calm(view: &OutsideView) -> bool {
     view.answers == Some(true) && view.networks.iter().all(|network| network.answers)
 }
 
-/// `controller-1 0.6 s: no answer: management silent, storage silent`.
+/// `controller-1 0.6 s: unreachable: management silent, storage silent`.
 fn outside_words(view: &OutsideView) -> String {
     let when = match view.stale {
         true => aside_if(true, view.age_seconds),
         false => format!(" {}", age(view.age_seconds)),
     };
     let answers = match view.answers {
-        Some(false) => ": no answer",
-        Some(true) if view.networks.is_empty() => ": answers",
+        Some(false) => ": unreachable",
+        Some(true) if view.networks.is_empty() => ": reachable",
         _ => "",
     };
     let networks = view
@@ -382,9 +384,9 @@ fn outside_words(view: &OutsideView) -> String {
 fn network_words(view: &OutsideNetworkView, tell_stale: bool) -> String {
     let words = match &view.status {
         Some(status) => status.words.as_str(),
-        None if view.answers => "answers",
-        None if view.stale => "no status has arrived",
-        None => "does not answer",
+        None if view.answers => "reachable",
+        None if view.stale => "no status received",
+        None => "unreachable",
     };
     let stale = match tell_stale && view.stale {
         true => format!(" ({})", ago_words(view.age_seconds)),
@@ -393,11 +395,11 @@ fn network_words(view: &OutsideNetworkView, tell_stale: bool) -> String {
     format!("{}{stale} {words}", view.network)
 }
 
-/// `0.6 s, 300 hosts: 299 answering, 1 silent`.
+/// `0.6 s, 300 hosts: 299 reachable, 1 unreachable`.
 fn observer_words(observer: &ObserverView) -> String {
     let counts = [
-        (observer.hosts_answering, "answering"),
-        (observer.hosts_silent, "silent"),
+        (observer.hosts_answering, "reachable"),
+        (observer.hosts_silent, "unreachable"),
         (observer.hosts_unknown, "unknown"),
     ];
     let hosts = counts.iter().map(|(count, _)| count).sum();

@@ -1,4 +1,4 @@
-//! The view and the table hold whatever rows say. What they make of real ones is in tests/quick/status.rs.
+//! Property tests of the view and table on arbitrary rows. Realistic cases are in tests/quick/status.rs.
 
 use std::collections::BTreeSet;
 

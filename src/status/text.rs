@@ -1,4 +1,6 @@
-//! Pure. Text for a terminal: made harmless, measured in columns, wrapped, and ages and counts in words.
+//! Sanitises, measures and wraps terminal text, and formats ages and counts.
+//!
+//! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -6,6 +8,8 @@ use std::fmt;
 /// How many terminal columns a text takes. Escape sequences that colour it take none.
 pub(crate) use textwrap::core::display_width as columns;
 use textwrap::{WordSeparator, WordSplitter};
+
+use super::i18n::Language;
 
 /// The most characters of one text from the network that are shown. A host's name has at most 253;
 /// what is longer is cut, and an ellipsis says so.
@@ -76,15 +80,9 @@ pub(crate) fn counted<N: Copy + fmt::Display + PartialEq + From<u8>>(
     format!("{count} {noun}{plural}")
 }
 
-/// The first of these, and how many more there are; each counts for as many as it says.
+/// [`Language::some_of`] in English.
 pub(crate) fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize) -> String {
-    let (names, counts): (Vec<String>, Vec<usize>) = names.unzip();
-    let first = names.iter().take(shown).map(String::as_str);
-    let first = Vec::from_iter(first).join(", ");
-    match counts.iter().skip(shown).sum() {
-        0_usize => first,
-        more => format!("{first} and {more} more"),
-    }
+    Language::English.some_of(names, shown)
 }
 
 /// An age for people: `0.4 s`, `12 s`, `3 min`, `2 h`, `5 d`.

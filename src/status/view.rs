@@ -1,10 +1,9 @@
-//! Pure. The shape of what is shown: `compute-ha status --format json` is this, so names and units
-//! of the fields are a contract.
+//! Defines the JSON schema of `compute-ha status` and the API. Field names and units are a stable interface.
 //!
-//! Every text in here came from the network and has been through
-//! [`printable`](super::text::printable): it is short and holds nothing that moves a cursor.
-//! Ages are seconds since the reading was seen, as the view `ha_present` counts them; a negative age is a
-//! reading from the future, which only a database whose clock went back can hold.
+//! Strings from the network are truncated and sanitised by [`printable`](super::text::printable). Ages are in seconds,
+//! as computed by the SQL view `ha_present`; a negative age means that the database clock moved backwards.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
@@ -13,26 +12,23 @@ use serde::Serialize;
 use super::problem::Problem;
 use crate::model::{Place, UnknownReason, UtcTime};
 
-/// The whole fleet at one moment.
+/// A snapshot of all monitored hosts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct FleetView {
-    /// The moment by the database's clock, ISO 8601 in UTC without a zone.
+    /// Snapshot time by the database clock (ISO 8601, UTC, no zone suffix).
     #[serde(serialize_with = "crate::model::as_text")]
     #[cfg_attr(feature = "decider", schema(value_type = String))]
     pub now: UtcTime,
-    /// Everything that is wrong, the most urgent first, and of each kind the newest.
+    /// Current problems, most urgent first, then newest first.
     pub problems: Vec<Problem>,
-    /// Every host that ever reported about itself, or that somebody looks at from outside: those
-    /// with a problem first, in the order of the problems, then the rest by name.
+    /// All hosts that have reported or are probed externally, sorted by severity, then by name.
     pub hosts: Vec<HostView>,
-    /// Who looks at hosts from outside, in the same order. One that reports about itself too is also among the
-    /// hosts.
+    /// Nodes that run external probes, in the same order. One that also monitors itself appears in `hosts` too.
     pub observers: Vec<ObserverView>,
-    /// Every instance that was ever heard of, by UUID and host: where it is, and when that was last
-    /// certain. One that moved or migrates is there once for each host.
+    /// All known instances, sorted by UUID and host. A migrated instance has an entry for each host.
     pub instances: Vec<PlacedInstanceView>,
-    /// Who hears the hosts, by name.
+    /// Collectors, sorted by name.
     pub collectors: Vec<CollectorView>,
 }
 
@@ -40,25 +36,25 @@ pub struct FleetView {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct CollectorView {
-    /// Its name: that of its machine, and the port that it listens at.
+    /// The collector's host name and listening port.
     pub collector: String,
-    /// Seconds since its newest sign of life was sent; one comes each second.
+    /// Seconds since its last heartbeat. Collectors send one every second.
     pub age_seconds: f64,
-    /// Seconds since it last heard anybody; null if it never did.
+    /// Seconds since it last received a reading; null if it never has.
     pub heard_seconds: Option<f64>,
-    /// How many hosts it hears, or heard together before it heard nobody any more.
+    /// Number of hosts reporting to it, or the last such number if all have stopped.
     pub hosts: u64,
-    /// How many seconds its newest sign of life took through its socket, its queue and the database, as readings do.
+    /// Seconds its last heartbeat took to pass through the socket, queue and database.
     pub lag_seconds: f64,
-    /// How many messages it has refused since its start, by why, such as `bad_signature`.
+    /// Messages rejected since startup, by reason, such as `bad_signature`.
     pub refused: BTreeMap<String, u64>,
-    /// Of how many hosts nothing is known because of it.
+    /// Number of hosts whose state is unknown because of this collector.
     pub unknown_hosts: usize,
-    /// Why; null if there are none: `collector_silent` or `collector_deaf`.
+    /// `collector_silent` (no heartbeat) or `collector_deaf` (no readings); null if healthy.
     pub trouble: Option<UnknownReason>,
 }
 
-/// One host: what it reports about itself, and what others see of it.
+/// A host's own readings and the results of external probes.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct HostView {
@@ -68,43 +64,42 @@ pub struct HostView {
     pub cluster: Option<String>,
     /// Whether the host reaches its storage.
     pub storage: StorageView,
-    /// Two agents use this host's name, so nothing that it says is believed; null when one does.
+    /// Set if two agents use this host name; their readings are then not trusted.
     pub conflict: Option<ConflictView>,
-    /// How many seconds its clock is behind the database's; what the newest reading took to be stored
-    /// counts in. Below 0 it is ahead. Null where its newest reading is too old.
+    /// Seconds by which the host clock lags the database clock, including delivery latency. Negative if ahead; null if
+    /// the latest reading is stale.
     pub clock_behind_seconds: Option<f64>,
-    /// How well the origin of its newest reading is proven: `host_key` by a key of its own,
-    /// `shared_secret` by the fleet's secret alone, by which others could have made it; null when nothing
-    /// came from it.
+    /// How the latest reading was authenticated, such as `host_key` (per-host key) or `shared_secret` (fleet-wide
+    /// secret, which other hosts know too); null without readings.
     pub quality: Option<String>,
-    /// Seconds since its newest reading was seen; null when nothing came from it.
+    /// Seconds since the latest reading; null without readings.
     pub heard_seconds: Option<f64>,
-    /// The agent's sign of life; null when it never sent one.
+    /// The agent's latest heartbeat; null if none was received.
     pub heartbeat: Option<HeartbeatView>,
     /// Its storage gateways, by address.
     pub gateways: Vec<GatewayView>,
-    /// Whether its libvirt answers; null when it never said so.
+    /// libvirt connectivity; null if never reported.
     pub hypervisor: Option<HypervisorView>,
-    /// Its instances; null when it never told of any, nor that there are none.
+    /// Instance summary; null if never reported.
     pub instances: Option<InstancesView>,
-    /// How others see it, by observer. It never changes what is said about its storage.
+    /// External probe results, by observer. They do not affect the storage verdict.
     pub outside: Vec<OutsideView>,
-    /// What the agent can't probe at the moment for a reason on its own side, by pollster.
+    /// Pollsters that currently fail because of a local error.
     pub failures: Vec<FailureView>,
-    /// The publishers by which anything arrived from it, by name.
+    /// Publishers that have delivered its readings, sorted by name.
     pub paths: Vec<PathView>,
 }
 
-/// What may be said about a host's storage.
+/// A host's storage connectivity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// Its newest reading says that storage can't be reached.
+    /// Storage is unreachable.
     Lost,
-    /// Nothing can be said; not a synonym of lost.
+    /// There is no valid reading. This does not imply a failure.
     Unknown,
-    /// Its newest reading says that storage is reached.
+    /// Storage is reachable.
     Reachable,
 }
 
@@ -116,65 +111,63 @@ pub struct StorageView {
     pub verdict: Verdict,
     /// Why the verdict is `unknown`; null for the other two.
     pub reason: Option<UnknownReason>,
-    /// The same in words, for people.
+    /// Human-readable form of `reason`.
     pub words: Option<String>,
-    /// The newest reading as it was sent, believed or not: 1 reachable, 0 lost. Null when there is
-    /// none, or when it is no finite number.
+    /// The latest value, even if stale: 1 reachable, 0 lost. Null if missing or not finite.
     pub value: Option<f64>,
-    /// Its age in seconds.
+    /// Age of the reading in seconds.
     pub age_seconds: Option<f64>,
-    /// For how many seconds it has had that value.
+    /// Seconds since the value last changed.
     pub held_seconds: Option<f64>,
-    /// Over how many readings in a row, at least.
+    /// Minimum number of consecutive readings with this value.
     pub rounds: Option<u64>,
-    /// For how many seconds the verdict has stood; null if nobody knows.
+    /// Seconds since the verdict last changed; null if unknown.
     pub verdict_seconds: Option<f64>,
 }
 
-/// Two agents that use one name: an earlier life goes on beside the newest.
+/// A host name conflict: two agent runs (epochs) report at the same time.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct ConflictView {
     /// The newest epoch.
     pub epoch: u64,
-    /// The earlier one that goes on.
+    /// The older epoch that is still reporting.
     pub rival_epoch: u64,
-    /// How long ago a reading of the earlier one was last stored, in seconds.
+    /// Seconds since the older epoch's last reading was stored.
     pub age_seconds: f64,
 }
 
-/// An agent's sign of life.
+/// An agent's heartbeat.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct HeartbeatView {
-    /// Which life of the agent.
+    /// Identifies the agent run; increases on each restart.
     pub epoch: u64,
-    /// Which reading of that life.
+    /// Sequence number within the epoch.
     pub seq: u64,
-    /// Its age in seconds.
+    /// Age of the reading in seconds.
     pub age_seconds: f64,
-    /// Seconds between heartbeats as the agent declares them; null when it doesn't, or when what it
-    /// declares can't be an interval.
+    /// Heartbeat interval reported by the agent, in seconds; null if missing or invalid.
     pub interval_seconds: Option<f64>,
-    /// The agent's version as it declares it.
+    /// Version reported by the agent.
     pub version: Option<String>,
-    /// It is of the agent's newest life and not overdue.
+    /// The heartbeat belongs to the current epoch and is not overdue.
     pub fresh: bool,
-    /// It is overdue: older than three declared intervals, within limits.
+    /// The heartbeat is overdue: older than three intervals (at least 3 s, at most 180 s).
     pub silent: bool,
-    /// Newer readings are from a later life of the agent, which has sent no heartbeat yet.
+    /// The agent has restarted and has not sent a heartbeat since.
     pub earlier_life: bool,
 }
 
-/// A code of one of our closed lists, which a newer agent's may exceed.
+/// A status or reason code. A newer agent may send codes unknown to this version.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct CodeView {
-    /// The number as it was sent; null when it was no whole number.
+    /// The numeric code; null if the value was not an integer.
     pub code: Option<i64>,
     /// The code's name, such as `silent`; null when this build doesn't know the code.
     pub name: Option<String>,
-    /// What it means, for people; `code 99` when this build doesn't know it.
+    /// Human-readable description, or for example `code 99` for an unknown code.
     pub words: String,
 }
 
@@ -184,65 +177,64 @@ pub struct CodeView {
 pub struct GatewayView {
     /// Its address, or its name, as configured on the host.
     pub address: String,
-    /// Of a name, which of its addresses this is about; null for an address.
+    /// The resolved address, if the gateway is configured by name.
     pub probed: Option<String>,
-    /// What became of the probes of the last round that was judged; null when no status arrived.
+    /// Result of the last poll; null if no status was received.
     pub status: Option<CodeView>,
-    /// Lost probes over sent ones in that round, 0 to 1; null when it didn't arrive.
+    /// Fraction of probes lost in that poll, 0 to 1; null if not received.
     pub loss_ratio: Option<f64>,
-    /// Median round-trip time in that round in microseconds; null when nothing answered.
+    /// Median round-trip time in that poll, in microseconds; null without replies.
     pub rtt_us: Option<f64>,
-    /// The round's age in seconds.
+    /// Seconds since the last poll.
     pub age_seconds: f64,
-    /// For how many seconds it has had this status.
+    /// Seconds since the status last changed.
     pub held_seconds: f64,
-    /// The round says nothing about now: too old, from an earlier life of the agent, or a newer
-    /// probe failed on the host's own side. A gateway that was taken out of the configuration ends
-    /// like this.
+    /// The result is too old, predates an agent restart, or was followed by a pollster failure. A gateway removed from
+    /// the configuration also becomes stale.
     pub stale: bool,
     /// The status is 0, `answered`, and not stale.
     pub answers: bool,
 }
 
-/// A pollster that has no reading, for a reason on the host's own side.
+/// A pollster that produced no reading because of a local error.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct FailureView {
     /// The pollster, such as `storage_connectivity`, or `storage_gateway/10.0.0.1` for one gateway.
     pub pollster: String,
-    /// Why.
+    /// The failure reason.
     pub reason: CodeView,
-    /// What the agent adds to that, for people.
+    /// Additional detail from the agent.
     pub detail: Option<String>,
-    /// Its age in seconds.
+    /// Age of the reading in seconds.
     pub age_seconds: f64,
-    /// For how many seconds it has been so.
+    /// Duration of the failure in seconds.
     pub held_seconds: f64,
 }
 
-/// A publisher by which readings arrive from a host.
+/// A publisher that delivers a host's readings.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct PathView {
     /// The publisher, as the agent names it.
     pub path: String,
-    /// Seconds since it last brought an authentic reading.
+    /// Seconds since it last delivered an authenticated reading.
     pub age_seconds: f64,
-    /// It brought something within the time in which a live host's reading is believed.
+    /// Its last delivery is not overdue.
     pub fresh: bool,
 }
 
-/// Whether libvirt answers on a host.
+/// libvirt connectivity on a host.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct HypervisorView {
-    /// The newest reading as it was sent: 1 it answered, 0 it hung or is dead.
+    /// The latest value: 1 responding, 0 not responding.
     pub value: Option<f64>,
-    /// Its age in seconds.
+    /// Age of the reading in seconds.
     pub age_seconds: f64,
-    /// For how many seconds it has had that value.
+    /// Seconds since the value last changed.
     pub held_seconds: f64,
-    /// The reading says nothing about now.
+    /// The reading is no longer valid.
     pub stale: bool,
     /// The reading is 1 and not stale.
     pub answers: bool,
@@ -252,43 +244,41 @@ pub struct HypervisorView {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct InstancesView {
-    /// How many there are: those of the newest complete round, and those heard of since.
+    /// Number of instances found by the last complete poll or reported since.
     pub there: usize,
     /// The same by state: `nostate`, `running`, `blocked`, `paused`, `shutdown`, `shutoff`,
     /// `crashed`, `pmsuspended`, or `unknown` for a code that this build doesn't know.
     pub by_state: BTreeMap<String, usize>,
-    /// Those of them that something happened to, by name.
+    /// Instances with a fault.
     pub troubled: Vec<InstanceView>,
-    /// Those of which no reading came with the newest round, while readings of it are missing:
-    /// nobody can say whether they are gone. The last heard of first. Not counted above.
+    /// Instances absent from an incompletely received poll, most recently seen first. They may still exist and are not
+    /// counted in `there`.
     pub unconfirmed: Vec<InstanceView>,
-    /// The newest round; null when none has arrived.
+    /// The latest poll; null if none was received.
     pub round: Option<RoundView>,
-    /// The newest round of which every reading has arrived; null when there is none.
+    /// The latest poll that was received in full; null if there is none.
     pub complete_round: Option<CompleteRoundView>,
-    /// Age in seconds of that round, or without one of the newest reading of an instance.
+    /// Seconds since the latest poll, or else since the latest instance reading.
     pub age_seconds: f64,
-    /// All of this is history: the round is too old, from an earlier life of the agent, or the
-    /// instances couldn't be looked at since.
+    /// The data is too old, predates an agent restart, or was followed by a pollster failure.
     pub stale: bool,
 }
 
-/// A complete round of looking at a host's instances.
+/// One poll of all instances on a host.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct RoundView {
-    /// How many instances it saw.
+    /// Number of instances found.
     pub instances: u64,
-    /// How many of its readings have not arrived. As long as it isn't 0 nobody may say which
-    /// instances are gone.
+    /// Readings of this poll that were not received. Instances are considered gone only when this is 0.
     pub missing_readings: u64,
 }
 
-/// The newest round of instances of which every reading has arrived.
+/// The latest instance poll that was received in full.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct CompleteRoundView {
-    /// How many instances it saw.
+    /// Number of instances found.
     pub instances: u64,
     /// How long ago its last reading was stored, in seconds.
     pub age_seconds: f64,
@@ -298,23 +288,23 @@ pub struct CompleteRoundView {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct PlacedInstanceView {
-    /// Its UUID.
+    /// Instance UUID.
     pub uuid: String,
-    /// Its name.
+    /// Instance name.
     pub name: Option<String>,
     /// The project that owns it.
     pub project: Option<String>,
     /// The host.
     pub host: String,
-    /// Whether it is there.
+    /// Whether the instance is still on this host.
     pub place: Place,
-    /// Another host has it too, and it isn't migrating: two may write to its disks.
+    /// The instance is also active on another host and is not migrating, which risks disk corruption.
     pub two_hosts: bool,
     /// libvirt's state as the host last saw it.
     pub state: CodeView,
     /// Age in seconds of that reading.
     pub age_seconds: f64,
-    /// How long ago a complete round of the host last saw it, in seconds; null when none did.
+    /// Seconds since a complete poll last included the instance; null if none has.
     pub confirmed_age_seconds: Option<f64>,
 }
 
@@ -322,9 +312,9 @@ pub struct PlacedInstanceView {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct InstanceView {
-    /// Its UUID.
+    /// Instance UUID.
     pub uuid: String,
-    /// Its name.
+    /// Instance name.
     pub name: Option<String>,
     /// The project that owns it.
     pub project: Option<String>,
@@ -332,17 +322,17 @@ pub struct InstanceView {
     pub state: CodeView,
     /// libvirt's reason for the state, such as `booted` or `ioerror`.
     pub reason: Option<String>,
-    /// What happened to it; null when nothing is wrong.
+    /// The fault; null if healthy.
     pub trouble: Option<Trouble>,
     /// The reading's age in seconds.
     pub age_seconds: f64,
-    /// For how many seconds it has been in that state.
+    /// Seconds since the state last changed.
     pub held_seconds: f64,
-    /// How long ago a complete round last saw it, in seconds; null when none did.
+    /// Seconds since a complete poll last included the instance; null if none has.
     pub confirmed_age_seconds: Option<f64>,
 }
 
-/// What can have happened to an instance, as its state and reason say.
+/// An instance fault, derived from libvirt's state and reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -365,80 +355,78 @@ impl Trouble {
         match self {
             Trouble::IoError => "paused by an I/O error",
             Trouble::Crashed => "crashed",
-            Trouble::Failed => "its QEMU died or failed to start",
+            Trouble::Failed => "QEMU exited or failed to start",
             Trouble::Watchdog => "paused by its watchdog",
-            Trouble::TwoHosts => "another host has it too: two may write to its disks",
+            Trouble::TwoHosts => "also active on another host, risking disk corruption",
         }
     }
 }
 
-/// How one observer sees a host from outside.
+/// The result of one observer's external probes of a host.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct OutsideView {
-    /// Who looks.
+    /// The node that sends the probes.
     pub observer: String,
-    /// True: the host answers on a network at least. False: it answers on none. Null: the observer
-    /// can't say at the moment.
+    /// True if the host replies on at least one network, false if on none, null if unknown.
     pub answers: Option<bool>,
     /// Age in seconds of the newest reading.
     pub age_seconds: f64,
-    /// Nothing of this says anything about now.
+    /// None of the results is still valid.
     pub stale: bool,
-    /// Network by network, by name.
+    /// Results per network, sorted by name.
     pub networks: Vec<OutsideNetworkView>,
 }
 
-/// How one observer sees a host on one network.
+/// The result of external probes of a host on one network.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct OutsideNetworkView {
     /// The network, as the observer names it.
     pub network: String,
-    /// The host's address there.
+    /// The host's address on this network.
     pub address: Option<String>,
-    /// What became of the probes; null when no status of that round arrived.
+    /// Result of the last poll; null if no status was received.
     pub status: Option<CodeView>,
-    /// The round's age in seconds.
+    /// Seconds since the last poll.
     pub age_seconds: f64,
-    /// For how many seconds it has answered, or not.
+    /// Seconds since reachability last changed.
     pub held_seconds: f64,
-    /// The round says nothing about now: too old, from an earlier life of the observer, or the
-    /// observer couldn't look since.
+    /// The result is too old, predates a restart of the observer, or was followed by a pollster failure.
     pub stale: bool,
     /// The host answered, and that is not stale.
     pub answers: bool,
 }
 
-/// One who looks at hosts from outside.
+/// A node that runs external probes (pings) against other hosts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct ObserverView {
-    /// Its name.
+    /// The observer's host name.
     pub observer: String,
-    /// It is among the hosts too.
+    /// The observer is also listed in `hosts`.
     pub is_host: bool,
-    /// How many hosts answer it.
+    /// Number of reachable hosts.
     pub hosts_answering: usize,
-    /// How many hosts answer it on no network.
+    /// Number of hosts unreachable on all networks.
     pub hosts_silent: usize,
-    /// Of how many hosts it can't say so at the moment, or no longer says anything.
+    /// Number of hosts without a valid result.
     pub hosts_unknown: usize,
-    /// Age in seconds of the newest reading of any host, or of why there is none.
+    /// Seconds since its latest probe result or pollster failure.
     pub age_seconds: f64,
-    /// That is overdue, or from an earlier life of it.
+    /// That reading is overdue or predates a restart.
     pub stale: bool,
-    /// Two agents use its name, so nothing that it says is believed; null when one does.
+    /// Set if two agents use this host name; their readings are then not trusted.
     pub conflict: Option<ConflictView>,
-    /// As of a host.
+    /// Seconds by which its clock lags the database clock, as for a host.
     pub clock_behind_seconds: Option<f64>,
-    /// Its sign of life; null when it sends none.
+    /// Its latest heartbeat; null if none was received.
     pub heartbeat: Option<HeartbeatView>,
-    /// What it can't look at for a reason on its own side, by pollster.
+    /// Probes that currently fail because of a local error.
     pub failures: Vec<FailureView>,
-    /// How other observers see it, where it isn't among the hosts.
+    /// Other observers' probes of this node, unless it is listed in `hosts`.
     pub outside: Vec<OutsideView>,
-    /// The publishers by which anything arrived from it, by name.
+    /// Publishers that have delivered its readings, sorted by name.
     pub paths: Vec<PathView>,
 }
 

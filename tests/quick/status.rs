@@ -542,7 +542,7 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
         (
             "all is well",
             vec![node("a", "x", &[answers], 9.0)],
-            &["1 host at 2026-03-01 03:00:00 UTC: nothing is wrong"],
+            &["1 host at 2026-03-01 03:00:00 UTC: no problems"],
         ),
         (
             "a host lost its storage",
@@ -550,7 +550,7 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
                 node("a", "x", &[is_silent, is_silent], 42.0),
                 node("b", "x", &[answers, answers], 9.0),
             ],
-            &["a has been without its storage for 42 s: 2 of 2 gateways silent"],
+            &["a has had no storage connectivity for 42 s: 2 of 2 gateways down (silent)"],
         ),
         (
             "a gateway is dead, and each host has another one",
@@ -559,7 +559,7 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
                 node("b", "x", &[unreachable, answers], 41.0),
             ],
             &[
-                "gateway 10.0.0.1 has been lost for 41 s: silent or unreachable to all 2 hosts that ask it",
+                "gateway 10.0.0.1 has been down for 41 s: reported by all 2 hosts that probe it (destination unreachable or silent)",
             ],
         ),
         (
@@ -568,16 +568,16 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
                 node("a", "x", &[is_silent, answers], 42.0),
                 node("b", "x", &[answers, answers], 42.0),
             ],
-            &["a has had no answer from gateway 10.0.0.1 for 42 s: silent"],
+            &["a has been unable to reach gateway 10.0.0.1 for 42 s: silent"],
         ),
         (
             "a switch died under three hundred hosts",
             vec![many(&[is_silent, unreachable], 42.0)],
             &[
-                "gateway 10.0.0.1 has been lost for 42 s: silent to all 300 hosts that ask it",
-                "gateway 10.0.0.2 has been lost for 42 s: unreachable to all 300 hosts that ask it",
+                "gateway 10.0.0.1 has been down for 42 s: reported by all 300 hosts that probe it (silent)",
+                "gateway 10.0.0.2 has been down for 42 s: reported by all 300 hosts that probe it (destination unreachable)",
                 "all 100 hosts of cluster rack-0, all 100 hosts of cluster rack-1, all 100 hosts of cluster rack-2 \
-                 have been without their storage for 42 s: 1 of 2 gateways silent, 1 unreachable",
+                 have had no storage connectivity for 42 s: 2 of 2 gateways down (1 destination unreachable, 1 silent)",
             ],
         ),
         (
@@ -591,8 +591,8 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
                 node("c", "rack-1", &[unreachable], 7200.0),
             ],
             &[
-                "a0, a1, a2, a3, a4 and 3 more have been without their storage for up to 47 s: 1 of 1 gateways silent",
-                "c has been without its storage for 2 h: 1 of 1 gateways unreachable",
+                "a0, a1, a2, a3, a4 and 3 more have had no storage connectivity for up to 47 s: 1 of 1 gateways down (silent)",
+                "c has had no storage connectivity for 2 h: 1 of 1 gateways down (destination unreachable)",
             ],
         ),
         (
@@ -604,9 +604,9 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
                     .collect(),
             ],
             &[
-                "a1 has been without its storage for 10 min: 1 of 1 gateways silent",
-                "a2 has been without its storage for 20 min: 1 of 1 gateways silent",
-                "a3, a4, a5, a6, a7 and 1 more have been without their storage for up to 80 min: 1 of 1 gateways silent",
+                "a1 has had no storage connectivity for 10 min: 1 of 1 gateways down (silent)",
+                "a2 has had no storage connectivity for 20 min: 1 of 1 gateways down (silent)",
+                "a3, a4, a5, a6, a7 and 1 more have had no storage connectivity for up to 80 min: 1 of 1 gateways down (silent)",
             ],
         ),
         (
@@ -619,19 +619,19 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
                 seen("c", answers),
             ],
             &[
-                "b has been dead or cut off for 12 s: no answer to ctl either",
-                "a, c have been silent for 12 s: the machine answers ctl (1)",
+                "b has been down or isolated for 12 s: no reply to pings from ctl",
+                "a, c have not reported for 12 s: still replies to pings from ctl (1)",
             ],
         ),
         (
             "a pipeline without heartbeat",
             vec![vec![storage("a", 1, 1.0, 91.0).with("interval", "")]],
-            &["a has been silent for 91 s"],
+            &["a has not reported for 91 s"],
         ),
         (
             "a router that serves as a witness",
             vec![seen("router", answers)],
-            &["1 host at 2026-03-01 03:00:00 UTC: nothing is wrong"],
+            &["1 host at 2026-03-01 03:00:00 UTC: no problems"],
         ),
     ];
     for (case, states, expected) in cases {
@@ -649,20 +649,20 @@ fn a_mixed_fleet_at_80_columns() {
     assert_eq!(
         table(&states, &paths, 80),
         "\
-node-2 has been without its storage for 0.2 s: 1 of 1 gateways (own link,
-  address or route to it is gone)
-node-3 has been silent for 12 s
-nothing has been known of the storage of node-4 for 0.3 s: no permission for
-  ICMP: grant CAP_NET_RAW or widen net.ipv4.ping_group_range
-node-5 has had no answer from gateway 10.0.0.10 for 0.4 s: silent
-node-5 has had no answer from gateway 10.0.0.9 for 0.4 s: code 17
-nothing of node-5 has come by udp://192.168.0.6:4953 for 4 min
+node-2 has had no storage connectivity for 0.2 s: 1 of 1 gateways down (local
+  link, address or route is missing)
+node-3 has not reported for 12 s
+storage state of node-4 has been unknown for 0.3 s: no permission for ICMP:
+  grant CAP_NET_RAW or widen net.ipv4.ping_group_range
+node-5 has been unable to reach gateway 10.0.0.10 for 0.4 s: silent
+node-5 has been unable to reach gateway 10.0.0.9 for 0.4 s: code 17
+no readings from node-5 have arrived via udp://192.168.0.6:4953 for 4 min
 
 5 hosts at 2026-03-01 03:00:00 UTC
 
-HOST    STORAGE    FOR      LAST HEARD   CLUSTER
+HOST    STORAGE    FOR      LAST SEEN    CLUSTER
 node-2  LOST       0.2 s    0.2 s ago    prod
-  fd00::1    100 %         -  own link, address or route to it is gone
+  fd00::1    100 %         -  local link, address or route is missing
 node-3  unknown    12 s     12 s ago     prod
   ? no heartbeat for 12 s
   10.0.0.9       -         -  stale, 12 s ago: answers
@@ -672,7 +672,7 @@ node-4  unknown    0.3 s    0.3 s ago    prod
 node-5  reachable  0.4 s    0.4 s ago    prod
   10.0.0.9       -         -  code 17
   10.0.0.10      -         -  silent
-  via udp://10.1.0.6:4953 0.4 s, udp://192.168.0.6:4953 quiet 4 min
+  via udp://10.1.0.6:4953 0.4 s, udp://192.168.0.6:4953 stale 4 min
 node-1  reachable  0.4 s    0.4 s ago    prod
   10.0.0.9     0 %     13 ms  answers
   10.0.0.10   25 %   0.41 ms  answers
@@ -693,18 +693,18 @@ fn names_are_never_cut_but_get_a_line_of_their_own() {
     assert_eq!(
         table(&states, &[path(host, "a", 0.0)], 80),
         "\
-compute-0017.rack-12.row-b.datacentre-north.cloud.example.internal has had no
-  answer from gateway
+compute-0017.rack-12.row-b.datacentre-north.cloud.example.internal has been
+  unable to reach gateway
   storage-gateway-0002.storage.datacentre-north.cloud.example.internal for 0.4
-  s: answers only around another network
+  s: answers only through another network
 
 1 host at 2026-03-01 03:00:00 UTC
 
-HOST                                 STORAGE    FOR      LAST HEARD   CLUSTER
+HOST                                 STORAGE    FOR      LAST SEEN    CLUSTER
 compute-0017.rack-12.row-b.datacentre-north.cloud.example.internal
                                      reachable  0.4 s    0.4 s ago    a-cluster…
   storage-gateway-0002.storage.datacentre-north.cloud.example.internal
-                                               -         -  answers only around
+                                               -         -  answers only through
                                                             another network
   via a 0.0 s
 "
@@ -813,7 +813,7 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
         (
             "no reading",
             vec![beat()],
-            Err((NoReading, "no reading of its storage has arrived")),
+            Err((NoReading, "no storage reading received")),
         ),
         (
             "the host is silent",
@@ -901,7 +901,7 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
             told(-600.0),
             Err((
                 ClockWentBack,
-                "the last reading is from 10 min ahead: the database's clock went back",
+                "the last reading is 10 min in the future: the database clock moved backwards",
             )),
         ),
         (
@@ -913,7 +913,7 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
                     ..storage("node-2", 20, 0.0, 0.4)
                 },
             ],
-            Err((NoReading, "no reading of its storage has arrived")),
+            Err((NoReading, "no storage reading received")),
         ),
     ];
     for (case, states, expected) in cases {
@@ -1136,7 +1136,7 @@ fn json_is_a_contract() {
             "cluster": "prod",
             "subject": null,
             "since": "2026-03-01T02:59:59.500000",
-            "words": "nothing has been known of the storage of node-1 for 0.5 s: no permission \
+            "words": "storage state of node-1 has been unknown for 0.5 s: no permission \
                       for ICMP: grant CAP_NET_RAW or widen net.ipv4.ping_group_range",
             "evidence": "no permission for ICMP: grant CAP_NET_RAW or widen \
                          net.ipv4.ping_group_range",
@@ -1147,7 +1147,7 @@ fn json_is_a_contract() {
             "cluster": "prod",
             "subject": "10.0.0.9",
             "since": "2026-03-01T02:59:57.500000",
-            "words": "node-1 has had no answer from gateway 10.0.0.9 for 2.5 s: silent",
+            "words": "node-1 has been unable to reach gateway 10.0.0.9 for 2.5 s: silent",
             "evidence": "silent",
         }, {
             "kind": "instance_trouble",
@@ -1156,7 +1156,7 @@ fn json_is_a_contract() {
             "cluster": "prod",
             "subject": "paused by an I/O error",
             "since": "2026-03-01T02:59:59.600000",
-            "words": "node-1 has had instances in trouble for 0.4 s (paused by an I/O error): web-b",
+            "words": "node-1 has had failed instances for 0.4 s (paused by an I/O error): web-b",
             "evidence": "web-b",
         }],
         "hosts": [{
@@ -1412,46 +1412,46 @@ fn instances_and_the_outside_at_80_columns() {
     assert_eq!(
         table(&night(), &[path("ctl-1", "udp://10.1.0.6:4953", 0.6)], 80),
         "\
-node-2 has been dead or cut off for 12 s: no answer to ctl-1 either
-node-3 has been silent for 50 s: the machine answers ctl-1
-libvirt of node-5 has not answered for 0.4 s
-node-4 has had instances in trouble for 0.4 s (crashed): web-f
-node-4 has had instances in trouble for 0.4 s (paused by an I/O error): web-e
-node-4 has not answered on network storage for 0.6 s: seen by ctl-1
-ctl-2 has been unable to look at host_network/management for 0.5 s: no host of
-  this network answers: the fault may be our own
+node-2 has been down or isolated for 12 s: no reply to pings from ctl-1
+node-3 has not reported for 50 s: still replies to pings from ctl-1
+libvirt on node-5 has not responded for 0.4 s
+node-4 has had failed instances for 0.4 s (crashed): web-f
+node-4 has had failed instances for 0.4 s (paused by an I/O error): web-e
+node-4 has been unreachable on network storage for 0.6 s: probed from ctl-1
+ctl-2 has been unable to poll host_network/management for 0.5 s: too few hosts
+  on this network answer to rule out a local fault
 
 6 hosts at 2026-03-01 03:00:00 UTC
 
-HOST    STORAGE    FOR      LAST HEARD   CLUSTER
+HOST    STORAGE    FOR      LAST SEEN    CLUSTER
 node-2  unknown    12 s     12 s ago     prod
   ? no heartbeat for 12 s
-  outside ctl-1 0.6 s: no answer: management silent, storage silent
-  outside ctl-2, stale, 8.0 s ago: management answers, storage answers
+  probe from ctl-1 0.6 s: unreachable: management silent, storage silent
+  probe from ctl-2, stale, 8.0 s ago: management answers, storage answers
   instances 1, stale, 40 s ago: 1 running
 node-3  unknown    50 s     50 s ago     prod
   ? no heartbeat for 50 s
-  outside answers ctl-1 0.6 s
+  reachable from ctl-1 0.6 s
 node-5  reachable  0.4 s    0.4 s ago    prod
-  ! libvirt hangs or is dead: its instances can't be looked at
+  ! libvirt is not responding: instances cannot be polled
   instances 1, stale, 45 s ago: 1 running
 node-4  reachable  0.4 s    0.4 s ago    prod
-  outside ctl-1 0.6 s: management answers, storage unreachable, says the network
+  probe from ctl-1 0.6 s: management answers, storage destination unreachable
   ! instance web-e (e): paused by an I/O error
   ! instance web-f (f): crashed
-  instances 2: 1 crashed, 1 paused; 1 of the last round's 2 readings missing, 1
+  instances 2: 1 crashed, 1 paused; 1 of the last poll's 2 readings missing, 1
             not confirmed
 router  unknown    -        -            -
-  ? only seen from outside: nothing has arrived from an agent of its own
-  outside answers ctl-1 0.6 s
+  ? external probes only: no agent has reported from this host
+  reachable from ctl-1 0.6 s
 node-1  reachable  0.4 s    0.4 s ago    prod
   instances 3: 2 running, 1 shutoff
-  outside answers ctl-1 0.6 s, ctl-2 0.5 s
+  reachable from ctl-1 0.6 s, ctl-2 0.5 s
 
-observer ctl-2 0.5 s, 2 hosts: 1 answering, 1 unknown
-  ! host_network/management: no host of this network answers: the fault may be
-    our own
-observer ctl-1 0.6 s, 5 hosts: 4 answering, 1 silent
+observer ctl-2 0.5 s, 2 hosts: 1 reachable, 1 unknown
+  ! host_network/management: too few hosts on this network answer to rule out a
+    local fault
+observer ctl-1 0.6 s, 5 hosts: 4 reachable, 1 unreachable
   via udp://10.1.0.6:4953 0.6 s
 "
     );
@@ -1967,8 +1967,8 @@ fn an_instance_that_two_hosts_have_is_a_conflict_unless_it_migrates() {
 fn a_clock_that_is_off_is_shown() {
     for (behind, age_seconds, word) in [
         (0.4, 0.4, None),
-        (4.0, 0.4, Some("its clock is 4.0 s behind")),
-        (-90.0, 0.4, Some("its clock is 90 s ahead")),
+        (4.0, 0.4, Some("host clock is 4.0 s behind")),
+        (-90.0, 0.4, Some("host clock is 90 s ahead")),
         (4.0, 900.0, None),
     ] {
         let fleet = shown(&Rows {
@@ -1981,7 +1981,7 @@ fn a_clock_that_is_off_is_shown() {
             colour: false,
         };
         let table = render_table(&fleet, &options);
-        assert_eq!(table.contains("its clock is"), word.is_some(), "{table}");
+        assert_eq!(table.contains("host clock is"), word.is_some(), "{table}");
         assert!(word.is_none_or(|word| table.contains(word)), "{table}");
     }
 }

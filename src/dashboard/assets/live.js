@@ -1,5 +1,8 @@
-// Keeps a page as it is now. Without it the page is complete too, and is loaded again every ten seconds.
+// Adds live updates, local times and chart tooltips. Without it, pages still work and reload every ten seconds.
 "use strict";
+
+// Relative to this script, so that it works below a proxy's sub-path.
+const LIVE_URL = new URL("live", document.currentScript.src);
 
 // How old a page may get although nothing has changed: sentences have ages in them.
 const REFRESH_MS = 5000;
@@ -51,6 +54,39 @@ function localise() {
   for (const time of document.querySelectorAll("time[data-age]")) {
     time.title = local(time) + " (" + time.title + ")";
   }
+  localiseCharts();
+}
+
+const hourAndMinute = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+const tickFormats = {
+  time: new Intl.DateTimeFormat(undefined, hourAndMinute),
+  date: new Intl.DateTimeFormat(undefined, { month: "numeric", day: "numeric", ...hourAndMinute }),
+};
+
+// Converts axis labels to local time and takes over the native tooltips, which appear late and never on touch screens.
+function localiseCharts() {
+  for (const tick of document.querySelectorAll("[data-tick]")) {
+    tick.textContent = tickFormats[tick.dataset.tick].format(new Date(tick.dataset.at));
+  }
+  for (const title of document.querySelectorAll("title[data-at]")) {
+    // The first line is the time.
+    title.parentNode.dataset.tooltip = title.textContent.replace(/.*/, inWords.format(new Date(title.dataset.at)));
+    title.remove();
+  }
+  showTooltip();
+}
+
+const tooltip = Object.assign(document.createElement("div"), { id: "tooltip", role: "tooltip", hidden: true });
+let pointer;
+
+function showTooltip() {
+  const target = pointer && document.elementFromPoint(pointer.x, pointer.y)?.closest("[data-tooltip]");
+  tooltip.hidden = !target;
+  if (!target) return;
+  tooltip.textContent = target.dataset.tooltip;
+  // To the left of the pointer, so that it doesn't cover the newest data.
+  tooltip.style.left = Math.max(0, pointer.x - tooltip.offsetWidth - 12) + "px";
+  tooltip.style.top = Math.max(0, pointer.y - tooltip.offsetHeight / 2) + "px";
 }
 
 // Whoever types, copies a text or reads a list that is open keeps what he sees, and the page says that it is old.
@@ -96,10 +132,18 @@ let news;
 // Only a page in sight follows what changes: a browser has six connections to a server, for all of its tabs together.
 function follow() {
   news?.close();
-  news = document.hidden ? undefined : new EventSource("/live");
+  news = document.hidden ? undefined : new EventSource(LIVE_URL);
   news?.addEventListener("change", change);
 }
 
+document.body.append(tooltip);
+for (const type of ["pointermove", "pointerdown"]) {
+  document.addEventListener(type, event => {
+    pointer = event;
+    showTooltip();
+  });
+}
+document.addEventListener("scroll", showTooltip);
 localise();
 setInterval(count, 1000);
 setInterval(refresh, REFRESH_MS);

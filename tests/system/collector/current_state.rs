@@ -324,7 +324,7 @@ fn an_instance_that_two_hosts_run_is_a_conflict_and_one_that_migrates_is_none() 
     assert_eq!(two_hosts(), [true, true]);
     let (_, table, _) = said(&compute_ha(&site, &["status"]));
     assert_eq!(
-        table.matches("another host has it too").count(),
+        table.matches("also active on another host").count(),
         2,
         "{table}"
     );

@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use ceilometer_ha::model::meters;
 use serde_json::Value as Json;
 
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
@@ -43,7 +44,7 @@ fn a_browser_sees_a_loss_without_loading_the_page_again() {
     let mut browser = browser
         .arg(root.join("tests/browser/look.py"))
         .arg(format!("http://127.0.0.1:{PORT}"))
-        .args(["Nothing is wrong", "without its storage"])
+        .args(["No problems", "no storage connectivity"])
         .args(["/", &host, "/events", "/pipeline"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -59,6 +60,94 @@ fn a_browser_sees_a_loss_without_loading_the_page_again() {
     let ended = browser.wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.success() && line.trim() == "ready", "{errors}");
+}
+
+/// History is thinned as it is by default, so the outage is usually shorter than the time between two samples.
+#[test]
+fn a_browser_charts_a_gateway_cut_below_a_proxy_sub_path() {
+    let lab = Lab::new();
+    let config = lab.collector_config();
+    let mut collector = lab.command("ctl", &program("ceilometer-collector-ha"));
+    collector
+        .arg("--config-file")
+        .arg(&config)
+        .env("OS_DATABASE__HISTORY_INTERVAL", "30");
+    let _collector = Process::start(&mut collector, &lab.path("collector.log"));
+    let gateways = Family::V4.gateways();
+    let threshold = "ping_loss_ratio = 0.75\nping_ratio_meaning = success";
+    let _agent = lab.agent(&AgentConfig::new(&gateways).compute(threshold));
+    lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
+    let command = lab.command("ctl", &program("compute-ha"));
+    let _served = serve(command, &config, "127.0.0.1", &lab.path("serve.log"));
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut browser = lab
+        .command("ctl", &root.join("target/test-venv/bin/python"))
+        .arg(root.join("tests/browser/host_page.py"))
+        .args([&format!("127.0.0.1:{PORT}"), HOST])
+        .args(gateways)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut steps = Vec::new();
+    for step in BufReader::new(browser.stdout.take().unwrap()).lines() {
+        let step = step.unwrap();
+        lab.silence("gw1", step == "cut");
+        steps.push(step);
+    }
+    assert!(browser.wait().unwrap().success());
+    assert_eq!(steps, ["cut", "restore"]);
+}
+
+#[test]
+fn instances_are_sorted_by_name_and_all_pages_have_relative_links_in_both_languages() {
+    let site = Site::new();
+    let _collector = site.collector();
+    for (seq, name) in (1..).zip(["web-10", "", "web-2", "db"]) {
+        let mut instance = reading(NODE, seq);
+        instance.sample.meter = meters::INSTANCE_STATE;
+        instance.sample.resource_id = format!("uuid-{seq}");
+        instance.sample.metadata.insert("name".into(), name.into());
+        site.send(&signed(&instance));
+    }
+    let command = Command::new(program("compute-ha"));
+    let (config, ip) = (site.path("collector.conf"), site.ip.to_string());
+    let _served = serve(command, &config, &ip, &site.path("serve.log"));
+    let page = |path: &str, language: &str| {
+        let header = format!("Accept-Language: {language}");
+        get(&format!("http://{ip}:{PORT}{path}"), &["-i", "-H", &header]).1
+    };
+    let host = wait_until("all instances", || match page("/hosts/node-1", "en") {
+        page if page.contains("4 instances") => Ok(page),
+        page => Err(page),
+    });
+    let positions = [4, 3, 1, 2].map(|seq| host.find(&format!("uuid-{seq}")).unwrap());
+    assert!(positions.is_sorted(), "{host}");
+
+    for (path, root, english, chinese) in [
+        ("/?name=db", "./", "Clear filters", "清除筛选"),
+        ("/hosts/node-1", "../", "running", "运行中"),
+        (
+            "/hosts/a%2F%3Cb",
+            "../",
+            "a/&lt;b not found",
+            "未找到主机 a/&lt;b",
+        ),
+        ("/events?since=x", "./", "invalid time", "时间“x”无效"),
+        ("/pipeline", "./", "Last heartbeat", "最近心跳"),
+    ] {
+        for (language, text) in [("en", english), ("zh", chinese)] {
+            let page = page(path, language);
+            for expected in [
+                text,
+                &format!("src=\"{root}live.js"),
+                "vary: accept-language",
+            ] {
+                assert!(page.contains(expected), "no {expected} in {page}");
+            }
+            assert!(!page.contains("=\"/"), "absolute link in {page}");
+        }
+    }
 }
 
 #[test]
@@ -257,7 +346,7 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
     assert_eq!(get(&at("/"), &[]).0, 200);
     let mut list = Command::new(program("compute-ha"));
     let list = list.args(["events", "--config-file"]).arg(&config);
-    assert_eq!(run(list), "Nothing happened.\n");
+    assert_eq!(run(list), "No events.\n");
     let reversed = run_unchecked(list.args(["--until", "2d"]));
     assert_eq!(reversed.status.code(), Some(1));
 }

@@ -1,10 +1,11 @@
-//! Pure. How hosts are seen from outside, and who looks at them.
+//! Summarises external probes: pings sent to a host by another node, the observer.
 //!
-//! An observer that looks at other hosts sends, for each of them, `host.connectivity` and two meters
-//! for each network. What it couldn't look at for a reason on its own side is one `pollster.failed`:
-//! for a whole round (`host.connectivity`), for a network (`host_network/NETWORK`) or for a host on a
-//! network (`host_network/HOST/NETWORK`). Whatever is of an earlier round than such a failure says
-//! nothing about now. A host that looks at itself is not seen from outside.
+//! An observer reports `host.connectivity` for each host and two meters for each network. It reports a local error as
+//! `pollster.failed` for the whole poll (`host.connectivity`), a network (`host_network/NETWORK`) or one address
+//! (`host_network/HOST/NETWORK`). Readings older than such a failure are stale. Probes of the observer's own host are
+//! ignored.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use crate::model::{StateRow, meters};
 const NETWORK_POLLSTER: &str = "host_network/";
 
 /// What one observer says about other hosts.
-pub(super) struct OutsideRows<'a> {
+pub(super) struct ExternalProbes<'a> {
     rows: &'a HostRows<'a>,
     /// The networks of each host that it looks at.
     hosts: BTreeMap<&'a str, BTreeSet<&'a str>>,
@@ -31,7 +32,7 @@ pub(super) fn is_outside_pollster(pollster: &str) -> bool {
     pollster == meters::HOST_CONNECTIVITY.name || pollster.starts_with(NETWORK_POLLSTER)
 }
 
-impl<'a> OutsideRows<'a> {
+impl<'a> ExternalProbes<'a> {
     /// What this observer says about other hosts; None if it says nothing.
     pub(super) fn of(rows: &'a HostRows<'a>) -> Option<Self> {
         let mut readings = network_readings(rows);
@@ -46,7 +47,7 @@ impl<'a> OutsideRows<'a> {
         let failures = rows.failures().into_iter();
         let failures = failures.filter(|(pollster, _)| is_outside_pollster(pollster));
         let all = readings.into_iter().chain(failures.map(|(_, row)| row));
-        Some(OutsideRows {
+        Some(ExternalProbes {
             rows,
             hosts,
             newest: all.max_by_key(|row| order(row))?,

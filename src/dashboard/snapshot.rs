@@ -1,10 +1,11 @@
-//! Reads the fleet again and again while somebody looks at it. All who look share what was found, so a hundred of them cost the
-//! database no more than one, and nobody costs it nothing.
+//! Polls the database for fleet snapshots and caches the latest one.
+//!
+//! All clients share the cache, so database load does not grow with their number. Polling stops when there are none.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
@@ -13,39 +14,45 @@ use tokio::time::timeout;
 use crate::clock;
 use crate::log::Chain;
 use crate::model::{ChangeRow, FigureRow, Fleet, Secret, StateRow, UtcTime};
-use crate::status::{self, Event, FleetView, HostView, Incident};
+use crate::status::i18n::Language;
+use crate::status::{self, Event, FleetView, HostView, Incident, Problem};
 use crate::storage::{Database, News, NewsMark, SIGN_MICROS_MAX, StoreError, key_users};
 
-/// The pause between two looks.
+/// The pause between two snapshots.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// How many times as long as a look at the whole fleet took the pause after it is at least: a large fleet must not keep the
+/// How many times as long as a snapshot of the whole fleet took the pause after it is at least: a large fleet must not keep the
 /// database busy. In between only those are read who have news.
 const PAUSE_SHARE: u32 = 4;
-/// How much older than a pause a look may be and still be shown.
+/// How much older than a pause a snapshot may be and still be shown.
 const GRACE: Duration = Duration::from_secs(1);
-/// Below so many figures of a host a picture has all of them.
-const FIGURES_MIN: usize = 500;
+/// Maximum number of samples read for a host's charts; beyond it, only every n-th is read. It is below the
+/// query's row limit, which would drop the newest samples.
+const SAMPLES_MAX: usize = 20_000;
+/// The choices for that n. They are primes, to avoid picking the same meter from every poll.
+const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
 /// How often it is asked who has news.
 const NEWS_EVERY: Duration = Duration::from_millis(250);
 /// How many that have news are read at once; the others come next.
 const NEWS_MAX: usize = 256;
-/// How long after a look at the whole fleet news may be added to it.
+/// How long after a snapshot of the whole fleet news may be added to it.
 const NEWS_FOR: Duration = Duration::from_secs(600);
 /// How old the ages on a page may be, in seconds, where there is no news.
 const AGE_SECONDS_MAX: f64 = 5.0;
-/// How long the first page waits for a look at the whole fleet, until one in brief has to do.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// How long the first page waits for a snapshot of the whole fleet, until one in brief has to do.
+const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The fleet at one moment.
 #[derive(Debug, Clone)]
-pub(super) struct Look {
+pub(super) struct FleetSnapshot {
     /// What the database says of it.
     pub(super) view: Arc<FleetView>,
     /// Whether nothing is known but which hosts live and reach their storage.
-    pub(super) is_brief: bool,
+    pub(super) is_partial: bool,
     /// What is wrong, in sentences.
-    pub(super) incidents: Arc<[Incident]>,
-    /// Differs from that of another look if something is wrong in one of them alone, or a host, a gateway or a collector is otherwise.
+    incidents: Arc<[Incident]>,
+    /// Problems and incidents in Chinese, formatted on first use.
+    chinese: Arc<OnceLock<(Vec<Problem>, Vec<Incident>)>>,
+    /// Differs from that of another snapshot if something is wrong in one of them alone, or a host, a gateway or a collector is otherwise.
     pub(super) mark: u64,
     /// Differs too if an instance is otherwise, or elsewhere.
     pub(super) mark_of_all: u64,
@@ -58,27 +65,27 @@ pub(super) struct Look {
     checked_at: Instant,
 }
 
-/// A look, or why there is none.
-pub(super) type Found = Result<Arc<Look>, Arc<str>>;
+/// A snapshot, or why there is none.
+pub(super) type SnapshotResult = Result<Arc<FleetSnapshot>, Arc<str>>;
 
-/// The newest look.
-pub(super) struct Looks {
+/// The newest snapshot.
+pub(super) struct SnapshotCache {
     connection: Secret,
     database: OnceCell<Database>,
     /// Another connection: the first one is busy for seconds where the fleet is large.
     news: OnceCell<Database>,
-    newest: watch::Sender<Option<Found>>,
+    newest: watch::Sender<Option<SnapshotResult>>,
     wanted: Notify,
     /// Held by who adds news.
     renewing: Mutex<()>,
-    /// The newest look in brief.
-    brief: Mutex<Option<Arc<Look>>>,
+    /// The newest partial snapshot.
+    brief: Mutex<Option<Arc<FleetSnapshot>>>,
 }
 
-impl Looks {
-    /// Leaves connecting to the first look.
+impl SnapshotCache {
+    /// Leaves connecting to the first snapshot.
     pub(super) fn new(connection: &Secret) -> Self {
-        Looks {
+        SnapshotCache {
             connection: connection.clone(),
             database: OnceCell::new(),
             news: OnceCell::new(),
@@ -115,66 +122,68 @@ impl Looks {
         loop {
             tokio::time::sleep(NEWS_EVERY).await;
             if self.newest.receiver_count() > 0
-                && let Some(Ok(look)) = self.known()
-                && !look.is_new()
+                && let Some(Ok(snapshot)) = self.known()
+                && !snapshot.is_new()
             {
                 self.renew().await;
             }
         }
     }
 
-    async fn whole(&self, began: Instant) -> Found {
+    async fn whole(&self, began: Instant) -> SnapshotResult {
         let looked = async {
             let database = self.database().await?;
             let news = database.news_mark().await?;
             Ok((database.fleet().await?, news))
         };
-        let look = made(looked.await, began).await?;
+        let snapshot = made(looked.await, began).await?;
         // What came in the meantime was shown already.
-        Ok(match look.cost > PAUSE_MIN {
-            true => self.with_news(&look).await.unwrap_or(look).into(),
-            false => look.into(),
+        Ok(match snapshot.cost > PAUSE_MIN {
+            true => self.with_news(&snapshot).await.unwrap_or(snapshot).into(),
+            false => snapshot.into(),
         })
     }
 
-    /// The newest look or, where a large fleet lets somebody wait for it, at least which hosts live and reach their storage.
-    pub(super) async fn soon(&self) -> Found {
+    /// The newest snapshot or, where a large fleet lets somebody wait for it, at least which hosts live and reach their storage.
+    pub(super) async fn soon(&self) -> SnapshotResult {
         let mut in_brief = self.brief.lock().await;
         let began = clock::now();
         let known = in_brief.clone();
-        let known = known.filter(|look| began < look.checked_at + PAUSE_MIN);
+        let known = known.filter(|snapshot| began < snapshot.checked_at + PAUSE_MIN);
         // Somebody has waited in vain a moment ago.
-        let patience = known.as_ref().map_or(PATIENCE, |_| Duration::ZERO);
+        let patience = known
+            .as_ref()
+            .map_or(FULL_SNAPSHOT_TIMEOUT, |_| Duration::ZERO);
         if let Ok(found) = timeout(patience, self.latest()).await {
             return found;
         }
-        if let Some(look) = known {
-            return Ok(look);
+        if let Some(snapshot) = known {
+            return Ok(snapshot);
         }
         let looked = async {
             let database = self.open(&self.news).await?;
             let news = database.news_mark().await?;
             Ok((database.fleet_in_brief().await?, news))
         };
-        let look = Arc::new(Look {
-            is_brief: true,
+        let snapshot = Arc::new(FleetSnapshot {
+            is_partial: true,
             ..made(looked.await, began).await?
         });
-        *in_brief = Some(Arc::clone(&look));
-        Ok(look)
+        *in_brief = Some(Arc::clone(&snapshot));
+        Ok(snapshot)
     }
 
-    /// Adds news to the newest look, unless somebody else just has. None if that can't be done, or if the whole fleet has to be looked
+    /// Adds news to the newest snapshot, unless somebody else just has. None if that can't be done, or if the whole fleet has to be looked
     /// at anew.
-    async fn renew(&self) -> Option<Arc<Look>> {
+    async fn renew(&self) -> Option<Arc<FleetSnapshot>> {
         let _alone = self.renewing.lock().await;
-        let look = self.known()?.ok()?;
-        if look.is_new() {
-            return Some(look);
+        let snapshot = self.known()?.ok()?;
+        if snapshot.is_new() {
+            return Some(snapshot);
         }
-        let renewed = Arc::new(self.with_news(&look).await?);
+        let renewed = Arc::new(self.with_news(&snapshot).await?);
         self.newest.send_if_modified(|newest| match newest {
-            Some(Ok(known)) if Arc::ptr_eq(known, &look) => {
+            Some(Ok(known)) if Arc::ptr_eq(known, &snapshot) => {
                 *known = renewed;
                 true
             }
@@ -184,49 +193,55 @@ impl Looks {
         self.known()?.ok()
     }
 
-    async fn with_news(&self, look: &Look) -> Option<Look> {
-        if clock::now() - look.whole_at > NEWS_FOR {
+    async fn with_news(&self, snapshot: &FleetSnapshot) -> Option<FleetSnapshot> {
+        if clock::now() - snapshot.whole_at > NEWS_FOR {
             return None;
         }
         let database = self.open(&self.news).await.ok()?;
-        let News { fleet, mark: news } = database.news(look.news, NEWS_MAX).await.ok()?;
+        let News { fleet, mark: news } = database.news(snapshot.news, NEWS_MAX).await.ok()?;
         // Then all that it hears is unknown.
         let is_silent = |age_seconds: f64| age_seconds * 1e6 > SIGN_MICROS_MAX as f64;
-        let were_silent = look.view.collectors.iter();
+        let were_silent = snapshot.view.collectors.iter();
         let were_silent = were_silent.filter(|it| is_silent(it.age_seconds)).count();
         let are_silent = fleet.collectors.iter();
         let are_silent = are_silent.filter(|it| is_silent(it.age_seconds)).count();
         if were_silent != are_silent {
             return None;
         }
-        if fleet.states.is_empty() && fleet.now.seconds_since(look.view.now) < AGE_SECONDS_MAX {
-            return Some(Look {
+        if fleet.states.is_empty() && fleet.now.seconds_since(snapshot.view.now) < AGE_SECONDS_MAX {
+            return Some(FleetSnapshot {
                 news,
                 checked_at: clock::now(),
-                ..look.clone()
+                ..snapshot.clone()
             });
         }
-        let renew = || Look::new(status::renewed(&look.view, &fleet), news, look.whole_at);
+        let renew = || {
+            FleetSnapshot::new(
+                status::renewed(&snapshot.view, &fleet),
+                news,
+                snapshot.whole_at,
+            )
+        };
         let renewed = tokio::task::block_in_place(renew);
-        Some(Look {
-            cost: look.cost,
+        Some(FleetSnapshot {
+            cost: snapshot.cost,
             ..renewed
         })
     }
 
-    fn known(&self) -> Option<Found> {
+    fn known(&self) -> Option<SnapshotResult> {
         self.newest.borrow().clone()
     }
 
-    /// The newest look, if it is good enough, or the next one.
-    pub(super) async fn latest(&self) -> Found {
+    /// The newest snapshot, if it is good enough, or the next one.
+    pub(super) async fn latest(&self) -> SnapshotResult {
         let mut newest = self.newest.subscribe();
         let known = newest.borrow_and_update().clone();
-        if let Some(Ok(look)) = known {
-            if clock::now() < look.checked_at + PAUSE_MIN + GRACE {
-                return Ok(look);
+        if let Some(Ok(snapshot)) = known {
+            if clock::now() < snapshot.checked_at + PAUSE_MIN + GRACE {
+                return Ok(snapshot);
             }
-            if look.cost > PAUSE_MIN
+            if snapshot.cost > PAUSE_MIN
                 && let Some(renewed) = self.renew().await
             {
                 self.wanted.notify_one();
@@ -237,31 +252,42 @@ impl Looks {
         // It ends only with the program.
         let _ = newest.changed().await;
         let found = newest.borrow().clone();
-        found.unwrap_or_else(|| Err("the program ends".into()))
+        found.unwrap_or_else(|| Err("the server is shutting down".into()))
     }
 
     /// What happened from one moment to another, the newest first; to one host if one is named.
     pub(super) async fn events(
         &self,
-        look: &Look,
+        language: Language,
+        snapshot: &FleetSnapshot,
         stretch: (UtcTime, UtcTime),
         host: Option<&str>,
     ) -> Result<Vec<Event>, Arc<str>> {
         let changes = self.changes(stretch, host).await?;
-        self.events_of(look, stretch, host, &changes).await
+        self.events_of(language, snapshot, stretch, host, &changes)
+            .await
     }
 
     /// The same where the changes are known.
     pub(super) async fn events_of(
         &self,
-        look: &Look,
+        language: Language,
+        snapshot: &FleetSnapshot,
         stretch: (UtcTime, UtcTime),
         host: Option<&str>,
         changes: &[ChangeRow],
     ) -> Result<Vec<Event>, Arc<str>> {
         let told = async { self.database().await?.notifications(stretch).await };
         let told = told.await.map_err(|error| Chain(&error).to_string())?;
-        Ok(status::events(&look.view, stretch, host, changes, &told))
+        Ok(status::events_in(
+            language,
+            &snapshot.view,
+            snapshot.problems(language),
+            stretch,
+            host,
+            changes,
+            &told,
+        ))
     }
 
     /// The changes behind that, the oldest first.
@@ -287,21 +313,25 @@ impl Looks {
         Ok(key_users(uses))
     }
 
-    /// Loss and round trip of each gateway of a host over a stretch of time: of so many samples one.
+    /// Loss and round-trip samples of a host's gateways, thinned if the range holds too many.
     pub(super) async fn figures(
         &self,
         host: &str,
         stretch: (UtcTime, UtcTime),
-        of: i64,
     ) -> Result<Vec<FigureRow>, Arc<str>> {
         let figures = async {
             let database = self.database().await?;
-            let some = database.gateway_figures(host, stretch, of).await?;
-            // Of a short history one of many may be none.
-            match some.len() < FIGURES_MIN && of > 1 {
-                true => database.gateway_figures(host, stretch, 1).await,
-                false => Ok(some),
-            }
+            let all = database.gateway_figures(host, stretch, 1).await?;
+            let time = |index: usize| all.get(index).and_then(|row| row.at);
+            let Some((first, last)) = time(0).zip(time(SAMPLES_MAX)) else {
+                return Ok(all);
+            };
+            let excess = stretch.1.seconds_since(first) / last.seconds_since(first);
+            let [.., widest] = STRIDES;
+            let stride = STRIDES.into_iter().find(|n| f64::from(*n) >= excess);
+            database
+                .gateway_figures(host, stretch, stride.unwrap_or(widest).into())
+                .await
         };
         Ok(figures.await.map_err(|error| Chain(&error).to_string())?)
     }
@@ -315,26 +345,26 @@ impl Looks {
         database.get_or_try_init(open).await
     }
 
-    /// Every look from now on, as long as this is kept.
-    pub(super) fn follow(&self) -> watch::Receiver<Option<Found>> {
+    /// Every snapshot from now on, as long as this is kept.
+    pub(super) fn follow(&self) -> watch::Receiver<Option<SnapshotResult>> {
         self.wanted.notify_one();
         self.newest.subscribe()
     }
 }
 
-/// Makes a look of what was read from a moment on. Ten thousand hosts take a while, in which others go on.
+/// Makes a snapshot of what was read from a moment on. Ten thousand hosts take a while, in which others go on.
 async fn made(
     read: Result<(Fleet, NewsMark), StoreError>,
     began: Instant,
-) -> Result<Look, Arc<str>> {
+) -> Result<FleetSnapshot, Arc<str>> {
     let (fleet, news) = read.map_err(|error| Chain(&error).to_string())?;
-    let make = move || Look::new(status::view(&fleet), news, began);
-    let look = tokio::task::spawn_blocking(make).await;
-    Ok(look.map_err(|error| error.to_string())?)
+    let make = move || FleetSnapshot::new(status::view(&fleet), news, began);
+    let snapshot = tokio::task::spawn_blocking(make).await;
+    Ok(snapshot.map_err(|error| error.to_string())?)
 }
 
-impl Look {
-    /// A look that began then.
+impl FleetSnapshot {
+    /// A snapshot that began then.
     fn new(view: FleetView, news: NewsMark, began: Instant) -> Self {
         let now = clock::now();
         let mut hasher = DefaultHasher::new();
@@ -344,9 +374,10 @@ impl Look {
             let state = (instance.place, &instance.state.words);
             (&instance.host, &instance.uuid, state).hash(&mut hasher);
         }
-        Look {
-            is_brief: false,
+        FleetSnapshot {
+            is_partial: false,
             incidents: status::incidents(&view).into(),
+            chinese: Arc::default(),
             mark,
             mark_of_all: hasher.finish(),
             news,
@@ -360,6 +391,27 @@ impl Look {
     /// Whether it needs no news yet.
     fn is_new(&self) -> bool {
         clock::now() < self.checked_at + NEWS_EVERY
+    }
+
+    pub(super) fn problems(&self, language: Language) -> &[Problem] {
+        self.localized(language).0
+    }
+
+    pub(super) fn incidents(&self, language: Language) -> &[Incident] {
+        self.localized(language).1
+    }
+
+    fn localized(&self, language: Language) -> (&[Problem], &[Incident]) {
+        let cached = match language {
+            Language::English => return (&self.view.problems, &self.incidents),
+            Language::Chinese => &self.chinese,
+        };
+        let (problems, incidents) = cached.get_or_init(|| {
+            let problems = status::problems_in(language, &self.view);
+            let incidents = status::incidents_in(language, &self.view, &problems);
+            (problems, incidents)
+        });
+        (problems, incidents)
     }
 
     /// A host, if it is known.
@@ -397,7 +449,7 @@ mod tests {
         let url = Secret::new(url);
         Database::dbsync(&url).await.unwrap();
         // Nobody reads it.
-        let looks = Looks::new(&url);
-        assert!(looks.soon().await.unwrap().is_brief);
+        let cache = SnapshotCache::new(&url);
+        assert!(cache.soon().await.unwrap().is_partial);
     }
 }

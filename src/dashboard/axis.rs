@@ -1,0 +1,109 @@
+//! Defines the host page's time ranges and draws the time axis that its charts share.
+//!
+//! Pure: no I/O and no clock.
+
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::layout::iso;
+use crate::model::UtcTime;
+
+/// Minimum width of a period, in percent, so that a short outage stays visible in a long range.
+const PERIOD_WIDTH_MIN: f64 = 0.6;
+
+/// How far back the charts reach: the `span` query parameter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Span {
+    #[default]
+    #[serde(rename = "5min")]
+    FiveMinutes,
+    Hour,
+    Day,
+    Week,
+}
+
+impl Span {
+    /// Each span with its query value and message key.
+    pub(super) const ALL: [(Span, &str, &str); 4] = [
+        (Span::FiveMinutes, "5min", "range-5min"),
+        (Span::Hour, "hour", "range-hour"),
+        (Span::Day, "day", "range-day"),
+        (Span::Week, "week", "range-week"),
+    ];
+
+    pub(super) fn seconds(self) -> f64 {
+        match self {
+            Span::FiveMinutes => 300.0,
+            Span::Hour => 3600.0,
+            Span::Day => 86_400.0,
+            Span::Week => 604_800.0,
+        }
+    }
+
+    /// Few enough labels to fit on a phone.
+    fn tick_seconds(self) -> i64 {
+        match self {
+            Span::FiveMinutes => 60,
+            Span::Hour => 600,
+            Span::Day => 4 * 3600,
+            Span::Week => 2 * 86_400,
+        }
+    }
+}
+
+/// Maps times to horizontal positions.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TimeAxis {
+    pub(super) span: Span,
+    pub(super) end: UtcTime,
+}
+
+impl TimeAxis {
+    pub(super) fn start(self) -> UtcTime {
+        self.end.before(self.span.seconds())
+    }
+
+    /// The position of a time, in percent of the width.
+    pub(super) fn x(self, at: UtcTime) -> f64 {
+        (at.seconds_since(self.start()) / self.span.seconds() * 100.0).clamp(0.0, 100.0)
+    }
+
+    /// A full-height rectangle over a period, with a tooltip.
+    pub(super) fn period(self, class: &str, (from, to): (UtcTime, UtcTime), text: &str) -> Markup {
+        let width = (self.x(to) - self.x(from)).max(PERIOD_WIDTH_MIN);
+        let x = self.x(from).min(100.0 - width);
+        html! { rect .(class) x=(percent(x)) width=(percent(width)) height="100%" { (tooltip(from, text)) } }
+    }
+
+    /// Grid lines with labels below them. Labels are in UTC until the script converts them.
+    pub(super) fn ticks(self) -> Markup {
+        let step = self.span.tick_seconds() * 1_000_000;
+        let [first, last] = [self.start(), self.end].map(|at| at.unix_micros().div_euclid(step));
+        // Part of `2026-03-01 02:00:00`.
+        let (format, part) = match self.span {
+            Span::Week => ("date", 5..16),
+            _ => ("time", 11..16),
+        };
+        html! {
+            @for tick in first + 1..=last {
+                @let at = UtcTime::from_unix_micros(tick * step);
+                @let x = percent(self.x(at));
+                line .grid x1=(x) x2=(x) y2="100%" {}
+                text .x x=(x) y="100%" dy="16" data-tick=(format) data-at=(iso(at)) {
+                    (at.to_second_text().get(part.clone()).unwrap_or_default())
+                }
+            }
+        }
+    }
+}
+
+/// An SVG length. Percentages let a chart stretch without distorting its text.
+pub(super) fn percent(value: f64) -> String {
+    format!("{value:.2}%")
+}
+
+/// A native SVG tooltip: the time, then the text. The script replaces it with one that appears without delay.
+pub(super) fn tooltip(at: UtcTime, text: &str) -> Markup {
+    html! { title data-at=(iso(at)) { (at.to_second_text()) " UTC\n" (text) } }
+}

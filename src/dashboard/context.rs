@@ -1,0 +1,83 @@
+//! Derives a page's language and link prefix from the request.
+//!
+//! All links are relative, so the dashboard works below any sub-path of a reverse proxy without configuration.
+
+use std::convert::Infallible;
+
+use axum::extract::FromRequestParts;
+use axum::http::header::ACCEPT_LANGUAGE;
+use axum::http::request::Parts;
+
+use crate::status::i18n::Language;
+
+/// The request properties that affect how a page is rendered.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Context {
+    pub(super) language: Language,
+    /// Number of directories between the dashboard's root and the page.
+    depth: usize,
+}
+
+impl Context {
+    pub(super) fn new(path: &str, accept_language: &str) -> Self {
+        Context {
+            language: negotiate(accept_language),
+            depth: path.matches('/').count().saturating_sub(1),
+        }
+    }
+
+    /// A message without arguments.
+    pub(super) fn text(self, key: &str) -> String {
+        self.language.text(key)
+    }
+
+    /// The URL of `path`, given from the dashboard's root without a leading slash, relative to this page.
+    pub(super) fn url(self, path: &str) -> String {
+        match self.depth {
+            0 => format!("./{path}"),
+            depth => "../".repeat(depth) + path,
+        }
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Context {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        let accepted = parts
+            .headers
+            .get(ACCEPT_LANGUAGE)
+            .and_then(|value| value.to_str().ok());
+        Ok(Context::new(parts.uri.path(), accepted.unwrap_or_default()))
+    }
+}
+
+/// The supported language with the highest weight in an `Accept-Language` header; English by default.
+fn negotiate(header: &str) -> Language {
+    let supported = header.split(',').filter_map(|entry| {
+        let (tag, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
+        let weight: f64 = weight.split_once('=')?.1.trim().parse().ok()?;
+        let primary = tag.trim().split('-').next()?;
+        let language = Language::ALL
+            .into_iter()
+            .find(|it| it.tag().eq_ignore_ascii_case(primary))?;
+        (weight > 0.0).then_some((language, weight))
+    });
+    let best = supported.min_by(|a, b| b.1.total_cmp(&a.1));
+    best.map_or(Language::English, |(language, _)| language)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_preferred_supported_language_is_chosen() {
+        for header in ["zh-CN,zh;q=0.9,en;q=0.8", "fr, zh-TW;q=0.5", "en;q=0.1, ZH"] {
+            assert_eq!(negotiate(header), Language::Chinese, "{header}");
+        }
+        for header in ["en-GB, zh", "fr", "", "zh;q=0", "zh;q=x", "zha"] {
+            assert_eq!(negotiate(header), Language::English, "{header}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Handles requests for HTML pages: loads the data and passes it to the page's renderer.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::http::header::VARY;
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+
+use super::axis::{Span, TimeAxis};
+use super::context::Context;
+use super::events::EventQuery;
+use super::fleet::Filter;
+use super::series::{HostData, shifted};
+use super::snapshot::{FleetSnapshot, SnapshotCache};
+use super::timeline::History;
+use super::{events, fleet, host, layout, pipeline};
+use crate::model::{StateRow, UtcTime};
+use crate::status::HostView;
+use crate::status::identity::CLOCK_OFF_SECONDS;
+
+/// How much older than a fresh query the cached snapshot can be, in seconds.
+const SNAPSHOT_LAG_SECONDS: f64 = 10.0;
+
+/// The query parameters of the host page.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct HostQuery {
+    span: Span,
+}
+
+pub(super) async fn fleet(
+    cx: Context,
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(filter): Query<Filter>,
+) -> Response {
+    let snapshot = match filter == Filter::default() {
+        true => cache.soon().await,
+        // Filters need instances and problems, which a partial snapshot lacks.
+        false => cache.latest().await,
+    };
+    // Ten thousand hosts take tens of milliseconds.
+    let render = || snapshot.map(|snapshot| fleet::page(cx, &snapshot, &filter));
+    respond(cx, tokio::task::block_in_place(render))
+}
+
+pub(super) async fn host(
+    cx: Context,
+    State(cache): State<Arc<SnapshotCache>>,
+    Path(name): Path<String>,
+    Query(query): Query<HostQuery>,
+) -> Response {
+    let page = async {
+        let snapshot = cache.latest().await?;
+        let Some(view) = snapshot.host(&name) else {
+            return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
+        };
+        let history = history(cx, &cache, &snapshot, view, query.span).await?;
+        Ok((StatusCode::OK, host::page(cx, &snapshot, view, &history)))
+    };
+    respond(cx, page.await)
+}
+
+pub(super) async fn events(
+    cx: Context,
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(query): Query<EventQuery>,
+) -> Response {
+    let page = async {
+        let snapshot = cache.latest().await?;
+        let found = match query.times(cx.language, snapshot.view.now) {
+            Ok(range) => Ok((
+                range,
+                cache
+                    .events(cx.language, &snapshot, range, query.host())
+                    .await?,
+            )),
+            Err(error) => Err(error),
+        };
+        Ok(events::page(cx, &snapshot, &query, &found))
+    };
+    respond(cx, page.await)
+}
+
+pub(super) async fn pipeline(cx: Context, State(cache): State<Arc<SnapshotCache>>) -> Response {
+    let page = async {
+        let snapshot = cache.latest().await?;
+        Ok(pipeline::page(cx, &snapshot, &cache.key_users().await?))
+    };
+    respond(cx, page.await)
+}
+
+/// The page, or an error page if the database could not be read.
+fn respond(cx: Context, page: Result<impl IntoResponse, Arc<str>>) -> Response {
+    let page = page.map_err(|error| {
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            layout::no_database(cx, &error),
+        )
+    });
+    ([(VARY, "accept-language")], page).into_response()
+}
+
+async fn history(
+    cx: Context,
+    cache: &SnapshotCache,
+    snapshot: &FleetSnapshot,
+    host: &HostView,
+    span: Span,
+) -> Result<History, Arc<str>> {
+    let (name, now) = (host.host.as_str(), snapshot.view.now);
+    let states = cache.states_of(name).await?;
+    // The states may be newer than the snapshot.
+    let changed = states.iter().map(|row| row.since);
+    let changed = changed.filter(|at| at.seconds_since(now) < SNAPSHOT_LAG_SECONDS);
+    let axis = TimeAxis {
+        span,
+        end: changed.fold(now, UtcTime::max),
+    };
+    let range = (axis.start(), axis.end);
+    let changes = cache.changes(range, Some(name)).await?;
+    let events = cache
+        .events_of(cx.language, snapshot, range, Some(name), &changes)
+        .await?;
+    let clock_behind = clock_behind(host, &states, now).unwrap_or(0.0);
+    let by_host_clock = [range.0, range.1].map(|at| shifted(at, -clock_behind));
+    let samples = cache.figures(name, by_host_clock.into()).await?;
+    Ok(History {
+        axis,
+        events,
+        data: HostData {
+            samples,
+            changes,
+            states,
+            clock_behind,
+        },
+    })
+}
+
+/// The host's clock skew in seconds, if it exceeds the measurement error.
+fn clock_behind(host: &HostView, states: &[StateRow], now: UtcTime) -> Option<f64> {
+    if let Some(behind) = host.clock_behind_seconds {
+        return (behind.abs() > CLOCK_OFF_SECONDS).then_some(behind);
+    }
+    // The host is not reporting: estimate from its last reading.
+    let last = states.iter().max_by_key(|row| (row.epoch, row.seq))?;
+    let behind = now.seconds_since(last.observed_at) - last.age_seconds;
+    (behind.abs() > SNAPSHOT_LAG_SECONDS).then_some(behind)
+}

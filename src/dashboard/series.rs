@@ -1,0 +1,403 @@
+//! Assembles the time series of a host's gateways for the charts.
+//!
+//! By default, history keeps one sample every 30 s, so it shows an outage late and can miss a short one. Two more
+//! sources fill in: status changes give the exact start and end of each outage, and the current state gives the
+//! latest value and the time since which it has held.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use super::axis::TimeAxis;
+use crate::model::{
+    ChangeRow, FigureRow, INTERVAL, StateRow, UtcTime, believed_for, declared_interval, meters,
+};
+use crate::status::identity::CLOCK_OFF_SECONDS;
+
+/// The default of `[compute] ping_loss_ratio`, assumed for agents that don't report their threshold.
+pub(super) const DEFAULT_THRESHOLD: f64 = 0.5;
+
+/// Number of intervals across a chart. Only the highest sample of each is drawn.
+const BUCKETS: f64 = 300.0;
+
+/// A line is interrupted where samples are this many times further apart than usual.
+const GAP_FACTOR: f64 = 5.0;
+
+/// Samples up to this many seconds apart are always joined: three default history intervals.
+const JOINED_SECONDS: f64 = 90.0;
+
+/// A start and an end time.
+pub(super) type Period = (UtcTime, UtcTime);
+
+/// A time by the database clock, and a value.
+pub(super) type Point = (UtcTime, f64);
+
+/// The history of one gateway.
+#[derive(Debug, Default)]
+pub(super) struct GatewaySeries {
+    /// Loss ratios, 0 to 1, oldest first.
+    pub(super) loss: Vec<Point>,
+    /// Round-trip times in microseconds, oldest first.
+    pub(super) rtt: Vec<Point>,
+    /// When the gateway was down, with the status code, oldest first.
+    pub(super) outages: Vec<(Period, f64)>,
+    /// The loss ratio above which the agent considers the gateway down.
+    pub(super) threshold: Option<f64>,
+}
+
+/// The stored rows of one host.
+pub(super) struct HostData {
+    pub(super) samples: Vec<FigureRow>,
+    /// Oldest first.
+    pub(super) changes: Vec<ChangeRow>,
+    pub(super) states: Vec<StateRow>,
+    /// Seconds by which the host's clock, which timestamps samples, is behind the database's.
+    pub(super) clock_behind: f64,
+}
+
+/// Points joined by a line, which extends horizontally to both ends of the period.
+#[derive(Debug, PartialEq)]
+pub(super) struct Segment {
+    pub(super) period: Period,
+    pub(super) points: Vec<Point>,
+}
+
+/// Adds a positive or negative number of seconds.
+#[allow(clippy::cast_possible_truncation)] // The cast saturates.
+pub(super) fn shifted(at: UtcTime, seconds: f64) -> UtcTime {
+    UtcTime::from_unix_micros(at.unix_micros().saturating_add((seconds * 1e6) as i64))
+}
+
+impl HostData {
+    /// The series of each gateway that has data in the range, by its configured name.
+    pub(super) fn gateways(&self, axis: TimeAxis) -> BTreeMap<&str, GatewaySeries> {
+        let mut all: BTreeMap<&str, GatewaySeries> = BTreeMap::new();
+        for row in &self.samples {
+            if let Some((at, value)) = row.at.zip(row.volume) {
+                let series = all.entry(&row.resource_id).or_default();
+                series.add(&row.meter, (shifted(at, self.clock_behind), value));
+            }
+        }
+        let is_status = |meter: &str| meter == meters::GATEWAY_STATUS.name;
+        let status = self.states.iter().find(|row| is_status(&row.meter));
+        let interval = status.and_then(|row| declared_interval(row.metadata.get(INTERVAL)?));
+        for row in self.changes.iter().filter(|row| is_status(&row.meter)) {
+            let series = all.entry(&row.resource_id).or_default();
+            series.add_change(row, axis.start(), believed_for(interval).as_secs_f64());
+        }
+        for row in &self.states {
+            let seen = shifted(row.observed_at, self.clock_behind)
+                .min(axis.end)
+                .max(row.since);
+            all.entry(&row.resource_id)
+                .or_default()
+                .add_current(row, seen, axis);
+        }
+        let named = all.into_iter().filter_map(|(resource, mut series)| {
+            series.finish(axis);
+            let has_data = series.loss.len() + series.rtt.len() + series.outages.len() > 0;
+            has_data.then_some((resource.split_once('/')?.1, series))
+        });
+        named.collect()
+    }
+}
+
+impl GatewaySeries {
+    fn add(&mut self, meter: &str, point: Point) {
+        if meter == meters::GATEWAY_LOSS_RATIO.name && (0.0..=1.0).contains(&point.1) {
+            self.loss.push(point);
+        } else if meter == meters::GATEWAY_RTT.name && (0.0..f64::INFINITY).contains(&point.1) {
+            self.rtt.push(point);
+        }
+    }
+
+    /// Status 0 is `answered`. An outage has no length until the next change or the current state ends it.
+    fn add_change(&mut self, row: &ChangeRow, start: UtcTime, valid_seconds: f64) {
+        if let Some((status, last_seen)) = row.before.filter(|(status, _)| *status != 0.0) {
+            let has_gap = row.since.seconds_since(last_seen) > valid_seconds;
+            let end = if has_gap { last_seen } else { row.since };
+            match self.outages.last_mut() {
+                Some(((_, until), _)) => *until = end,
+                None => self.outages.push(((start.min(end), end), status)),
+            }
+        }
+        if row.volume != 0.0 {
+            self.outages.push(((row.since, row.since), row.volume));
+        }
+    }
+
+    fn add_current(&mut self, row: &StateRow, seen: UtcTime, axis: TimeAxis) {
+        self.add(
+            &row.meter,
+            (row.since.max(axis.start()).min(seen), row.volume),
+        );
+        self.add(&row.meter, (seen, row.volume));
+        if row.meter == meters::GATEWAY_LOSS_RATIO.name {
+            let reported = row.metadata.get("loss_threshold");
+            let reported = reported.and_then(|value| value.as_str()?.parse().ok());
+            self.threshold = reported.filter(|ratio| (0.0..=1.0).contains(ratio));
+        }
+        if row.meter == meters::GATEWAY_STATUS.name && row.volume != 0.0 {
+            let end = if row.verdict.reason().is_none() {
+                axis.end
+            } else {
+                seen
+            };
+            match self.outages.last_mut() {
+                Some(((from, until), _)) if from == until => *until = end.max(*from),
+                // It ended after the state was read.
+                Some(((_, until), _)) if *until > row.since => {}
+                _ => self.outages.push(((row.since, end), row.volume)),
+            }
+        }
+    }
+
+    /// Drops what is out of range and sorts the rest.
+    fn finish(&mut self, axis: TimeAxis) {
+        self.outages
+            .retain(|((_, until), _)| *until >= axis.start());
+        let down = self.down_periods();
+        let threshold = self.threshold.unwrap_or(DEFAULT_THRESHOLD);
+        for (points, limit) in [(&mut self.loss, threshold), (&mut self.rtt, f64::INFINITY)] {
+            points.retain(|(at, _)| *at >= axis.start());
+            for (at, value) in points.iter_mut() {
+                *at = aligned(*at, *value > limit, &down);
+            }
+            points.sort_by_key(|(at, _)| *at);
+            points.dedup();
+        }
+    }
+
+    /// The outages, merged where only the status differs.
+    pub(super) fn down_periods(&self) -> Vec<Period> {
+        let adjacent = self.outages.chunk_by(|(a, _), (b, _)| a.1 == b.0);
+        adjacent
+            .filter_map(|run| Some((run.first()?.0.0, run.last()?.0.1)))
+            .collect()
+    }
+}
+
+/// Samples and outages are timed by different clocks. Moves a sample that is just on the wrong side of an
+/// outage's start or end to the side that matches its value.
+fn aligned(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime {
+    let is_near = |edge: UtcTime| edge.seconds_since(at).abs() <= CLOCK_OFF_SECONDS;
+    let next = outages.partition_point(|(_, until)| *until < at && !is_near(*until));
+    match outages.get(next) {
+        Some(&(from, until)) if is_down && (is_near(from) || is_near(until)) => {
+            at.min(until.before(0.001)).max(from)
+        }
+        Some(&(from, until))
+            if is_near(from) && at.seconds_since(from) < until.seconds_since(at) =>
+        {
+            at.min(from.before(0.001))
+        }
+        Some(&(_, until)) if is_near(until) => at.max(until),
+        _ => at,
+    }
+}
+
+/// Splits sorted points into segments, so that no line crosses the edge of an outage or a period without data.
+pub(super) fn segments(
+    points: &[Point],
+    outages: &[Period],
+    no_data: &[Period],
+    axis: TimeAxis,
+) -> Vec<Segment> {
+    let bucket_seconds = axis.span.seconds() / BUCKETS;
+    let gap = (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(JOINED_SECONDS);
+    let edges: Vec<UtcTime> = outages
+        .iter()
+        .flat_map(|(from, until)| [*from, *until])
+        .collect();
+    let side = |at: UtcTime| edges.partition_point(|edge| *edge <= at);
+    let middles = no_data
+        .iter()
+        .map(|(from, until)| until.before(until.seconds_since(*from) / 2.0));
+    let mut breaks: Vec<UtcTime> = middles.collect();
+    breaks.sort_unstable();
+    let is_continuous = |a: UtcTime, b: UtcTime| {
+        let [before_a, before_b] = [a, b].map(|at| breaks.partition_point(|middle| *middle < at));
+        b.seconds_since(a) <= gap && before_a == before_b
+    };
+    let bucket =
+        |at: UtcTime| (at.seconds_since(UtcTime::from_unix_micros(0)) / bucket_seconds).floor();
+    let runs = points.chunk_by(|a, b| side(a.0) == side(b.0) && is_continuous(a.0, b.0));
+    let segments = runs.filter_map(|run| {
+        let (first, last) = (run.first()?.0, run.last()?.0);
+        let (before, after) = edges.split_at(side(first));
+        let from = before.last().filter(|edge| is_continuous(**edge, first));
+        let until = after.first().filter(|edge| is_continuous(last, **edge));
+        let buckets = run.chunk_by(|a, b| bucket(a.0) == bucket(b.0));
+        let peaks = buckets.filter_map(|points| points.iter().max_by(|a, b| a.1.total_cmp(&b.1)));
+        Some(Segment {
+            period: (*from.unwrap_or(&first), *until.unwrap_or(&last)),
+            points: peaks.copied().collect(),
+        })
+    });
+    segments.collect()
+}
+
+fn median_spacing(points: &[Point]) -> f64 {
+    let pairs = points.iter().zip(points.iter().skip(1));
+    let mut spacings: Vec<f64> = pairs.map(|(a, b)| b.0.seconds_since(a.0)).collect();
+    spacings.sort_by(f64::total_cmp);
+    spacings.get(spacings.len() / 2).copied().unwrap_or(0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::axis::Span;
+    use super::*;
+    use crate::model::{Meter, Verdict, metadata};
+
+    fn at(seconds: f64) -> UtcTime {
+        shifted(UtcTime::from_unix_micros(0), seconds)
+    }
+
+    fn axis(span: Span) -> TimeAxis {
+        TimeAxis {
+            span,
+            end: at(span.seconds()),
+        }
+    }
+
+    fn loss((seconds, ratio): (f64, f64)) -> FigureRow {
+        FigureRow {
+            meter: meters::GATEWAY_LOSS_RATIO.name.to_string(),
+            resource_id: "n/gw".into(),
+            at: Some(at(seconds)),
+            volume: Some(ratio),
+        }
+    }
+
+    fn change(seconds: f64, status: f64, last_seen: f64) -> ChangeRow {
+        ChangeRow {
+            since: at(seconds),
+            observer: "n".into(),
+            meter: meters::GATEWAY_STATUS.name.to_string(),
+            resource_id: "n/gw".into(),
+            volume: status,
+            before: Some((1.0 - status, at(last_seen))),
+        }
+    }
+
+    fn down_since_290(meter: Meter) -> StateRow {
+        StateRow {
+            observer: "n".into(),
+            meter: meter.name.to_string(),
+            resource_id: "n/gw".into(),
+            epoch: 1,
+            seq: 1,
+            volume: 1.0,
+            since: at(290.0),
+            rounds: 9,
+            age_seconds: 2.0,
+            verdict: Verdict::Known,
+            place: None,
+            cluster: None,
+            quality: String::new(),
+            observed_at: at(298.0),
+            metadata: metadata([("loss_threshold", "0.25".into())]),
+            paths: [].into(),
+            confirmed_age_seconds: None,
+        }
+    }
+
+    fn data(samples: &[(f64, f64)], changes: &[ChangeRow]) -> HostData {
+        HostData {
+            samples: samples.iter().copied().map(loss).collect(),
+            changes: changes.to_vec(),
+            states: Vec::new(),
+            clock_behind: 0.0,
+        }
+    }
+
+    fn series(data: &HostData) -> GatewaySeries {
+        data.gateways(axis(Span::FiveMinutes)).remove("gw").unwrap()
+    }
+
+    /// The start, end and values of each segment of the loss line.
+    fn line(data: &HostData, no_data: &[Period]) -> Vec<(f64, f64, Vec<f64>)> {
+        let series = series(data);
+        let all = segments(
+            &series.loss,
+            &series.down_periods(),
+            no_data,
+            axis(Span::FiveMinutes),
+        );
+        let seconds = |time: UtcTime| time.seconds_since(at(0.0));
+        all.iter()
+            .map(|it| {
+                (
+                    seconds(it.period.0),
+                    seconds(it.period.1),
+                    it.points.iter().map(|point| point.1).collect(),
+                )
+            })
+            .collect()
+    }
+
+    #[test]
+    fn a_fresh_outage_is_drawn_before_history_has_a_sample_of_it() {
+        let mut data = data(&[(250.0, 0.0), (280.0, 0.0)], &[change(290.0, 1.0, 289.0)]);
+        data.states = [meters::GATEWAY_STATUS, meters::GATEWAY_LOSS_RATIO]
+            .map(down_since_290)
+            .into();
+        assert_eq!(
+            line(&data, &[]),
+            [(250.0, 290.0, vec![0.0; 2]), (290.0, 300.0, vec![1.0; 2])]
+        );
+        assert_eq!(series(&data).outages, [((at(290.0), at(300.0)), 1.0)]);
+        assert_eq!(series(&data).threshold, Some(0.25));
+    }
+
+    #[test]
+    fn an_outage_between_two_samples_interrupts_the_line() {
+        let data = data(
+            &[(30.0, 0.0), (60.0, 0.0)],
+            &[change(40.0, 1.0, 39.0), change(50.0, 0.0, 49.0)],
+        );
+        assert_eq!(
+            line(&data, &[]),
+            [(30.0, 40.0, vec![0.0]), (50.0, 60.0, vec![0.0])]
+        );
+    }
+
+    #[test]
+    fn nothing_is_drawn_for_a_time_without_readings() {
+        let outage = data(&[], &[change(40.0, 1.0, 39.0), change(250.0, 0.0, 49.0)]);
+        assert_eq!(series(&outage).down_periods(), [(at(40.0), at(49.0))]);
+        let healthy = data(&[(30.0, 0.0), (45.0, f64::NAN), (60.0, 0.0)], &[]);
+        assert_eq!(line(&healthy, &[]), [(30.0, 60.0, vec![0.0; 2])]);
+        assert_eq!(line(&healthy, &[(at(35.0), at(55.0))]).len(), 2);
+    }
+
+    #[test]
+    fn samples_from_a_skewed_clock_line_up_with_outages() {
+        let mut data = data(
+            &[(130.0, 0.0), (159.9, 1.0), (189.9, 0.0)],
+            &[change(40.0, 1.0, 39.0), change(70.0, 0.0, 69.0)],
+        );
+        data.clock_behind = -120.0;
+        assert_eq!(
+            line(&data, &[]),
+            [
+                (10.0, 40.0, vec![0.0]),
+                (40.0, 70.0, vec![1.0]),
+                (70.0, 70.0, vec![0.0])
+            ]
+        );
+    }
+
+    #[test]
+    fn downsampling_keeps_peaks() {
+        let points = Vec::from_iter(
+            (0..3600).map(|second| (at(f64::from(second)), f64::from(second == 1001))),
+        );
+        let drawn = segments(&points, &[], &[], axis(Span::Hour))
+            .remove(0)
+            .points;
+        assert_eq!(drawn.len(), 300);
+        assert!(drawn.contains(&(at(1001.0), 1.0)));
+    }
+}

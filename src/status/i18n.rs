@@ -1,0 +1,223 @@
+//! Formats user-facing messages from the Fluent catalogues in `locales/`.
+//!
+//! The CLI and the JSON API use English; dashboard pages use the browser's language.
+//!
+//! Pure: no I/O and no clock.
+
+use std::sync::LazyLock;
+
+use fluent_bundle::concurrent::FluentBundle;
+use fluent_bundle::{FluentArgs, FluentResource};
+use serde::Serialize;
+
+use super::view::CodeView;
+
+/// Formats a message with arguments: `tr!(language, "fleet-hosts", count = 3)`.
+macro_rules! tr {
+    ($language:expr, $key:expr $(, $name:ident = $value:expr)+ $(,)?) => {{
+        let mut arguments = fluent_bundle::FluentArgs::new();
+        $(arguments.set(stringify!($name), $value);)+
+        $language.format($key, Some(&arguments))
+    }};
+}
+pub(crate) use tr;
+
+type Bundle = FluentBundle<FluentResource>;
+
+/// A language that has a catalogue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Language {
+    English,
+    Chinese,
+}
+
+impl Language {
+    pub(crate) const ALL: [Language; 2] = [Language::English, Language::Chinese];
+
+    /// The BCP 47 language tag.
+    pub(crate) fn tag(self) -> &'static str {
+        match self {
+            Language::English => "en",
+            Language::Chinese => "zh",
+        }
+    }
+
+    /// A message without arguments.
+    pub(crate) fn text(self, key: &str) -> String {
+        self.format(key, None)
+    }
+
+    /// A message as plain text. A missing key or argument fails in debug builds and shows its name in release builds.
+    pub(crate) fn format(self, key: &str, arguments: Option<&FluentArgs<'_>>) -> String {
+        let text = self.lookup(key, arguments);
+        debug_assert!(text.is_some(), "no {self:?} message {key}");
+        text.unwrap_or_else(|| key.to_owned())
+    }
+
+    /// Translates a code whose English text is defined in Rust. The key is `GROUP-NAME`.
+    pub(crate) fn code(self, group: &str, name: &str, english: &str) -> String {
+        let text = self.lookup(&format!("{group}-{name}"), None);
+        text.unwrap_or_else(|| english.to_owned())
+    }
+
+    /// Translates a reported code. One from a newer agent is shown by number.
+    pub(crate) fn reported(self, group: &str, code: &CodeView) -> String {
+        self.code(group, code.name.as_deref().unwrap_or_default(), &code.words)
+    }
+
+    /// Joins items with the language's list separator.
+    pub(crate) fn list(self, items: impl IntoIterator<Item = String>) -> String {
+        Vec::from_iter(items).join(&self.text("list-separator"))
+    }
+
+    /// Lists the first `shown` names and sums the weights of the rest: `a, b and 3 more`.
+    pub(crate) fn some_of(
+        self,
+        mut names: impl Iterator<Item = (String, usize)>,
+        shown: usize,
+    ) -> String {
+        let first = self.list(names.by_ref().take(shown).map(|(name, _)| name));
+        match names.map(|(_, weight)| weight).sum::<usize>() {
+            0 => first,
+            more => tr!(self, "list-more", names = first, count = more),
+        }
+    }
+
+    fn lookup(self, key: &str, arguments: Option<&FluentArgs<'_>>) -> Option<String> {
+        static ENGLISH: LazyLock<Bundle> = LazyLock::new(|| Language::English.load());
+        static CHINESE: LazyLock<Bundle> = LazyLock::new(|| Language::Chinese.load());
+        let bundle: &Bundle = match self {
+            Language::English => &ENGLISH,
+            Language::Chinese => &CHINESE,
+        };
+        let mut errors = Vec::new();
+        let pattern = bundle.get_message(key)?.value()?;
+        let text = bundle.format_pattern(pattern, arguments, &mut errors);
+        debug_assert!(errors.is_empty(), "{self:?} message {key}: {errors:?}");
+        Some(text.into_owned())
+    }
+
+    fn source(self) -> &'static str {
+        match self {
+            Language::English => include_str!("locales/en.ftl"),
+            Language::Chinese => include_str!("locales/zh.ftl"),
+        }
+    }
+
+    fn load(self) -> Bundle {
+        let mut bundle = Bundle::new_concurrent(self.tag().parse().into_iter().collect());
+        // Directional isolates would end up in terminals and JSON.
+        bundle.set_use_isolating(false);
+        // A test rejects syntax errors and duplicate keys.
+        let resource = FluentResource::try_new(self.source().to_owned());
+        bundle.add_resource_overriding(resource.unwrap_or_else(|(valid_part, _)| valid_part));
+        bundle
+    }
+}
+
+/// The JSON name of an enum variant, which message keys use too.
+pub(crate) fn code_name(variant: impl Serialize) -> String {
+    match serde_json::to_value(variant) {
+        Ok(serde_json::Value::String(name)) => name,
+        _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+    use crate::model::{FailReason, GatewayStatus, instance_state_name};
+    use crate::status::{ProblemKind, Trouble};
+
+    /// Each key with the arguments that it prints. Plural selectors don't count: Chinese has none.
+    fn catalogue(language: Language) -> BTreeMap<String, BTreeSet<&'static str>> {
+        let resource = FluentResource::try_new(language.source().to_owned()).unwrap();
+        Bundle::new_concurrent(Vec::new())
+            .add_resource(resource)
+            .unwrap();
+        let mut messages: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+        let mut key = "";
+        let lines = language.source().lines();
+        for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            if !line.starts_with(' ') {
+                key = line.split_once(" =").unwrap().0;
+            }
+            let arguments = line.split('$').skip(1);
+            let arguments = arguments.filter_map(|rest| Some(rest.split_once('}')?.0.trim()));
+            messages
+                .entry(key.to_owned())
+                .or_default()
+                .extend(arguments);
+        }
+        messages
+    }
+
+    /// The keys whose English text is defined in Rust.
+    fn code_keys() -> Vec<String> {
+        use Trouble::{Crashed, Failed, IoError, TwoHosts, Watchdog};
+        let states = (0..).map_while(instance_state_name).chain(["unknown"]);
+        let faults = [Crashed, Failed, IoError, TwoHosts, Watchdog].map(code_name);
+        let kinds = ProblemKind::ALL.iter().map(code_name);
+        let keys = states.map(|name| format!("instance-{name}"));
+        keys.chain(GatewayStatus::ALL.map(|name| format!("gateway-{name}")))
+            .chain(FailReason::ALL.map(|name| format!("failure-{name}")))
+            .chain(faults.map(|name| format!("fault-{name}")))
+            .chain(kinds.map(|name| format!("advice-{name}")))
+            .collect()
+    }
+
+    #[test]
+    fn catalogues_have_the_same_keys_and_arguments() {
+        let mut english = BTreeSet::from_iter(catalogue(Language::English));
+        english.extend(code_keys().into_iter().map(|key| (key, BTreeSet::new())));
+        let chinese = BTreeSet::from_iter(catalogue(Language::Chinese));
+        let different = Vec::from_iter(english.symmetric_difference(&chinese));
+        assert!(different.is_empty(), "{different:?}");
+    }
+
+    #[test]
+    fn every_chinese_message_is_translated() {
+        for (key, names) in catalogue(Language::Chinese) {
+            let arguments = FluentArgs::from_iter(names.into_iter().map(|name| (name, 2)));
+            let text = Language::Chinese.format(&key, Some(&arguments));
+            assert!(
+                !text.is_ascii() || ["UUID", "libvirt"].contains(&&*text),
+                "{key}: {text}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_code_uses_exactly_the_keys_of_the_catalogue() {
+        let keys = BTreeSet::from_iter(catalogue(Language::English).into_keys());
+        let groups = BTreeSet::from_iter(keys.iter().map(|key| key.split_once('-').unwrap().0));
+        let is_key = |text: &&str| {
+            text.split_once('-')
+                .is_some_and(|(group, _)| groups.contains(group))
+                && !text.contains([' ', '{'])
+        };
+        let kinds = ProblemKind::ALL.iter().map(code_name);
+        let mut used = BTreeSet::from_iter(kinds.map(|name| format!("problem-{name}")));
+        for folder in ["src/status", "src/dashboard"] {
+            let files = std::fs::read_dir(folder)
+                .unwrap()
+                .map(|file| file.unwrap().path());
+            for file in files.filter(|path| path.is_file()) {
+                let code = std::fs::read_to_string(file).unwrap();
+                used.extend(code.split('"').filter(is_key).map(str::to_owned));
+            }
+        }
+        let different = Vec::from_iter(keys.symmetric_difference(&used));
+        assert!(different.is_empty(), "{different:?}");
+    }
+
+    #[test]
+    fn arguments_are_inserted_verbatim() {
+        for name in ["Fleet", "007", "{ page-fleet } { $host }"] {
+            let text = tr!(Language::Chinese, "events-of-host", host = name);
+            assert_eq!(text, format!("{name} 的事件"));
+        }
+    }
+}

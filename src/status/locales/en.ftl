@@ -1,0 +1,314 @@
+# English messages of the dashboard, `compute-ha status` and `compute-ha events`. Syntax: https://projectfluent.org/
+# The English for reason codes, instance states and advice is defined with those codes in Rust.
+
+## Shared fragments
+
+list-separator = { ", " }
+list-or = { " or " }
+list-more = { $names } and { $count } more
+list-truncated = { $items } and more
+list-cluster = all { $count } hosts of cluster { $cluster }
+text-with-detail = { $text }: { $detail }
+duration-exact = { " " }for { $age }
+duration-up-to = { " " }for up to { $age }
+duration-ended = { " " }for { $age }
+duration-ongoing = { " " }(ongoing)
+duration-unknown = { " " }(duration unknown)
+
+## Problems. $duration is a duration-* message or empty; $count is the number of hosts.
+
+problem-collector_silent = collector { $subject } has sent no heartbeat{ $duration }
+problem-collector_gone = collector { $subject } has sent no heartbeat{ $duration }; other collectors cover its hosts
+problem-collector_deaf = collector { $subject } has received no readings{ $duration }
+problem-gateway_dead = gateway { $subject } has been down{ $duration }
+problem-instance_twice = an instance on { $hosts } has also been active on another host{ $duration }, risking disk corruption
+problem-storage_lost =
+    { $count ->
+        [one] { $hosts } has had no storage connectivity{ $duration }
+       *[other] { $hosts } have had no storage connectivity{ $duration }
+    }
+problem-host_dead =
+    { $count ->
+        [one] { $hosts } has been down or isolated{ $duration }
+       *[other] { $hosts } have been down or isolated{ $duration }
+    }
+problem-host_silent =
+    { $count ->
+        [one] { $hosts } has not reported{ $duration }
+       *[other] { $hosts } have not reported{ $duration }
+    }
+problem-identity_conflict = two agents use the host name { $hosts }; their readings are not trusted
+problem-storage_unknown = storage state of { $hosts } has been unknown{ $duration }
+problem-gateway_lost =
+    { $count ->
+        [one] { $hosts } has been unable to reach gateway { $subject }{ $duration }
+       *[other] { $hosts } have been unable to reach gateway { $subject }{ $duration }
+    }
+problem-hypervisor_silent = libvirt on { $hosts } has not responded{ $duration }
+problem-instance_trouble =
+    { $count ->
+        [one] { $hosts } has had failed instances{ $duration } ({ $subject })
+       *[other] { $hosts } have had failed instances{ $duration } ({ $subject })
+    }
+problem-network_lost =
+    { $count ->
+        [one] { $hosts } has been unreachable on network { $subject }{ $duration }
+       *[other] { $hosts } have been unreachable on network { $subject }{ $duration }
+    }
+problem-probe_failed =
+    { $count ->
+        [one] { $hosts } has been unable to poll { $subject }{ $duration }
+       *[other] { $hosts } have been unable to poll { $subject }{ $duration }
+    }
+problem-publisher_quiet = no readings from { $hosts } have arrived via { $subject }{ $duration }
+
+## Evidence, appended to a problem
+
+evidence-unknown-hosts =
+    { $count ->
+        [one] the state of { $count } host is unknown
+       *[other] the state of { $count } hosts is unknown
+    }
+evidence-dead-gateway = reported by all { $count } hosts that probe it ({ $statuses })
+evidence-lost-gateways = { $count } of { $total } gateways down ({ $statuses })
+evidence-no-ping = no reply to pings from { $observers }
+evidence-ping = still replies to pings from { $observers }
+evidence-observers = probed from { $observers }
+evidence-other-hosts = other hosts
+evidence-stale = no recent reading
+evidence-probe-failed = the probe failed
+evidence-clock-went-back = the database clock moved backwards
+evidence-strange-value = the reading is neither 0 nor 1
+evidence-no-status = no status received
+
+## Why a host's storage state is unknown
+
+unknown-conflict = two agents use this name (epochs { $epoch } and { $rival }, the latter last seen { $age } ago). Stop one or give it a unique [DEFAULT] host, then restart the other
+unknown-silent = no heartbeat for { $age }
+unknown-probe-failed = the probe failed: { $reason }
+unknown-clock-went-back = the last reading is { $age } in the future: the database clock moved backwards
+unknown-strange-value = the last reading is { $value }, neither 0 nor 1
+unknown-stale = the last reading is { $age } old
+unknown-clock-off = clock skew between host and collector is too large
+unknown-collector-silent = the collector for this host has stopped sending heartbeats
+unknown-collector-deaf = readings are overdue, but a collector outage cannot be ruled out yet
+unknown-earlier-epoch = the last reading is from before the agent's restart
+unknown-no-reading = no storage reading received
+unknown-never-reported = external probes only: no agent has reported from this host
+
+## Events
+
+event-collector-outage = no readings from any of { $count } hosts for { $age }: the collector or its network was unavailable
+event-storage-lost = { $hosts } lost storage connectivity{ $duration }
+event-not-reporting = { $hosts } stopped reporting{ $duration }
+event-libvirt = libvirt on { $hosts } stopped responding{ $duration }
+event-gateway-lost = { $hosts } lost connectivity to gateway { $subject }{ $duration }
+event-instance-changed =
+    { $count ->
+        [one] { $count } instance on { $hosts } changed state to { $subject }
+       *[other] { $count } instances on { $hosts } changed state to { $subject }
+    }
+
+## Nova notifications. $count is the number of instances.
+
+nova-instances =
+    { $count ->
+        [one] instance { $names }
+       *[other] instances { $names }
+    }
+nova-unknown-host = an unknown host
+nova-created =
+    { $count ->
+        [one] { $instances } was created on { $host }
+       *[other] { $instances } were created on { $host }
+    }
+nova-live-migrated =
+    { $count ->
+        [one] { $instances } was live-migrated from { $host } to { $destination }
+       *[other] { $instances } were live-migrated from { $host } to { $destination }
+    }
+nova-migrated =
+    { $count ->
+        [one] { $instances } was migrated from { $host } to { $destination }
+       *[other] { $instances } were migrated from { $host } to { $destination }
+    }
+nova-evacuated =
+    { $count ->
+        [one] { $instances } was evacuated from { $host } to { $destination }
+       *[other] { $instances } were evacuated from { $host } to { $destination }
+    }
+nova-deleted =
+    { $count ->
+        [one] { $instances } was deleted on { $host }
+       *[other] { $instances } were deleted on { $host }
+    }
+nova-create-failed = { $instances } could not be created
+nova-migrate-failed = { $instances } could not be migrated
+nova-rebuild-failed = { $instances } could not be evacuated or rebuilt
+nova-disabled = { $host } was disabled
+nova-disabled-because = { $host } was disabled: { $reason }
+nova-enabled = { $host } was enabled
+nova-forced-down = { $host } was forced down
+
+## Host states
+
+state-lost = lost
+state-silent = silent
+state-unknown = unknown
+state-reachable = reachable
+state-none = no storage
+state-count = { $count } { $state }
+
+## All pages
+
+page-fleet = Fleet
+page-events = Events
+page-pipeline = Pipeline
+page-as-of = As of
+page-skip = Skip to content
+page-offline = Disconnected from the server.
+page-paused = Updates are paused while you type, select text or have a section expanded.
+page-problems = Problems
+page-apply = Apply
+page-all = all
+page-no-database = Database unavailable
+page-no-database-advice = Host states cannot be shown until the database is readable. Run `compute-ha doctor` to find the cause.
+
+## Table columns
+
+column-host = Host
+column-hosts = Hosts
+column-storage = Storage
+column-duration = Duration
+column-last-seen = Last seen
+column-gateways = Gateways
+column-instances = Instances
+column-cluster = Cluster
+column-gateway = Gateway
+column-state = State
+column-loss = Loss ratio
+column-rtt = Round-trip time
+column-last-probed = Last probed
+column-source = Source
+column-name = Name
+column-project = Project
+column-uuid = UUID
+column-meter = Meter
+column-resource = Resource
+column-value = Value
+column-authentication = Authentication
+column-time = Time
+column-event = Event
+column-collector = Collector
+column-heartbeat = Last heartbeat
+column-last-reading = Last reading
+column-lag = Lag
+column-rejected = Rejected since startup
+column-offset = Clock offset
+column-key = Key
+column-needs-key = Hosts that need a new key
+
+## Fleet page
+
+fleet-empty = No host has reported yet
+fleet-empty-advice = Check that ceilometer-polling-ha runs on the compute nodes, that a publisher in their pipeline_ha.yaml points to this collector's address and port, that telemetry_secret matches on both sides, and that [database] connection is the database that ceilometer-collector-ha writes to.
+fleet-hosts =
+    { $count ->
+        [one] { $count } host
+       *[other] { $count } hosts
+    }
+fleet-loading = Loading { $hosts }
+fleet-partial = Showing host states only. Gateways and instances are still loading.
+fleet-healthy = No problems on { $hosts }
+fleet-warnings = No urgent problems on { $hosts }
+fleet-urgent =
+    { $count ->
+        [one] { $count } urgent problem in a fleet of { $hosts }
+       *[other] { $count } urgent problems in a fleet of { $hosts }
+    }
+fleet-urgent-title = { $count } urgent
+fleet-advice = What to do
+fleet-by-state = Hosts by state
+fleet-by-cluster = Hosts by cluster
+fleet-no-cluster = No cluster
+fleet-search = Host or instance
+fleet-clear = Clear filters
+fleet-no-match = No matching hosts
+fleet-truncated = First { $shown } of { $count } hosts, sorted by severity
+fleet-gateways = { $count } of { $total } up
+
+## Host page
+
+host-not-found = Host { $host } not found
+host-not-found-detail = No host with this name has reported.
+host-list-all = List all hosts
+host-cluster = Cluster: { $cluster }
+host-storage-unknown = Storage state unknown: { $reason }
+host-storage-lost = Storage unreachable
+host-storage-reachable = Storage reachable
+host-duration = Duration:
+host-legacy-agent = legacy agent: readings are unfit for fencing; upgrade the agent
+host-gateways = Storage gateways
+host-stale = stale: { $status }
+host-sources = Publishers and external probes
+host-publisher-active = active
+host-publisher-stale = stale
+host-probe-from = Probe from
+host-unreachable = unreachable
+host-instances =
+    { $count ->
+        [one] { $count } instance
+       *[other] { $count } instances
+    }
+host-duplicate-instance = active on two hosts
+host-all-readings = All readings
+host-readings = Latest reading per meter
+
+## Host history
+
+range-5min = 5 minutes
+range-hour = 1 hour
+range-day = 24 hours
+range-week = 7 days
+history-title = History
+history-reporting = Reporting
+history-libvirt = libvirt
+history-no-events = No events in this time range.
+history-truncated = Showing { $shown } of { $count } gateways, those with outages first.
+chart-loss = Loss ratio, gateway { $gateway }
+chart-rtt = Round-trip time, gateway { $gateway }
+chart-empty = No samples
+chart-outage = Gateway down for { $age } ({ $status })
+legend-ok = No failure recorded
+legend-failed = Failure
+legend-silent = Not reporting
+legend-no-data = No data
+legend-samples = Samples
+legend-outage = Gateway down
+legend-threshold = Threshold { $value }
+legend-default-threshold = Default threshold { $value } (not reported by the agent)
+
+## Events page
+
+events-of-host = Events for { $host }
+events-since = Since (UTC)
+events-until = Until (UTC)
+events-now = now
+events-hint = Enter a time such as `2026-03-01 02:00`, or an age such as `30min`, `2h` or `7d`.
+events-none = No events in this time range:
+events-caption = Events, newest first
+events-more = and { $count } more
+events-invalid-time = invalid time "{ $text }": expected a time in UTC such as 2026-03-01 02:00, or an age such as 30min, 2h or 7d
+events-reversed = invalid time range: the start is after the end
+
+## Pipeline page
+
+pipeline-healthy = Readings are arriving normally
+pipeline-degraded = Some readings are not arriving
+pipeline-hint = Each collector exports more metrics, by default at `http://127.0.0.1:9181/metrics` on its own host. `compute-ha quarantine list` shows messages that could not be stored, and `compute-ha doctor` runs further checks.
+pipeline-collectors = Collectors
+pipeline-listening = listening
+pipeline-clocks = Hosts with clock skew
+pipeline-behind = { $age } behind
+pipeline-ahead = { $age } ahead
+pipeline-old-keys = Superseded keys still in use

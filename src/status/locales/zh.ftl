@@ -1,0 +1,318 @@
+# Simplified Chinese messages. Keys and arguments must match en.ftl.
+
+## Shared fragments
+
+list-separator = 、
+list-or = 或
+list-more = { $names } 及另外 { $count } 个
+list-truncated = { $items } 等
+list-cluster = 集群 { $cluster } 的全部 { $count } 台主机
+text-with-detail = { $text }：{ $detail }
+duration-exact = ，已持续 { $age }
+duration-up-to = ，最长已持续 { $age }
+duration-ended = ，持续 { $age }
+duration-ongoing = （仍在持续）
+duration-unknown = （持续时间未知）
+
+## Problems. $duration is a duration-* message or empty; $count is the number of hosts.
+
+problem-collector_silent = 采集器 { $subject } 没有心跳{ $duration }
+problem-collector_gone = 采集器 { $subject } 没有心跳{ $duration }；其主机已由其他采集器覆盖
+problem-collector_deaf = 采集器 { $subject } 未收到任何读数{ $duration }
+problem-gateway_dead = 网关 { $subject } 不可用{ $duration }
+problem-instance_twice = { $hosts } 上的实例同时在另一台主机上运行{ $duration }，磁盘可能损坏
+problem-storage_lost = { $hosts } 存储连接中断{ $duration }
+problem-host_dead = { $hosts } 宕机或网络隔离{ $duration }
+problem-host_silent = { $hosts } 未上报{ $duration }
+problem-identity_conflict = 两个代理使用同一主机名 { $hosts }，其读数不可信
+problem-storage_unknown = { $hosts } 的存储状态未知{ $duration }
+problem-gateway_lost = { $hosts } 无法访问网关 { $subject }{ $duration }
+problem-hypervisor_silent = { $hosts } 上的 libvirt 无响应{ $duration }
+problem-instance_trouble = { $hosts } 上有实例故障{ $duration }（{ $subject }）
+problem-network_lost = { $hosts } 在网络 { $subject } 上不可达{ $duration }
+problem-probe_failed = { $hosts } 无法采集 { $subject }{ $duration }
+problem-publisher_quiet = 未通过 { $subject } 收到 { $hosts } 的读数{ $duration }
+
+## Evidence, appended to a problem
+
+evidence-unknown-hosts = { $count } 台主机状态未知
+evidence-dead-gateway = 探测它的全部 { $count } 台主机均报告故障（{ $statuses }）
+evidence-lost-gateways = { $total } 个网关中 { $count } 个不可用（{ $statuses }）
+evidence-no-ping = 不响应来自 { $observers } 的 ping
+evidence-ping = 仍响应来自 { $observers } 的 ping
+evidence-observers = 探测方为 { $observers }
+evidence-other-hosts = 其他主机
+evidence-stale = 没有最新读数
+evidence-probe-failed = 探测失败
+evidence-clock-went-back = 数据库时钟发生回拨
+evidence-strange-value = 读数既不是 0 也不是 1
+evidence-no-status = 未收到状态
+
+## Why a host's storage state is unknown
+
+unknown-conflict = 两个代理使用此名称（epoch { $epoch } 和 { $rival }，后者最近出现于 { $age } 前）。请停止其中一个或为其设置唯一的 [DEFAULT] host，然后重启另一个
+unknown-silent = 已有 { $age } 没有心跳
+unknown-probe-failed = 探测失败：{ $reason }
+unknown-clock-went-back = 最新读数的时间超前 { $age }：数据库时钟发生回拨
+unknown-strange-value = 最新读数为 { $value }，既不是 0 也不是 1
+unknown-stale = 最新读数已是 { $age } 之前
+unknown-clock-off = 主机与采集器的时钟偏差过大
+unknown-collector-silent = 该主机的采集器已停止发送心跳
+unknown-collector-deaf = 读数已逾期，但尚不能排除采集器故障
+unknown-earlier-epoch = 最新读数产生于代理重启之前
+unknown-no-reading = 未收到存储读数
+unknown-never-reported = 仅有外部探测：该主机上没有代理上报过
+
+## Events
+
+event-collector-outage = 全部 { $count } 台主机均无读数，持续 { $age }：采集器或其网络不可用
+event-storage-lost = { $hosts } 存储连接中断{ $duration }
+event-not-reporting = { $hosts } 停止上报{ $duration }
+event-libvirt = { $hosts } 上的 libvirt 无响应{ $duration }
+event-gateway-lost = { $hosts } 与网关 { $subject } 的连接中断{ $duration }
+event-instance-changed = { $hosts } 上 { $count } 个实例的状态变为{ $subject }
+
+## Nova notifications. $count is the number of instances.
+
+nova-instances = 实例 { $names }
+nova-unknown-host = 未知主机
+nova-created = { $instances } 已在 { $host } 上创建
+nova-live-migrated = { $instances } 已从 { $host } 热迁移到 { $destination }
+nova-migrated = { $instances } 已从 { $host } 冷迁移到 { $destination }
+nova-evacuated = { $instances } 已从 { $host } 疏散到 { $destination }
+nova-deleted = { $instances } 已在 { $host } 上删除
+nova-create-failed = { $instances } 创建失败
+nova-migrate-failed = { $instances } 迁移失败
+nova-rebuild-failed = { $instances } 疏散或重建失败
+nova-disabled = { $host } 已被禁用
+nova-disabled-because = { $host } 已被禁用：{ $reason }
+nova-enabled = { $host } 已被启用
+nova-forced-down = { $host } 已被强制标记为宕机
+
+## Host states
+
+state-lost = 存储中断
+state-silent = 未上报
+state-unknown = 未知
+state-reachable = 可达
+state-none = 无存储
+state-count = { $count } 台{ $state }
+
+## All pages
+
+page-fleet = 总览
+page-events = 事件
+page-pipeline = 数据管道
+page-as-of = 截至
+page-skip = 跳到正文
+page-offline = 与服务器的连接已断开。
+page-paused = 输入、选择文本或展开内容时暂停更新。
+page-problems = 问题
+page-apply = 应用
+page-all = 全部
+page-no-database = 数据库不可用
+page-no-database-advice = 数据库恢复之前无法显示主机状态。请运行 `compute-ha doctor` 查找原因。
+
+## Table columns
+
+column-host = 主机
+column-hosts = 主机
+column-storage = 存储
+column-duration = 持续时间
+column-last-seen = 最近上报
+column-gateways = 网关
+column-instances = 实例
+column-cluster = 集群
+column-gateway = 网关
+column-state = 状态
+column-loss = 丢包率
+column-rtt = 往返时间
+column-last-probed = 最近探测
+column-source = 来源
+column-name = 名称
+column-project = 项目
+column-uuid = UUID
+column-meter = 指标
+column-resource = 资源
+column-value = 值
+column-authentication = 认证方式
+column-time = 时间
+column-event = 事件
+column-collector = 采集器
+column-heartbeat = 最近心跳
+column-last-reading = 最近读数
+column-lag = 延迟
+column-rejected = 启动以来拒绝的消息
+column-offset = 时钟偏差
+column-key = 密钥
+column-needs-key = 需要新密钥的主机
+
+## Fleet page
+
+fleet-empty = 尚无主机上报
+fleet-empty-advice = 请检查：计算节点上是否运行着 ceilometer-polling-ha；其 pipeline_ha.yaml 中是否有 publisher 指向本采集器的地址和端口；两端的 telemetry_secret 是否一致；[database] connection 是否为 ceilometer-collector-ha 写入的数据库。
+fleet-hosts = { $count } 台主机
+fleet-loading = 正在加载 { $hosts }
+fleet-partial = 目前仅显示主机状态，网关和实例仍在加载。
+fleet-healthy = { $hosts }一切正常
+fleet-warnings = { $hosts }没有紧急问题
+fleet-urgent = { $hosts }中有 { $count } 个紧急问题
+fleet-urgent-title = { $count } 个紧急问题
+fleet-advice = 如何处理
+fleet-by-state = 按状态统计的主机
+fleet-by-cluster = 按集群分组的主机
+fleet-no-cluster = 无集群
+fleet-search = 主机或实例
+fleet-clear = 清除筛选
+fleet-no-match = 没有匹配的主机
+fleet-truncated = { $count } 台主机中的前 { $shown } 台，按严重程度排序
+fleet-gateways = { $total } 个中 { $count } 个正常
+
+## Host page
+
+host-not-found = 未找到主机 { $host }
+host-not-found-detail = 没有该名称的主机上报过。
+host-list-all = 查看全部主机
+host-cluster = 集群：{ $cluster }
+host-storage-unknown = 存储状态未知：{ $reason }
+host-storage-lost = 存储不可达
+host-storage-reachable = 存储可达
+host-duration = 持续时间：
+host-legacy-agent = 旧版代理：其读数不能用于隔离（fencing）决策，请升级代理
+host-gateways = 存储网关
+host-stale = 已过期：{ $status }
+host-sources = 上报通道和外部探测
+host-publisher-active = 正常
+host-publisher-stale = 已过期
+host-probe-from = 探测方
+host-unreachable = 不可达
+host-instances = { $count } 个实例
+host-duplicate-instance = 同时在两台主机上运行
+host-all-readings = 全部读数
+host-readings = 各指标的最新读数
+
+## Host history
+
+range-5min = 5 分钟
+range-hour = 1 小时
+range-day = 24 小时
+range-week = 7 天
+history-title = 历史
+history-reporting = 上报
+history-libvirt = libvirt
+history-no-events = 此时间范围内没有事件。
+history-truncated = 显示 { $count } 个网关中的 { $shown } 个，发生过中断的在前。
+chart-loss = 网关 { $gateway } 丢包率
+chart-rtt = 网关 { $gateway } 往返时间
+chart-empty = 没有样本
+chart-outage = 网关不可用 { $age }（{ $status }）
+legend-ok = 无故障记录
+legend-failed = 故障
+legend-silent = 未上报
+legend-no-data = 无数据
+legend-samples = 样本
+legend-outage = 网关不可用
+legend-threshold = 阈值 { $value }
+legend-default-threshold = 默认阈值 { $value }（代理未上报）
+
+## Events page
+
+events-of-host = { $host } 的事件
+events-since = 开始（UTC）
+events-until = 结束（UTC）
+events-now = 现在
+events-hint = 请输入时间（如 `2026-03-01 02:00`）或距今时长（如 `30min`、`2h`、`7d`）。
+events-none = 此时间范围内没有事件：
+events-caption = 事件（最新的在前）
+events-more = 及另外 { $count } 台
+events-invalid-time = 时间“{ $text }”无效：应为 UTC 时间（如 2026-03-01 02:00）或距今时长（如 30min、2h、7d）
+events-reversed = 时间范围无效：开始时间晚于结束时间
+
+## Pipeline page
+
+pipeline-healthy = 读数接收正常
+pipeline-degraded = 部分读数未能到达
+pipeline-hint = 每个采集器都导出更多指标，默认地址为其所在主机的 `http://127.0.0.1:9181/metrics`。`compute-ha quarantine list` 列出无法存储的消息，`compute-ha doctor` 执行更多检查。
+pipeline-collectors = 采集器
+pipeline-listening = 正在监听
+pipeline-clocks = 存在时钟偏差的主机
+pipeline-behind = 慢 { $age }
+pipeline-ahead = 快 { $age }
+pipeline-old-keys = 仍在使用的旧密钥
+
+## Gateway statuses and pollster failure reasons, by code name
+
+gateway-answered = 有应答
+gateway-silent = 无应答
+gateway-unreachable = 目标不可达
+gateway-prohibited = 被防火墙拒绝
+gateway-local_path_lost = 本机到它的链路、地址或路由已消失
+gateway-time_exceeded = TTL 超时
+gateway-path_error = 路径报告错误
+gateway-came_around = 只经由另一个网络应答
+gateway-too_late = 应答超时
+failure-no_permission = 没有 ICMP 权限：授予 CAP_NET_RAW 或放宽 net.ipv4.ping_group_range
+failure-output_blocked = 本机防火墙阻止了探测
+failure-not_configured = storage_server_address 为空
+failure-name_unresolved = 网关的名称无法解析
+failure-descriptor_limit = 文件描述符用尽
+failure-no_buffers = 套接字缓冲区用尽
+failure-path_never_seen = 没有到一个从未应答的网关的路径：请检查地址、storage_interface 和路由
+failure-probes_not_sent = 并非所有探测都能发出
+failure-receive_overflow = 本机套接字丢弃了应答
+failure-timers_late = 代理被停止或得不到 CPU
+failure-no_quorum = 可探测的网关太少，无法判断
+failure-system_error = 本机操作系统出错：见代理的日志
+failure-hypervisor_denied = 没有 libvirt 权限：让代理的用户能打开其只读套接字
+failure-hypervisor_unusable = 无法通过此 URI 使用 libvirt：见 libvirt_uri
+failure-hypervisor_never_seen = libvirt 不存在，也从未应答本节点：是否已安装？见 libvirt_uri
+failure-hypervisor_silent = libvirt 挂起或已停止
+failure-hypervisor_error = libvirt 返回错误：见代理的日志
+failure-instance_silent = 虚拟机的 QEMU 不应答 libvirt
+failure-plugin_timeout = 超过时限，已被终止
+failure-plugin_output = 输出过多，已被终止
+failure-plugin_crashed = 被信号终止，或用尽了允许的内存
+failure-plugin_garbage = 输出的格式无法读取
+failure-plugin_missing = 无法启动：是否已安装并可执行？
+failure-no_witness = 该网络中没有主机应答：问题可能出在本机
+failure-no_hosts = 未配置要探测的主机
+failure-bmc_silent = BMC 不应答
+failure-never_answered = 从未应答本节点的网关：请检查其地址或名称
+failure-path_changed = 网关经由本节点的另一个网络应答
+failure-own_address = 网关地址是本节点自己的：其应答不能说明存储的状况
+
+## Instance states and faults, by code name
+
+instance-nostate = 无状态
+instance-running = 运行中
+instance-blocked = 阻塞
+instance-paused = 已暂停
+instance-shutdown = 正在关机
+instance-shutoff = 已关机
+instance-crashed = 已崩溃
+instance-pmsuspended = 已挂起
+instance-unknown = 未知
+fault-two_hosts = 同时在另一台主机上运行，磁盘可能损坏
+fault-io_error = 因 I/O 错误而暂停
+fault-crashed = 已崩溃
+fault-failed = QEMU 已退出或启动失败
+fault-watchdog = 被看门狗暂停
+
+## Advice, by problem kind
+
+advice-collector_silent = 请检查采集器而非计算节点：确认服务正在运行，并查看其 `/readyz`
+advice-collector_deaf = { advice-collector_silent }
+advice-gateway_dead = 请检查网关和存储网络，而非计算节点
+advice-instance_twice = 立即确认 Nova 将该实例分配给了哪台主机，并在另一台上停止它
+advice-storage_lost = 先检查交换机等共用设备，再按网关状态对应的建议处理（docs/guide/troubleshooting.md）
+advice-host_dead = 检查主机的电源和控制台；已下线的主机可用 `compute-ha forget HOST` 移除
+advice-host_silent = 在该主机上运行 `ceilometer-polling-ha --check`，并在其采集器上运行 `compute-ha doctor`（采集器可能拒绝了其消息）；已下线的主机可用 `compute-ha forget HOST` 移除
+advice-identity_conflict = 停止其中一个代理或为其设置唯一的 `[DEFAULT] host`，然后重启另一个
+advice-storage_unknown = 在该主机上运行 `ceilometer-polling-ha --check`
+advice-gateway_lost = { advice-storage_lost }
+advice-hypervisor_silent = 在该主机上运行 `systemctl status libvirtd`；实例仍在运行，但不受监控
+advice-instance_trouble = 用 `compute-ha status` 列出这些实例，并检查其卷和控制台
+advice-network_lost = 检查主机在该网络上的链路、交换机端口和地址
+advice-probe_failed = { advice-storage_unknown }
+advice-publisher_quiet = 检查防火墙规则或网络故障；已从管道中删除的 publisher 可用 `compute-ha forget HOST` 清除
+advice-collector_gone = 重启该采集器以恢复冗余；已下线的采集器会在一天后自动移除
