@@ -214,7 +214,7 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
         "while another way does: quiet",
         "firewall",
     );
-    told.expect(("identity", ""), "fail", "twin", "name of its own");
+    told.expect(("identity", ""), "fail", "twin", "a unique");
     told.expect(("clock", "the hosts"), "fail", "late 3 h behind", "NTP");
     told.expect(
         ("key", "key 1"),
