@@ -4,14 +4,18 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::in_force::Origin;
-use super::layers::{Layer, Placed, Sorter};
+use config::Config;
+
+use super::layers::{Merged, RawValue};
+use super::lint::Linter;
 use super::lookup::find;
 use super::options::OPTIONS;
+use super::origin::Origin;
 use super::problem::{Problem, Severity};
 use super::secret_text::SecretText;
+use super::sources::{IniFile, Overrides};
 use super::spec::OptionSpec;
-use super::{ConfigText, FILE_BYTES_MAX, Purpose, ini};
+use super::{ConfigText, FILE_BYTES_MAX, Purpose};
 
 /// The options whose values may stand in files of their own, each with the option that names the file: it has the same
 /// name, with `_file` behind it.
@@ -42,7 +46,7 @@ pub struct Draft {
     pub(super) purpose: Purpose,
     pub(super) strict: bool,
     pub(super) files: Vec<PathBuf>,
-    pub(super) layer: Layer,
+    pub(super) merged: Merged,
     pub(super) problems: Vec<Problem>,
     /// The node's name unless an option says otherwise.
     pub(super) host_name: String,
@@ -59,27 +63,36 @@ impl Draft {
     /// Reads the layers. What is wrong is told by [`Draft::check`], with all that is still found.
     pub fn read(purpose: Purpose, inputs: &Inputs<'_>) -> Self {
         let mut problems = Vec::new();
-        let mut sorter = Sorter::new(inputs.strict);
-        let mut layer = Layer::default();
-        for file in inputs.files {
+        let mut linter = Linter::new(inputs.strict);
+        let mut builder = Config::builder();
+        for (position, file) in inputs.files.iter().enumerate() {
             let size = file.text.len();
             if size > FILE_BYTES_MAX {
                 let message = format!("found {size} bytes, expected {FILE_BYTES_MAX} at most");
                 problems.push(Problem::new(Severity::Error, message).in_file(&file.path, None));
                 continue;
             }
-            let document = ini::read(&file.text);
-            layer.cover(sorter.file(&file.path.to_string_lossy(), &document));
+            let source = IniFile::parse(position, file);
+            linter.file(&source);
+            builder = builder.add_source(source);
         }
-        layer.cover(sorter.credentials(inputs.credentials));
-        layer.cover(sorter.environment(inputs.environment));
-        layer.prefer_narrower();
-        problems.extend(sorter.finish());
+        linter.credentials(inputs.credentials);
+        linter.environment(inputs.environment);
+        problems.extend(linter.finish());
+        let config = builder
+            .add_source(Overrides::credentials(inputs.credentials))
+            .add_source(Overrides::environment(inputs.environment))
+            .build();
+        let merged = config.and_then(Merged::new).unwrap_or_else(|error| {
+            let message = format!("failed to merge the configuration sources: {error}");
+            problems.push(Problem::new(Severity::Error, message));
+            Merged::default()
+        });
         Draft {
             purpose,
             strict: inputs.strict,
             files: inputs.files.iter().map(|file| file.path.clone()).collect(),
-            layer,
+            merged,
             problems,
             host_name: String::new(),
         }
@@ -98,9 +111,8 @@ impl Draft {
     }
 
     /// What an option is set to: nothing, one text, or several if it takes several.
-    pub(super) fn setting(&self, spec: &OptionSpec) -> &[Placed] {
-        let setting = self.layer.settings.get(&spec.key());
-        setting.map_or(&[], Vec::as_slice)
+    pub(super) fn setting(&self, spec: &OptionSpec) -> &[RawValue] {
+        self.merged.get(spec.group, spec.name)
     }
 
     /// Where an option is set.
@@ -156,7 +168,7 @@ impl Draft {
                 Ok(text) => {
                     let text = text.to_owned();
                     let origin = Origin::SecretFile(path);
-                    self.layer.set(option, Placed { text, origin });
+                    self.merged.set(option, vec![RawValue { text, origin }]);
                 }
                 Err(message) => self.report(Severity::Error, file, message),
             }

@@ -10,7 +10,7 @@
 //! - a pair of quotes around the first line of a value is taken off.
 
 /// A whole file, in the order of its lines.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Document {
     /// Section headers; a section opened twice is here twice.
     pub(crate) sections: Vec<Section>,
@@ -21,7 +21,7 @@ pub(crate) struct Document {
 }
 
 /// A section header.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Section {
     /// What stands between the brackets.
     pub(crate) name: String,
@@ -30,7 +30,7 @@ pub(crate) struct Section {
 }
 
 /// An assignment.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The section it stands in, as written.
     pub(crate) section: String,
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Entry {
 }
 
 /// A line that could not be understood.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// Its line, from 1.
     pub(crate) line: usize,

@@ -19,19 +19,21 @@ mod dns_name;
 mod draft;
 pub mod foreign;
 mod guessable;
-mod in_force;
 mod ini;
 mod layers;
+mod lint;
 pub mod lookup;
 mod names;
 pub(crate) mod nearest;
 pub mod options;
+mod origin;
 mod problem;
 mod quorum;
 mod reload;
 mod rules;
 mod secret_text;
 mod settings;
+mod sources;
 pub mod spec;
 mod substitution;
 mod transport;
@@ -45,13 +47,13 @@ pub use connection::{
     Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode,
 };
 pub use draft::{Draft, Inputs};
-pub use in_force::{Origin, SetOption};
 pub use options::{
     AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
     DashboardSettings, DatabaseSettings, Dispatcher, GnocchiSettings, IpmiSettings, LegacySettings,
     LibvirtSettings, LogSettings, Namespace, NotifierSettings, PluginSettings, ProcessSettings,
     PublisherSettings, RatioMeaning, Reserved, SelfFencingSettings, Settings, TrustSettings,
 };
+pub use origin::{Origin, SetOption};
 pub use problem::{Problem, Problems, Severity};
 pub use quorum::Quorum;
 pub use reload::Change;

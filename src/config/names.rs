@@ -1,10 +1,13 @@
 //! Pure. Which sections and options are known, and what an unknown one was probably meant to be.
 
 use super::foreign;
-use super::lookup::same_group;
+use super::lookup::{find_by_any_name, same_group};
 use super::nearest::{all_nearest, nearest};
 use super::options::OPTIONS;
-use super::spec::DEFAULT;
+use super::spec::{DEFAULT, OptionSpec};
+
+/// A misspelt header in the legacy sample file, which must keep working.
+pub(super) const MISSPELT_DEFAULT: &str = "DEAFULT";
 
 /// Longer names are not repeated in a message: they are rather a line gone astray.
 const NAME_CHARS_MAX: usize = 64;
@@ -143,4 +146,18 @@ pub(super) fn option_of_variable(variable: &str) -> Option<(String, String)> {
         group.to_lowercase()
     };
     Some((group, name.to_lowercase()))
+}
+
+/// The option that a credential named `<group>.<option>` sets. Without a group it is in `DEFAULT`.
+pub(super) fn option_of_credential(credential: &str) -> Option<&'static OptionSpec> {
+    let (group, name) = credential.split_once('.').unwrap_or((DEFAULT, credential));
+    find_by_any_name(group, name).map(|(spec, _)| spec)
+}
+
+/// The section that a header opens.
+pub(super) fn real_section(name: &str) -> &str {
+    match name {
+        MISSPELT_DEFAULT => DEFAULT,
+        name => name,
+    }
 }

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::in_force::Origin;
+use super::origin::Origin;
 use crate::model::closed_list;
 
 closed_list! {

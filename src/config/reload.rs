@@ -34,7 +34,7 @@ impl Loaded {
         let pending = running.differing(&draft, Reload::Restart);
         for spec in &pending {
             let setting = running.setting(spec).to_vec();
-            draft.layer.settings.insert(spec.key(), setting);
+            draft.merged.set(spec, setting);
         }
         let live = running.differing(&draft, Reload::Live);
         running.host_name.clone_into(&mut draft.host_name);

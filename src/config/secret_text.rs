@@ -19,6 +19,12 @@ pub struct SecretText {
 }
 
 impl SecretText {
+    /// The file name, which for a credential identifies the option.
+    pub(super) fn name(&self) -> String {
+        let name = self.path.file_name().unwrap_or_default();
+        name.to_string_lossy().into_owned()
+    }
+
     /// The text without the blanks around it, or what is wrong with the file.
     pub(super) fn text(&self) -> Result<&str, String> {
         let path = self.path.display();

@@ -362,7 +362,7 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     }
     let option = &DatabaseSettings::connection;
     // The options that oslo.db takes beside the URL.
-    let more = values.draft.layer.foreign_text(PARAMETERS.0, PARAMETERS.1);
+    let more = values.draft.merged.last(PARAMETERS.0, PARAMETERS.1);
     if let Some(more) = more.filter(|more| !more.text.is_empty()) {
         let url = database.connection.expose();
         let sign = if url.contains('?') { '&' } else { '?' };

@@ -3,8 +3,8 @@
 
 use super::draft::Draft;
 use super::foreign;
-use super::in_force::Origin;
 use super::lookup::find;
+use super::origin::Origin;
 use super::spec::{DEFAULT, Form, OptionSpec};
 
 /// How many `$other` may be followed for one value. Real files nest two or three; what has more is
@@ -90,7 +90,7 @@ impl<'a> Expansion<'a> {
             return self.value_of(spec).map(Some);
         }
         for (group, name) in names {
-            if let Some(placed) = self.draft.layer.foreign_text(group, name) {
+            if let Some(placed) = self.draft.merged.last(group, name) {
                 self.refers_to_secret |= SECRET_WORDS.iter().any(|word| name.contains(word));
                 return self.expand(group, Form::Secret, &placed.text).map(Some);
             }

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use super::draft::Draft;
-use super::in_force::{Origin, SetOption};
 use super::options::OPTIONS;
+use super::origin::{Origin, SetOption};
 use super::problem::{Problem, Severity};
 use super::spec::{Form, Key, OptionSpec, OptionType, Reader, TypedOption, Written};
 use super::substitution::Expansion;

@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 
 use ceilometer_ha::config::{
     ConfigText, Draft, Inputs, Loaded, Origin, Problems, Purpose, SECRET_BYTES_MAX, SecretText,
+    load,
 };
 use ceilometer_ha::model::Secret;
 
@@ -60,6 +61,42 @@ fn messages(result: &Result<Loaded, Problems>) -> Vec<String> {
         Ok(loaded) => loaded.warnings.iter().map(ToString::to_string).collect(),
         Err(problems) => problems.iter().map(ToString::to_string).collect(),
     }
+}
+
+// ------------------------------------------------------------------ layering
+
+#[test]
+fn repeated_options_keep_their_order_and_origin_across_many_files() {
+    let (mut files, mut expected) = (Vec::new(), Vec::new());
+    for file in (0..12).rev() {
+        let path = PathBuf::from(format!("/etc/ha:1/{file}.conf"));
+        let mut text = "[plugins]\n".to_owned();
+        for line in 2..14 {
+            let value = format!("p{file}_{line} json /bin/true");
+            text.push_str(&format!("pollster = {value}\n"));
+            expected.push((value, Origin::File(path.clone(), line)));
+        }
+        files.push(ConfigText { path, text });
+    }
+    let values = |environment: &[(String, String)]| {
+        // A collector tolerates more plug-ins than an agent may run.
+        let loaded = load(Purpose::Collector, &files, environment, "n", false).unwrap();
+        Vec::from_iter(loaded.options.into_iter().map(|it| (it.shown, it.origin)))
+    };
+    assert_eq!(values(&[]), expected);
+    let (name, value) = ("OS_PLUGINS__POLLSTER", "only json /bin/true");
+    assert_eq!(
+        values(&[(name.into(), value.into())]),
+        [(value.to_owned(), Origin::Variable(name.into()))]
+    );
+}
+
+#[test]
+fn dots_and_subscripts_in_names_are_not_paths() {
+    let text = "[DEFAULT]\nhost = $cors.subdomain\n[cors]\nsubdomain = a\nsubdomain[3] = b\n\
+                [cors.subdomain]\nallowed_origin = c\n";
+    let loaded = load_with(text, &[], &[], &secret_text("", b"")).unwrap();
+    assert_eq!(loaded.settings.host, "a");
 }
 
 // ------------------------------------------------------------------ secrets in files

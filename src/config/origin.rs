@@ -20,6 +20,32 @@ pub enum Origin {
     SecretFile(PathBuf),
 }
 
+impl Origin {
+    /// Encodes the origin for a value of the `config` crate.
+    pub(super) fn to_uri(&self) -> String {
+        match self {
+            Origin::File(path, line) => format!("file:{}:{line}", path.display()),
+            Origin::Credential(name) => format!("credential:{name}"),
+            Origin::Variable(name) => format!("variable:{name}"),
+            Origin::SecretFile(path) => format!("secret:{}", path.display()),
+        }
+    }
+
+    /// The inverse of [`Origin::to_uri`].
+    pub(super) fn from_uri(uri: &str) -> Option<Self> {
+        match uri.split_once(':')? {
+            ("file", place) => {
+                let (path, line) = place.rsplit_once(':')?;
+                Some(Origin::File(path.into(), line.parse().ok()?))
+            }
+            ("credential", name) => Some(Origin::Credential(name.to_owned())),
+            ("variable", name) => Some(Origin::Variable(name.to_owned())),
+            ("secret", path) => Some(Origin::SecretFile(path.into())),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,0 +1,235 @@
+//! Reports syntax errors and unknown, deprecated, repeated or unused names in configuration sources.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::foreign;
+use super::ini::{Document, Entry, Fault, FaultKind};
+use super::layers::{NARROWER, PARAMETERS};
+use super::lookup::find_by_any_name;
+use super::names::{self, Hints, MISSPELT_DEFAULT, is_own_section, real_section, shorten};
+use super::options::OPTIONS;
+use super::origin::Origin;
+use super::problem::{Problem, Severity};
+use super::secret_text::SecretText;
+use super::sources::{Assignment, IniFile};
+use super::spec::{DEFAULT, Form, group_key};
+
+/// Collects the problems of all sources.
+#[derive(Default)]
+pub(super) struct Linter {
+    strict: bool,
+    hints: Hints,
+    problems: Vec<Problem>,
+    /// What has no effect here: whole sections first, then options.
+    without_effect: BTreeSet<(bool, String)>,
+}
+
+impl Linter {
+    /// With `strict`, unknown names are errors.
+    pub(super) fn new(strict: bool) -> Self {
+        Linter {
+            strict,
+            ..Linter::default()
+        }
+    }
+
+    pub(super) fn file(&mut self, source: &IniFile) {
+        let file = &*source.path.to_string_lossy();
+        self.check_faults(file, &source.document);
+        self.check_sections(file, &source.document);
+        let (assignments, others) = source.entries();
+        for entry in others {
+            self.unknown(file, real_section(&entry.section), entry);
+        }
+        self.check_values(file, &assignments);
+        for line in assignments.iter().filter(|line| line.is_deprecated) {
+            let mut message = format!("deprecated, use {}", line.spec.title());
+            if line.is_shadowed {
+                message.push_str(", which is set as well and wins");
+            }
+            let title = format!("[{}] {}", line.entry.section, line.entry.key);
+            self.report(Severity::Warning, message, (file, line.entry.line), title);
+        }
+    }
+
+    pub(super) fn credentials(&mut self, credentials: &[SecretText]) {
+        for file in credentials {
+            let name = file.name();
+            match (names::option_of_credential(&name), file.text()) {
+                (Some(_), Ok(_)) => {}
+                (Some(spec), Err(message)) => {
+                    let problem = Problem::new(Severity::Error, message);
+                    let problem = problem.set_at(Some(&Origin::Credential(name)), spec.title());
+                    self.problems.push(problem);
+                }
+                (None, _) => {
+                    let hint = self.hints.credential(&name);
+                    let message =
+                        format!("unknown credential, expected the name <group>.<option>{hint}");
+                    self.push_unknown(message, format!("credential {}", shorten(&name)));
+                }
+            }
+        }
+    }
+
+    pub(super) fn environment(&mut self, variables: &[(String, String)]) {
+        for (variable, _) in variables {
+            let Some((group, name)) = names::option_of_variable(variable) else {
+                continue;
+            };
+            if find_by_any_name(&group, &name).is_some() || foreign::is_option(&group, &name) {
+                continue;
+            }
+            if is_own_section(&group) || OPTIONS.iter().any(|spec| spec.name == name) {
+                let message = format!("unknown option{}", self.hints.option(&group, &name));
+                self.push_unknown(message, shorten(variable));
+            }
+        }
+    }
+
+    /// What is left to say once about all layers together.
+    pub(super) fn finish(mut self) -> Vec<Problem> {
+        if !self.without_effect.is_empty() {
+            let all = self.without_effect.into_iter().map(|(_, title)| title);
+            let message = format!("without effect here: {}", Vec::from_iter(all).join(", "));
+            self.problems.push(Problem::new(Severity::Note, message));
+        }
+        self.problems
+    }
+
+    fn severity_of_unknown(&self) -> Severity {
+        match self.strict {
+            true => Severity::Error,
+            false => Severity::Warning,
+        }
+    }
+
+    fn push_unknown(&mut self, message: String, about: String) {
+        let problem = Problem::new(self.severity_of_unknown(), message);
+        self.problems.push(problem.about(about));
+    }
+
+    /// Adds a problem about a section or an option in a line of a file.
+    fn report(
+        &mut self,
+        severity: Severity,
+        message: impl Into<String>,
+        (file, line): (&str, usize),
+        about: String,
+    ) {
+        let problem = Problem::new(severity, message).in_file(file, Some(line));
+        self.problems.push(problem.about(about));
+    }
+
+    /// Lines that are neither sections nor options, each with what it was probably meant to be.
+    fn check_faults(&mut self, file: &str, document: &Document) {
+        for Fault { line, kind, place } in &document.faults {
+            let hint = match (kind, place) {
+                (FaultKind::OpenHeader | FaultKind::LostHeader, Some((_, text))) => {
+                    self.hints.header(text)
+                }
+                (FaultKind::NoSeparator, Some((section, text))) => {
+                    self.hints.line(real_section(section), text)
+                }
+                _ => String::new(),
+            };
+            let message = format!("{kind}{hint}");
+            let problem = Problem::new(Severity::Error, message);
+            self.problems.push(problem.in_file(file, Some(*line)));
+        }
+    }
+
+    fn check_sections(&mut self, file: &str, document: &Document) {
+        // keystonemiddleware finds its options where another one of it says.
+        let elsewhere = document
+            .entries
+            .iter()
+            .filter(|entry| entry.key == "auth_section");
+        let mut seen: BTreeSet<&str> = elsewhere.map(|entry| entry.value.as_str()).collect();
+        for section in &document.sections {
+            if !seen.insert(section.name.as_str()) || names::is_known_section(&section.name) {
+                continue;
+            }
+            let (severity, message) = if section.name == MISSPELT_DEFAULT {
+                let message = format!("unknown section, read as [{DEFAULT}]; correct the header");
+                (Severity::Warning, message)
+            } else {
+                let hint = self.hints.section(&section.name);
+                let message = format!("unknown section, its options are ignored{hint}");
+                (self.severity_of_unknown(), message)
+            };
+            let title = format!("[{}]", shorten(&section.name));
+            self.report(severity, message, (file, section.line), title);
+        }
+    }
+
+    fn check_values(&mut self, file: &str, assignments: &[Assignment<'_>]) {
+        let mut lines = HashMap::new();
+        for Assignment { spec, entry, .. } in assignments.iter().filter(|line| !line.is_shadowed) {
+            let place = (file, entry.line);
+            if let Some((severity, message)) = misread(spec.form, &entry.value) {
+                self.report(severity, message, place, spec.title());
+            }
+            if let Some(line) = lines.insert(spec.key(), entry.line)
+                && spec.form != Form::Multi
+            {
+                let message = format!("set again; the value of line {line} is overridden");
+                self.report(Severity::Warning, message, place, spec.title());
+            }
+        }
+    }
+
+    fn unknown(&mut self, file: &str, group: &str, entry: &Entry) {
+        let is_foreign = foreign::is_option(group, &entry.key);
+        let (severity, message) = match foreign::instead_of(group, &entry.key, &entry.value) {
+            Some(instead) => (Severity::Warning, format!("without effect here: {instead}")),
+            None if is_foreign => return self.note_foreign(group, &entry.key),
+            None if is_own_section(group) => {
+                let hint = self.hints.option(group, &entry.key);
+                (self.severity_of_unknown(), format!("unknown option{hint}"))
+            }
+            None => return,
+        };
+        let title = format!("[{group}] {}", shorten(&entry.key));
+        self.report(severity, message, (file, entry.line), title);
+    }
+
+    fn note_foreign(&mut self, group: &str, name: &str) {
+        let key = group_key(group);
+        let is_it = |known: (&str, &str)| known == (&*key, name);
+        if NARROWER.iter().any(|(group, name, _)| is_it((group, name))) || is_it(PARAMETERS) {
+            // It has its effect.
+        } else if foreign::is_section(group) {
+            let title = format!("[{}]", shorten(group));
+            self.without_effect.insert((false, title));
+        } else {
+            let title = format!("[{group}] {}", shorten(name));
+            self.without_effect.insert((true, title));
+        }
+    }
+}
+
+/// What a value was probably not meant to hold.
+fn misread(form: Form, text: &str) -> Option<(Severity, &'static str)> {
+    let is_secret = form.is_secret() || form == Form::Multi;
+    let mut comments = [" #", "\t#", " ;", "\t;"].into_iter();
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        let severity = match is_secret {
+            true => Severity::Error,
+            false => Severity::Warning,
+        };
+        Some((
+            severity,
+            "found bytes that are no UTF-8, save the file as UTF-8",
+        ))
+    } else if !is_secret && comments.any(|sign| text.contains(sign)) {
+        Some((
+            Severity::Warning,
+            "what looks like a comment is a part of the value; comments have lines of their own",
+        ))
+    } else {
+        None
+    }
+}
