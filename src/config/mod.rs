@@ -18,7 +18,6 @@ mod connection;
 mod dns_name;
 mod draft;
 pub mod foreign;
-mod guessable;
 mod ini;
 mod layers;
 mod lint;
@@ -39,6 +38,7 @@ mod substitution;
 mod transport;
 mod value;
 mod values;
+pub(crate) mod weak_secret;
 
 #[cfg(test)]
 pub(crate) use command::TAKEN_NAMES;

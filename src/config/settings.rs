@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use super::broker;
 use super::connection::{Connection, joined, server};
-use super::guessable;
 use super::layers::PARAMETERS;
 use super::options::{
     CollectorSettings, ComputeSettings, ConsumeNotifier, CredentialSettings, DashboardSettings,
@@ -17,6 +16,7 @@ use super::problem::Severity::{Error, Warning};
 use super::quorum::Quorum;
 use super::spec::OptionSpec;
 use super::values::Values;
+use super::weak_secret::{Weakness, weakness};
 use crate::model::Secret;
 
 /// The shortest time that a probe is given to come back: below it, a busy scheduler on either side
@@ -385,12 +385,15 @@ fn check_secret(publisher: &PublisherSettings, values: &mut Values<'_>) {
         .map_or("", Secret::expose);
     let count = secret.chars().count();
     let is_set = values.set.iter().any(|set| set.spec.key() == option.key());
-    if let Some(weakness) = guessable::why(secret).filter(|_| is_set) {
-        let (severity, way_out) = match publisher.allow_weak_secret {
+    if let Some(weakness) = weakness(secret).filter(|_| is_set) {
+        // Installations that copied an example must still start after an upgrade.
+        let was_accepted = weakness == Weakness::Example && !values.draft.strict;
+        let (severity, way_out) = match publisher.allow_weak_secret || was_accepted {
             true => (Warning, ""),
             false => (Error, ", or set allow_weak_secret = true"),
         };
-        let message = format!("found {weakness}; make one with `openssl rand -hex 24`{way_out}");
+        let message =
+            format!("{weakness}; generate one for all hosts with `openssl rand -hex 24`{way_out}");
         values.report(severity, option, message);
     } else if !secret.is_empty() && count < SECRET_CHARS_MIN {
         let message = format!(

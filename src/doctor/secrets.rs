@@ -6,13 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::{Check, Finding};
-use crate::config::spec::Form;
-use crate::config::{DatabaseSettings, Origin, SetOption};
+use crate::config::spec::{Form, OptionSpec};
+use crate::config::weak_secret::{Weakness, weakness};
+use crate::config::{DatabaseSettings, Origin, PublisherSettings, SetOption};
 
 /// The mode's bit that lets every user read.
 const READ_BY_OTHERS: u32 = 0o004;
 
-/// A line for each file.
+/// A finding for each file that holds a secret, and one if the signing secret is publicly known.
 pub(super) fn check_files(options: &[SetOption]) -> Vec<Finding> {
     let mut files: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for option in options.iter().filter(|option| is_secret(option)) {
@@ -24,7 +25,24 @@ pub(super) fn check_files(options: &[SetOption]) -> Vec<Finding> {
     files
         .into_iter()
         .filter_map(|(path, options)| finding(&path, &options.join(", ")))
+        .chain(publicly_known(options))
         .collect()
+}
+
+fn publicly_known(options: &[SetOption]) -> Option<Finding> {
+    let value = |spec: &OptionSpec| {
+        let option = options.iter().find(|it| it.spec.title() == spec.title());
+        option.map(|it| it.value.expose())
+    };
+    let secret = &PublisherSettings::telemetry_secret;
+    let weakness = weakness(value(secret)?).filter(|it| *it != Weakness::Empty)?;
+    let title = secret.title();
+    let about = Check::Secret.about(&title);
+    let advice = "generate a new secret with `openssl rand -hex 24` and set it on all hosts";
+    Some(match value(&PublisherSettings::allow_weak_secret) {
+        Some("true") => about.warn(weakness.to_string(), advice),
+        _ => about.fail(weakness.to_string(), advice),
+    })
 }
 
 /// A URL of a database is one as far as it has a password.

@@ -19,6 +19,12 @@ const PUBLISHED: &[&str] = &[
     "e3dd42356c2c7054ddf62d566b318093c05a7d49a301333f14baebdbd03d1a69",
 ];
 
+/// Examples printed in the manual of release f54a2a6, which accepted them as real secrets.
+const EXAMPLES: &[&str] = &[
+    "0d5cbb1d3f0e4a5d9b6a2f4c8e71d602",
+    "8a1f6c0e27d94b53a1f0cc27de5b9640",
+];
+
 /// The words of defaults and placeholders, beside which only digits and signs stand.
 const WORDS: &str = "
     admin agent authentication be ceilometer change changeit changeme cloud compute config controller dark
@@ -31,20 +37,32 @@ const WORDS: &str = "
 /// A longer text is no placeholder. A whole sentence of these words has fifty characters.
 const PLACEHOLDER_CHARS_MAX: usize = 128;
 
-/// Why a secret is none; None if it may be one. Case, quotes and blanks around it change
-/// nothing: whoever guesses tries them too.
-pub(super) fn why(secret: &str) -> Option<&'static str> {
+/// Why a secret offers no protection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Weakness {
+    #[error("the secret is empty, so this host would generate one that no other host knows")]
+    Empty,
+    #[error("the secret is publicly known from a published configuration")]
+    Published,
+    #[error("the secret is a publicly known default or placeholder")]
+    Placeholder,
+    #[error("the secret is a publicly known example from the manual, so anyone can forge readings")]
+    Example,
+}
+
+/// Finds a secret's weakness, ignoring case and surrounding quotes or spaces as an attacker would.
+pub(crate) fn weakness(secret: &str) -> Option<Weakness> {
     let around = |c: char| c.is_whitespace() || c == '"' || c == '\'';
     let plain = secret.trim_matches(around).to_lowercase();
     let digest = base16ct::lower::encode_string(&Sha256::digest(&plain));
     if secret.is_empty() {
-        Some(
-            "nothing, and this host would sign with a secret of its own as if the option weren't there",
-        )
+        Some(Weakness::Empty)
     } else if PUBLISHED.contains(&digest.as_str()) {
-        Some("a secret that was published with a configuration, which anybody may know")
+        Some(Weakness::Published)
+    } else if EXAMPLES.contains(&plain.as_str()) {
+        Some(Weakness::Example)
     } else if is_placeholder(&plain) {
-        Some("Ceilometer's default or a placeholder, which everybody knows")
+        Some(Weakness::Placeholder)
     } else {
         None
     }
@@ -102,7 +120,7 @@ mod tests {
             "Password123",
             "'NMWPU7PU8DDWHQ3OPABPVQJN'",
         ] {
-            assert!(why(text).is_some(), "{text}");
+            assert!(weakness(text).is_some(), "{text}");
         }
     }
 
@@ -115,20 +133,20 @@ mod tests {
             "20150731",
             "żółw",
         ] {
-            assert_eq!(why(text), None, "{text}");
+            assert_eq!(weakness(text), None, "{text}");
         }
     }
 
     proptest! {
         #[test]
         fn no_text_is_too_strange(text in any::<String>(), words in "(secret|the|[ _0-9a-c]){0,40}") {
-            why(&text);
-            why(&words);
+            weakness(&text);
+            weakness(&words);
         }
 
         #[test]
         fn random_digits_are_a_secret(text in "[0-9a-f]{24,48}") {
-            prop_assert_eq!(why(&text), None);
+            prop_assert_eq!(weakness(&text), None);
         }
     }
 }
