@@ -144,6 +144,7 @@ impl Connection {
     /// A password may hold `@`, but not both that and `?`, unless they are written `%40` and `%3F`.
     pub fn parse(url: &str) -> Result<Connection, ConnectionError> {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| wrong(EXPECTED))?;
+        let scheme = scheme.to_ascii_lowercase();
         match scheme.split('+').next().unwrap_or_default() {
             "sqlite" => sqlite(rest).map(Connection::Sqlite),
             "mysql" | "mariadb" => mysql(rest).map(Connection::Mysql),

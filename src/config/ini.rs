@@ -38,6 +38,8 @@ pub(crate) struct Entry {
     pub(crate) key: String,
     /// Its value, lines joined by line breaks.
     pub(crate) value: String,
+    /// Whether the whole value was enclosed in quotes.
+    pub(crate) is_quoted: bool,
     /// The line of the name, from 1.
     pub(crate) line: usize,
 }
@@ -98,8 +100,9 @@ pub(crate) enum FaultKind {
 /// Reads a file.
 pub(crate) fn read(text: &str) -> Document {
     let mut reader = Reader::default();
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (index, line) in lines(text).enumerate() {
+        // Concatenated files have byte order marks after the first line too.
+        let line = line.trim_start_matches('\u{feff}');
         reader.take_line(index + 1, line.trim_end());
     }
     reader.document
@@ -158,6 +161,7 @@ impl Reader {
             (Above::Value, Some(entry)) => {
                 entry.value.push('\n');
                 entry.value.push_str(rest);
+                entry.is_quoted = false;
             }
             (Above::Skipped, _) => {}
             (Above::Nothing | Above::Value, _) => {
@@ -197,10 +201,12 @@ impl Reader {
             Scope::Nowhere => self.skip(number, FaultKind::NoSection, ""),
             Scope::Unknown => self.above = Above::Skipped,
             Scope::Section(section) => {
+                let unquoted = without_quotes(value.trim());
                 self.document.entries.push(Entry {
                     section: section.clone(),
                     key: key.to_owned(),
-                    value: without_quotes(value.trim()).to_owned(),
+                    value: unquoted.to_owned(),
+                    is_quoted: unquoted != value.trim(),
                     line: number,
                 });
                 self.above = Above::Value;

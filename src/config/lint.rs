@@ -9,12 +9,12 @@ use super::ini::{Document, Entry, Fault, FaultKind};
 use super::layers::{NARROWER, PARAMETERS};
 use super::lookup::find_by_any_name;
 use super::names::{self, Hints, MISSPELT_DEFAULT, is_own_section, real_section, shorten};
-use super::options::OPTIONS;
+use super::options::{OPTIONS, Settings};
 use super::origin::Origin;
 use super::problem::{Problem, Severity};
 use super::secret_text::SecretText;
 use super::sources::{Assignment, IniFile};
-use super::spec::{DEFAULT, Form, group_key};
+use super::spec::{DEFAULT, Form, OptionSpec, group_key};
 
 /// Collects the problems of all sources.
 #[derive(Default)]
@@ -169,7 +169,7 @@ impl Linter {
         let mut lines = HashMap::new();
         for Assignment { spec, entry, .. } in assignments.iter().filter(|line| !line.is_shadowed) {
             let place = (file, entry.line);
-            if let Some((severity, message)) = misread(spec.form, &entry.value) {
+            if let Some((severity, message)) = misread(spec, entry) {
                 self.report(severity, message, place, spec.title());
             }
             if let Some(line) = lines.insert(spec.key(), entry.line)
@@ -212,10 +212,9 @@ impl Linter {
 }
 
 /// What a value was probably not meant to hold.
-fn misread(form: Form, text: &str) -> Option<(Severity, &'static str)> {
-    let is_secret = form.is_secret() || form == Form::Multi;
-    let mut comments = [" #", "\t#", " ;", "\t;"].into_iter();
-    if text.contains(char::REPLACEMENT_CHARACTER) {
+fn misread(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)> {
+    let is_secret = spec.form.is_secret() || spec.form == Form::Multi;
+    if entry.value.contains(char::REPLACEMENT_CHARACTER) {
         let severity = match is_secret {
             true => Severity::Error,
             false => Severity::Warning,
@@ -224,7 +223,7 @@ fn misread(form: Form, text: &str) -> Option<(Severity, &'static str)> {
             severity,
             "found bytes that are no UTF-8, save the file as UTF-8",
         ))
-    } else if !is_secret && comments.any(|sign| text.contains(sign)) {
+    } else if !entry.is_quoted && has_comment(spec, &entry.value) {
         Some((
             Severity::Warning,
             "what looks like a comment is a part of the value; comments have lines of their own",
@@ -232,4 +231,20 @@ fn misread(form: Form, text: &str) -> Option<(Severity, &'static str)> {
     } else {
         None
     }
+}
+
+/// Whether a value seems to contain a comment, which oslo.config keeps as part of the value.
+fn has_comment(spec: &OptionSpec, text: &str) -> bool {
+    let markers: &[char] = match spec.form {
+        // Semicolons are common in arguments.
+        Form::Command | Form::Multi => &['#'],
+        _ => &['#', ';'],
+    };
+    text.match_indices(markers).any(|(at, _)| {
+        let (before, rest) = text.split_at(at);
+        before.ends_with(char::is_whitespace)
+            || rest.chars().nth(1).is_some_and(char::is_whitespace)
+            || (before.is_empty() && !spec.form.is_secret())
+            || spec.key() == Settings::host.key()
+    })
 }

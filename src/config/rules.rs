@@ -62,11 +62,14 @@ pub(super) fn database_url(text: &str, base: &Path) -> Result<String, Wrong> {
 /// The URL of a service of OpenStack, without a slash at its end; or nothing.
 pub(super) fn http_url(text: &str, _: &Path) -> Result<String, Wrong> {
     let text = text.trim_end_matches('/');
-    let rest = text.strip_prefix("http://");
-    let rest = rest.or_else(|| text.strip_prefix("https://"));
-    let is_good = |rest: &str| !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
-    match text.is_empty() || rest.is_some_and(is_good) {
-        true => Ok(text.to_owned()),
+    if text.is_empty() {
+        return Ok(String::new());
+    }
+    let (scheme, rest) = text.split_once("://").unwrap_or_default();
+    let scheme = scheme.to_ascii_lowercase();
+    let is_good = !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
+    match is_good && matches!(scheme.as_str(), "http" | "https") {
+        true => Ok(format!("{scheme}://{rest}")),
         false => Err(wrong("a URL such as http://controller:8041")),
     }
 }

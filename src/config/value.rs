@@ -39,7 +39,7 @@ macro_rules! words {
             const WORDS: &'static [&'static str] = &[$($word),+];
 
             fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
-                match text {
+                match text.to_ascii_lowercase().as_str() {
                     $($word => Ok($name::$variant),)+
                     _ => Err(wrong(one_of(Self::WORDS))),
                 }
@@ -241,7 +241,7 @@ impl OptionType for Quorum {
     const TAKES: &'static str = "any, majority, all or a number";
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "any" => Ok(Quorum::Any),
             "majority" => Ok(Quorum::Majority),
             "all" => Ok(Quorum::All),

@@ -326,7 +326,7 @@ impl<'a> Reader<'a> {
             let subject = fields.inside("publishers", node);
             let collectors = self.against.collectors.iter();
             let urls: Vec<String> = match self.text(fields, "publishers", node) {
-                Some("udp://") if collectors.len() > 0 => {
+                Some(url) if url.eq_ignore_ascii_case("udp://") && collectors.len() > 0 => {
                     collectors.map(|place| format!("udp://{place}")).collect()
                 }
                 url => url.map(str::to_owned).into_iter().collect(),

@@ -18,6 +18,7 @@ mod config_oslo;
 mod config_sources;
 mod config_transport;
 mod config_typos;
+mod config_variants;
 mod docs;
 mod fuzz;
 mod house;
