@@ -64,7 +64,24 @@ pub fn check_fleet(view: &FleetView, beside: &Beside) -> Vec<Finding> {
     findings.extend(limiting_gateways(&heard));
     findings.extend(clocks(&heard, beside));
     findings.extend(proofs(&heard, beside));
+    findings.extend(legacy_agents(&heard));
     findings
+}
+
+/// Hosts whose readings are accepted only under `accept_legacy_agents`.
+fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
+    let legacy = hosts
+        .iter()
+        .filter(|host| host.quality.as_deref() == Some("legacy"));
+    let legacy: Vec<String> = legacy.map(|host| host.host.clone()).collect();
+    if legacy.is_empty() {
+        return None;
+    }
+    let (count, names) = (counted(legacy.len(), "host"), some_of(&legacy, NAMED));
+    let found =
+        format!("readings from {count} with a 3bc7489 agent are unfit for fencing: {names}");
+    let advice = "upgrade these agents (docs/guide/upgrade.md)";
+    Some(Check::Key.itself().warn(found, advice).of_hosts(&legacy))
 }
 
 /// A host that is well and has another secret, key or name is silent for everybody but its collector's log.
@@ -474,6 +491,17 @@ mod tests {
             [],
             "without keys nobody could"
         );
+    }
+
+    #[test]
+    fn legacy_agents_are_reported_even_without_host_keys() {
+        let mut fleet = fleet_of(&[("a", 1, 1, 0), ("old", 1, 1, 0)]);
+        for row in fleet.states.iter_mut().filter(|row| row.observer == "old") {
+            row.quality = "legacy".into();
+        }
+        let findings = found(&fleet, &Beside::default(), Check::Key);
+        let expected = "1 host with a 3bc7489 agent are unfit for fencing: old";
+        expect(&findings, Verdict::Warn, expected);
     }
 
     #[test]
