@@ -1,5 +1,6 @@
-//! Pure. Where the message broker is and how queues are declared there: oslo.messaging's
-//! `transport_url` and options of its RabbitMQ driver.
+//! Builds the broker settings from `transport_url` and the `[oslo_messaging_rabbit]` options.
+//!
+//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
@@ -31,17 +32,17 @@ const OF_URL: &[OptionSpec] = &[
 pub(super) fn read(values: &mut Values<'_>) -> BrokerSettings {
     let url = &TransportSettings::transport_url;
     let transport = transport::parse(values.get(url).expose()).unwrap_or_else(|expected| {
-        let message = format!("found a URL that can't be used, expected {expected}");
+        let message = format!("invalid URL, expected {expected}");
         values.report(Error, url, message);
         Transport::default()
     });
     if transport.has_mixed_logins {
-        let message = "some brokers of the URL have a user and a password and others don't: those log \
-                       in as guest, better each with its own";
+        let message = "some brokers in the URL have no credentials and will use guest; give each \
+            one a user and password";
         values.report(Warning, url, message);
     }
     if transport.has_fragment {
-        let message = "found a # in the URL: what follows it is left out, write %23 for a plain #";
+        let message = "everything after # in the URL is ignored; write %23 for a literal #";
         values.report(Warning, url, message);
     }
     for (name, value) in &transport.options {
@@ -85,19 +86,19 @@ fn set_by_url(name: &str, value: &str, values: &mut Values<'_>) {
     let url = &TransportSettings::transport_url;
     if let Some(option) = OF_URL.iter().find(|option| option.name == name) {
         if let Err(expected) = values.set_by(url, option, value) {
-            let message = format!("found an unusable {name} in the URL, expected {expected}");
+            let message = format!("invalid URL parameter {name}, expected {expected}");
             values.report(Error, url, message);
         }
         return;
     }
     let message = if foreign::is_option(RabbitSettings::ssl.group, name) {
-        format!("found the option {name} in the URL, which has no effect here")
+        format!("URL parameter {name} is not supported and is ignored")
     } else if nearest(name, OF_URL.iter().map(|option| option.name)).is_some() {
-        "found an unknown option in the URL; one that is like it has an effect: see \
-         [oslo_messaging_rabbit]"
+        "an unknown URL parameter is ignored; it looks like a misspelt [oslo_messaging_rabbit] \
+         option"
             .to_owned()
     } else {
-        "found an unknown option in the URL, which has no effect".to_owned()
+        "an unknown URL parameter is ignored".to_owned()
     };
     values.report(Warning, url, message);
 }
@@ -125,8 +126,8 @@ fn members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember
                 password: rabbit.rabbit_password.clone(),
             }),
             None => {
-                let message = "found a broker that is no HOST or HOST:PORT, an address of IPv6 in \
-                               brackets and a port from 1 to 65535";
+                let message = "invalid broker address, expected HOST or HOST:PORT (IPv6 in \
+                    brackets, port 1 to 65535)";
                 values.report(Error, option, message);
             }
         }
@@ -141,11 +142,11 @@ fn tls(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Option<BrokerTls> {
     }
     let (certificate, key) = (&rabbit.ssl_cert_file, &rabbit.ssl_key_file);
     if certificate.is_some() && key.is_none() {
-        let message = "found it alone, expected its key in ssl_key_file as well";
+        let message = "a client certificate requires its key; set ssl_key_file";
         values.report(Error, &RabbitSettings::ssl_cert_file, message);
     }
     if key.is_some() && certificate.is_none() {
-        let message = "found it alone, expected its certificate in ssl_cert_file as well";
+        let message = "a client key requires its certificate; set ssl_cert_file";
         values.report(Error, &RabbitSettings::ssl_key_file, message);
     }
     Some(BrokerTls {

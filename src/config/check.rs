@@ -1,4 +1,6 @@
-//! Pure. The second step of reading a configuration: what holds, and everything that is wrong.
+//! Validates a merged configuration and returns its settings or all of its problems.
+//!
+//! Pure: no I/O and no clock.
 
 use std::path::{Path, PathBuf};
 

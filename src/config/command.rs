@@ -1,4 +1,6 @@
-//! Pure. Commands in options: a line of words, and the declaration of a plug-in.
+//! Parses command lines and plug-in declarations in option values.
+//!
+//! Pure: no I/O and no clock.
 
 use std::path::Path;
 
@@ -79,7 +81,7 @@ pub struct PluginSpec {
 
 /// `COMMAND [ARGUMENTS…]`
 impl OptionType for CommandLine {
-    const TAKES: &'static str = "a command; arguments are never shown";
+    const TAKES: &'static str = "command (arguments are never printed)";
     const FORM: Form = Form::Command;
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
@@ -87,7 +89,7 @@ impl OptionType for CommandLine {
         let program = words.next().unwrap_or_default();
         let is_plain = !program.is_empty() && !program.contains('/');
         if !is_plain && !is_absolute(&program) {
-            let expected = "a command as an absolute path or a plain name, then its arguments";
+            let expected = "an absolute path or a program name, followed by arguments";
             return Err(wrong(expected));
         }
         let arguments = words.map(Secret::new).collect();
@@ -127,21 +129,25 @@ impl OptionType for PluginSpec {
         let name = words.next().unwrap_or_default();
         if !is_plugin_name(&name) {
             let expected = format!(
-                "{shape}, the name of at most {PLUGIN_NAME_CHARS_MAX} lower-case letters, digits and '_'"
+                "{shape}, where NAME is at most {PLUGIN_NAME_CHARS_MAX} lower-case letters, \
+                 digits and '_'"
             );
             return Err(wrong_part(&name, expected));
         }
         if TAKEN_NAMES.contains(&name.as_str()) {
-            let expected = "another name: meters of the agent's own begin like this one";
+            let expected = "another name: this one is reserved for built-in meters";
             return Err(wrong_part(&name, expected));
         }
         let format = words.next().unwrap_or_default();
         let format = PluginFormat::parse(&format, spec, base).map_err(|wrong| {
-            wrong_part(&format, format!("{shape}, the format {}", wrong.expected))
+            wrong_part(
+                &format,
+                format!("{shape}, where FORMAT is {}", wrong.expected),
+            )
         })?;
         let program = words.next().unwrap_or_default();
         if !is_absolute(&program) {
-            let expected = format!("{shape}, the command as an absolute path");
+            let expected = format!("{shape}, where COMMAND is an absolute path");
             return Err(wrong_part(&program, expected));
         }
         let arguments = words.map(Secret::new).collect();
@@ -180,11 +186,11 @@ fn split_words(text: &str) -> Result<Vec<String>, Wrong> {
         }
     }
     if is_quoted {
-        return Err(wrong_part("\"", "a second double quote to every first one"));
+        return Err(wrong_part("\"", "a closing double quote"));
     }
     words.extend(word);
     if words.len() > WORDS_MAX {
-        let expected = format!("{WORDS_MAX} words at most; write a script");
+        let expected = format!("at most {WORDS_MAX} words; use a wrapper script");
         let first = words.first().map_or("", String::as_str);
         return Err(wrong_part(first, expected));
     }

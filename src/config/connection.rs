@@ -1,5 +1,6 @@
-//! Pure. The URL of a database as SQLAlchemy writes it, and MySQL's options as PyMySQL and
-//! mysqlclient name them.
+//! Parses SQLAlchemy database URLs, including PyMySQL and mysqlclient parameters.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -149,7 +150,7 @@ impl Connection {
             "sqlite" => sqlite(rest).map(Connection::Sqlite),
             "mysql" | "mariadb" => mysql(rest).map(Connection::Mysql),
             engine if FOREIGN_ENGINES.contains(&engine) => Err(wrong(format!(
-                "{EXPECTED}: this build has no engine {engine}, it has mysql and sqlite"
+                "{EXPECTED}: {engine} is not supported, only mysql and sqlite"
             ))),
             _ => Err(wrong(EXPECTED)),
         }
@@ -165,12 +166,12 @@ impl Connection {
         let mut found = Vec::new();
         for name in query.split('&').filter_map(|pair| pair.split('=').next()) {
             let words = if name.starts_with("read_default_") {
-                "found read_default_file or _group in the URL: no such file is read; what it says of hosts, \
-                 users and TLS has to stand in the URL, TLS as ssl_ca"
+                "read_default_file and read_default_group are ignored; put the host, user and TLS \
+                 settings (ssl_ca) in the URL"
             } else if name.is_empty() || name.starts_with("ssl") || UNDERSTOOD.contains(&name) {
                 continue;
             } else {
-                "found an option in the URL that has no effect here"
+                "an unsupported URL parameter is ignored"
             };
             if !found.contains(&words) {
                 found.push(words);
@@ -223,7 +224,7 @@ fn sqlite(rest: &str) -> Result<PathBuf, ConnectionError> {
     let file = rest.split('?').next().unwrap_or(rest);
     match file.strip_prefix('/') {
         Some(":memory:") => Err(wrong(
-            "sqlite:////path: a database in memory ends with the process that made it",
+            "sqlite:////path: an in-memory database would be lost when the process exits",
         )),
         Some(path) if !path.is_empty() => Ok(PathBuf::from(path)),
         _ => Err(wrong("sqlite:////absolute/path or sqlite:///relative/path")),
@@ -241,7 +242,7 @@ fn mysql(rest: &str) -> Result<MysqlConnection, ConnectionError> {
     }
     if database.is_empty() || database.contains('/') {
         return Err(wrong(
-            "one database behind the host: mysql+pymysql://USER:PASSWORD@HOST/DATABASE",
+            "a database name after the host: mysql+pymysql://USER:PASSWORD@HOST/DATABASE",
         ));
     }
     let endpoints = match file(&options, "unix_socket")? {
@@ -292,7 +293,7 @@ fn endpoints(hosts: &str, options: &[(&str, String)]) -> Result<Vec<Endpoint>, C
         endpoints.push(Endpoint::Tcp("localhost".to_owned(), MYSQL_PORT));
     }
     if endpoints.len() > ENDPOINTS_MAX {
-        return Err(wrong(format!("{ENDPOINTS_MAX} hosts at most")));
+        return Err(wrong(format!("at most {ENDPOINTS_MAX} hosts")));
     }
     Ok(endpoints)
 }
@@ -300,7 +301,9 @@ fn endpoints(hosts: &str, options: &[(&str, String)]) -> Result<Vec<Endpoint>, C
 fn tcp(text: &str) -> Result<Endpoint, ConnectionError> {
     server(text, MYSQL_PORT)
         .map(|(host, port)| Endpoint::Tcp(host, port))
-        .ok_or_else(|| wrong("hosts as host, host:port or [IPv6 address]:port, divided by commas"))
+        .ok_or_else(|| {
+            wrong("hosts as host, host:port or [IPv6 address]:port, separated by commas")
+        })
 }
 
 /// A host name or an address, and its port. An address of IPv6 needs brackets only if a port follows.
@@ -345,9 +348,9 @@ fn options(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
         }
         if name.starts_with("ssl") && !ABOUT_TLS.contains(&name) {
             let known = value::one_of(ABOUT_TLS);
-            return Err(wrong(format!("of the options about TLS only {known}")));
+            return Err(wrong(format!("a supported TLS parameter: {known}")));
         }
-        options.push((name, decoded(value, true, "the options")?));
+        options.push((name, decoded(value, true, "the query string")?));
     }
     Ok(options)
 }
@@ -362,13 +365,13 @@ fn file(options: &[(&str, String)], name: &str) -> Result<Option<PathBuf>, Conne
     match option(options, name) {
         None => Ok(None),
         Some(path) if path.starts_with('/') => Ok(Some(PathBuf::from(path))),
-        Some(_) => Err(wrong(format!("an absolute path as {name}"))),
+        Some(_) => Err(wrong(format!("an absolute path for {name}"))),
     }
 }
 
 fn truth(options: &[(&str, String)], name: &str) -> Result<Option<bool>, ConnectionError> {
     let said = option(options, name)
-        .map(|word| value::truth(word).ok_or_else(|| wrong(format!("true or false as {name}"))));
+        .map(|word| value::truth(word).ok_or_else(|| wrong(format!("true or false for {name}"))));
     said.transpose()
 }
 
@@ -418,7 +421,7 @@ fn mode(word: &str) -> Result<TlsMode, ConnectionError> {
         "VERIFY_CA" => Ok(TlsMode::VerifyCa),
         "VERIFY_IDENTITY" => Ok(TlsMode::VerifyIdentity),
         _ => Err(wrong(
-            "ssl_mode as DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
+            "ssl_mode to be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
         )),
     }
 }
@@ -430,7 +433,7 @@ pub(super) fn decoded(text: &str, has_plus: bool, what: &str) -> Result<String, 
         false => text.to_owned(),
     };
     let decoded = percent_decode_str(&text).decode_utf8();
-    let decoded = decoded.map_err(|_| wrong(format!("UTF-8 behind % in {what}")))?;
+    let decoded = decoded.map_err(|_| wrong(format!("valid percent-encoded UTF-8 in {what}")))?;
     Ok(decoded.into_owned())
 }
 
@@ -532,25 +535,31 @@ mod tests {
             ("sqlite:///", "sqlite:////absolute"),
             ("sqlite://s3cret", "sqlite:////absolute"),
             ("sqlite:///:memory:", "memory"),
-            ("postgresql+psycopg2://c:s3cret@h/x", "no engine postgresql"),
+            (
+                "postgresql+psycopg2://c:s3cret@h/x",
+                "postgresql is not supported",
+            ),
             ("mysql://h/s3cret", "a user before @"),
             ("mysql://:s3cret@h/x", "a user before @"),
-            ("mysql://c:s3cret@h", "one database"),
-            ("mysql://c:s3cret@h/", "one database"),
-            ("mysql://c:s3cret@h/x/y", "one database"),
+            ("mysql://c:s3cret@h", "a database name"),
+            ("mysql://c:s3cret@h/", "a database name"),
+            ("mysql://c:s3cret@h/x/y", "a database name"),
             ("mysql://c:s3cret@h:port/x", "host:port"),
             ("mysql://c:s3cret@h:0/x", "host:port"),
             ("mysql://c:s3cret@[h]/x", "host:port"),
             ("mysql://c:s3cret@[::1/x", "host:port"),
             ("mysql://c:s3cret@a b/x", "host:port"),
-            ("mysql://c:s3cret%ff@h/x", "UTF-8 behind % in the password"),
+            (
+                "mysql://c:s3cret%ff@h/x",
+                "percent-encoded UTF-8 in the password",
+            ),
             (
                 "mysql://c:s3cret@h/x?unix_socket=s",
-                "absolute path as unix_socket",
+                "absolute path for unix_socket",
             ),
             ("mysql://c:s3cret@h/x?port=3307", "database before the ?"),
             ("mysql://c:s3cret@h/x?ssl_cert=/c", "ssl_cert and ssl_key"),
-            ("mysql://c:s3cret@h/x?ssl_capath=/c", "only ssl_ca"),
+            ("mysql://c:s3cret@h/x?ssl_capath=/c", "parameter: ssl_ca"),
             ("mysql://c:s3cret@h/x?ssl_disabled=s3cret", "true or false"),
             ("mysql://c:s3cret@h/x?ssl_mode=s3cret", "VERIFY_IDENTITY"),
         ] {

@@ -1,4 +1,8 @@
-//! Pure. Names that a resolver may know, RFC 1123. What readings call a host is wider: `model::is_host_name`.
+//! Validates DNS names (RFC 1123).
+//!
+//! Host names in readings follow the looser `model::is_host_name`.
+//!
+//! Pure: no I/O and no clock.
 
 /// The longest host name, RFC 1123.
 pub(super) const HOST_BYTES_MAX: usize = 253;

@@ -1,5 +1,8 @@
-//! Pure. The first step of reading a configuration: what the layers say. Then somebody has to read the files that they
-//! name for their secrets.
+//! Layers files, credentials and environment variables with the `config` crate.
+//!
+//! The caller then reads the secret files that the result names and calls [`Draft::check`].
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -68,7 +71,7 @@ impl Draft {
         for (position, file) in inputs.files.iter().enumerate() {
             let size = file.text.len();
             if size > FILE_BYTES_MAX {
-                let message = format!("found {size} bytes, expected {FILE_BYTES_MAX} at most");
+                let message = format!("file is too large: {size} bytes, limit {FILE_BYTES_MAX}");
                 problems.push(Problem::new(Severity::Error, message).in_file(&file.path, None));
                 continue;
             }
@@ -144,7 +147,7 @@ impl Draft {
             let other = self.setting(option).last();
             if let Some(other) = other.filter(|other| !other.text.is_empty()) {
                 let message = format!(
-                    "found {} as well, at {}, expected one of the two",
+                    "conflicts with {} at {}; set only one of them",
                     option.title(),
                     other.origin
                 );
@@ -156,13 +159,12 @@ impl Draft {
             };
             let shown = path.display();
             if secret.is_public {
-                let message =
-                    format!("every user may read {shown}, better its owner alone: chmod 600");
+                let message = format!("{shown} is world-readable; restrict it with chmod 600");
                 self.report(Severity::Warning, file, message);
             }
             match secret.text() {
                 Ok("") => {
-                    let message = format!("found nothing in {shown}, expected a secret");
+                    let message = format!("{shown} is empty, expected a secret");
                     self.report(Severity::Error, file, message);
                 }
                 Ok(text) => {

@@ -1,5 +1,8 @@
-//! Pure. The sections and options that stand in a copied `ceilometer.conf` and that nothing here reads.
-//! They are known by their full names, so that a misspelt one of ours is never taken for one of them.
+//! Recognises the unused sections and options of a copied `ceilometer.conf`.
+//!
+//! Names must match exactly, so that a typo in one of our options is still reported.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -27,49 +30,49 @@ pub static EXPECTED: &[Expected] = &[
         group: DEFAULT,
         name: "log_config_append",
         harmless: &[],
-        instead: "log_file, log_dir, use_syslog, use_journal and debug say what is logged and where to",
+        instead: "configure logging with log_file, log_dir, use_syslog, use_journal and debug",
     },
     Expected {
         group: DEFAULT,
         name: "log_config",
         harmless: &[],
-        instead: "log_file, log_dir, use_syslog, use_journal and debug say what is logged and where to",
+        instead: "configure logging with log_file, log_dir, use_syslog, use_journal and debug",
     },
     Expected {
         group: DEFAULT,
         name: "log_rotation_type",
         harmless: &["none"],
-        instead: "logrotate is to rotate the log; a file that was moved is opened anew within a second",
+        instead: "use logrotate; a moved log file is reopened within a second",
     },
     Expected {
         group: DEFAULT,
         name: "rpc_backend",
         harmless: &["rabbit", "kombu"],
-        instead: "RabbitMQ is the only message broker that is spoken with",
+        instead: "RabbitMQ is the only supported message broker",
     },
     Expected {
         group: DEFAULT,
         name: "hypervisor_inspector",
         harmless: &["libvirt"],
-        instead: "instances are looked at through libvirt alone",
+        instead: "libvirt is the only supported inspector",
     },
     Expected {
         group: "service_credentials",
         name: "insecure",
         harmless: &["false", "False", "0"],
-        instead: "certificates are checked; cafile names who signs them",
+        instead: "certificates are always verified; set cafile for a private CA",
     },
     Expected {
         group: "oslo_messaging_rabbit",
         name: "rabbit_login_method",
         harmless: &["PLAIN"],
-        instead: "the broker is given a user and a password",
+        instead: "only user and password authentication is supported",
     },
     Expected {
         group: "oslo_messaging_rabbit",
         name: "kombu_compression",
         harmless: &[],
-        instead: "messages are sent as they are, and compressed ones of others can't be read",
+        instead: "messages are sent uncompressed, and compressed messages cannot be read",
     },
 ];
 

@@ -1,5 +1,6 @@
-//! Pure. Reads the INI dialect of oslo.config, with line numbers and without stopping at the first
-//! bad line.
+//! Parses oslo.config's INI dialect, keeping line numbers and continuing after syntax errors.
+//!
+//! Pure: no I/O and no clock.
 //!
 //! The rules are those of oslo.config's parser (its `iniparser.py`):
 //! - `#` or `;` in the first column makes a comment; anywhere else it belongs to the value;
@@ -75,15 +76,13 @@ impl std::fmt::Debug for Fault {
 pub(crate) enum FaultKind {
     #[error("found neither '=' nor ':' in the line, expected `option = value`")]
     NoSeparator,
-    #[error("found nothing before the separator, expected `option = value`")]
+    #[error("missing option name, expected `option = value`")]
     NoKey,
     #[error(
         "found an option before the first section, expected a header such as [DEFAULT] above it"
     )]
     NoSection,
-    #[error(
-        "found an indented line with no option above it to continue, expected options and comments in the first column"
-    )]
+    #[error("unexpected indentation: options and comments must start in the first column")]
     NothingToContinue,
     #[error(
         "found a section header that does not end with ']', expected `[name]` and nothing after it"

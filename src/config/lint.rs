@@ -47,7 +47,7 @@ impl Linter {
         for line in assignments.iter().filter(|line| line.is_deprecated) {
             let mut message = format!("deprecated, use {}", line.spec.title());
             if line.is_shadowed {
-                message.push_str(", which is set as well and wins");
+                message.push_str(", which is also set and takes precedence");
             }
             let title = format!("[{}] {}", line.entry.section, line.entry.key);
             self.report(Severity::Warning, message, (file, line.entry.line), title);
@@ -93,7 +93,10 @@ impl Linter {
     pub(super) fn finish(mut self) -> Vec<Problem> {
         if !self.without_effect.is_empty() {
             let all = self.without_effect.into_iter().map(|(_, title)| title);
-            let message = format!("without effect here: {}", Vec::from_iter(all).join(", "));
+            let message = format!(
+                "unused sections and options are ignored: {}",
+                Vec::from_iter(all).join(", ")
+            );
             self.problems.push(Problem::new(Severity::Note, message));
         }
         self.problems
@@ -175,7 +178,7 @@ impl Linter {
             if let Some(line) = lines.insert(spec.key(), entry.line)
                 && spec.form != Form::Multi
             {
-                let message = format!("set again; the value of line {line} is overridden");
+                let message = format!("duplicate option; overrides the value on line {line}");
                 self.report(Severity::Warning, message, place, spec.title());
             }
         }
@@ -184,7 +187,7 @@ impl Linter {
     fn unknown(&mut self, file: &str, group: &str, entry: &Entry) {
         let is_foreign = foreign::is_option(group, &entry.key);
         let (severity, message) = match foreign::instead_of(group, &entry.key, &entry.value) {
-            Some(instead) => (Severity::Warning, format!("without effect here: {instead}")),
+            Some(instead) => (Severity::Warning, format!("ignored: {instead}")),
             None if is_foreign => return self.note_foreign(group, &entry.key),
             None if is_own_section(group) => {
                 let hint = self.hints.option(group, &entry.key);
@@ -219,14 +222,12 @@ fn misread(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)>
             true => Severity::Error,
             false => Severity::Warning,
         };
-        Some((
-            severity,
-            "found bytes that are no UTF-8, save the file as UTF-8",
-        ))
+        Some((severity, "invalid UTF-8; save the file as UTF-8"))
     } else if !entry.is_quoted && has_comment(spec, &entry.value) {
         Some((
             Severity::Warning,
-            "what looks like a comment is a part of the value; comments have lines of their own",
+            "inline comments are not supported, so this one is part of the value; move it to its \
+             own line, or quote the value if the # or ; is intended",
         ))
     } else {
         None

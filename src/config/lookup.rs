@@ -1,4 +1,6 @@
-//! Pure. Options by their names, older ones included.
+//! Looks up options by current or deprecated name.
+//!
+//! Pure: no I/O and no clock.
 
 use super::options::OPTIONS;
 use super::spec::{DEFAULT, OptionSpec};

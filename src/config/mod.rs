@@ -1,13 +1,12 @@
-//! Pure. Configuration: the texts of INI files in oslo.config's dialect and the environment go in,
-//! checked settings come out, or every problem at once.
+//! Turns oslo.config INI files, credentials and environment variables into validated settings.
 //!
-//! ```text
-//! text ──ini──► lines ──layers──► text of each option ──values──► its value ──settings──► Settings
-//!                                (options: each with its type)
-//! ```
+//! `sources` feeds the `config` crate, which layers them; `values` substitutes and parses each option
+//! declared in [`options`]; `settings` checks options against each other. All problems are reported
+//! together.
 //!
-//! Reading files is for whoever calls; relative paths in values start at the directory of the file
-//! that holds them.
+//! The caller reads the files. A relative path starts at the directory of the file that contains it.
+//!
+//! Pure: no I/O and no clock.
 
 use std::path::PathBuf;
 

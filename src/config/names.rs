@@ -1,4 +1,6 @@
-//! Pure. Which sections and options are known, and what an unknown one was probably meant to be.
+//! Resolves section, variable and credential names, and suggests corrections for unknown ones.
+//!
+//! Pure: no I/O and no clock.
 
 use super::foreign;
 use super::lookup::{find_by_any_name, same_group};
@@ -39,7 +41,7 @@ impl Hints {
     pub(super) fn section(&mut self, name: &str) -> String {
         let own = OPTIONS.iter().map(|spec| spec.group);
         self.look(|| match nearest(name, own.chain(foreign::sections())) {
-            Some(meant) => format!("; the nearest known one is [{meant}]"),
+            Some(meant) => format!("; did you mean [{meant}]"),
             None => String::new(),
         })
     }
@@ -52,7 +54,7 @@ impl Hints {
                 .map(|spec| format!("{}.{}", spec.group, spec.name));
             let known: Vec<String> = known.collect();
             match nearest(name, known.iter().map(String::as_str)) {
-                Some(meant) => format!("; the nearest known one is {meant}"),
+                Some(meant) => format!("; did you mean {meant}"),
                 None => String::new(),
             }
         })
@@ -107,8 +109,8 @@ fn meant(group: &str, name: &str) -> String {
     match neighbours(group, name).as_slice() {
         _ if !same.is_empty() => same,
         [] => elsewhere(&all_nearest(name, OPTIONS.iter().map(|spec| spec.name))),
-        [one] => format!("; the nearest known one is {one}"),
-        several => format!("; the nearest known ones are {}", several.join(", ")),
+        [one] => format!("; did you mean {one}"),
+        several => format!("; did you mean one of {}", several.join(", ")),
     }
 }
 

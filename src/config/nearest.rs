@@ -1,4 +1,6 @@
-//! Pure. Finds the known name that a misspelt one was probably meant to be.
+//! Finds the closest known name to a misspelt one, by edit distance.
+//!
+//! Pure: no I/O and no clock.
 
 /// Longer names are not compared: no option is half as long, and the work grows with the square of
 /// the length. What is lost is a suggestion.

@@ -1,5 +1,6 @@
-//! Pure. Which options are set, to what, and where: what an operator is shown of a configuration, and
-//! what a reload compares.
+//! Records which options are set, to what and where, for messages and `--check-config`.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 use std::path::PathBuf;

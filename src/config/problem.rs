@@ -1,5 +1,6 @@
-//! Pure. What is wrong with a configuration: where, which option, what was found and what would be
-//! right. Problems are collected, never thrown one at a time.
+//! Describes configuration errors and warnings, with file, line and option.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,4 +1,6 @@
-//! Pure. How many gateways must answer.
+//! Defines how many gateways must reply for storage to count as reachable.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 

@@ -1,5 +1,9 @@
-//! Pure. What a reload makes of files that were read again. Options that change while a program runs have their new
-//! value from now on; those that only a start reads keep the running one and are named.
+//! Compares a reloaded configuration with the running one.
+//!
+//! Reloadable options take their new value. The others keep the running value and are reported as
+//! needing a restart.
+//!
+//! Pure: no I/O and no clock.
 
 use super::draft::Draft;
 use super::options::OPTIONS;

@@ -1,5 +1,6 @@
-//! Pure. What single options demand of their text beside what their type does. Each rule gives the text in its one
-//! way of writing.
+//! Validates and normalises options that have constraints beyond their type.
+//!
+//! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -17,7 +18,7 @@ pub(super) fn interface(text: &str, _: &Path) -> Result<String, Wrong> {
         && !text.contains(|c: char| c.is_whitespace() || c == '/' || c.is_control());
     good.then(|| text.to_owned()).ok_or_else(|| {
         wrong(format!(
-            "the name of one network interface, {INTERFACE_BYTES_MAX} characters at most"
+            "a network interface name of at most {INTERFACE_BYTES_MAX} characters"
         ))
     })
 }
@@ -48,7 +49,7 @@ pub(super) fn sources(text: &str, _: &Path) -> Result<String, Wrong> {
             !is_second && is_one_host(address)
         };
         let address = without_brackets(item).parse().ok().filter(is_good);
-        let expected = "one IPv4 and one IPv6 address at most, separated by a comma";
+        let expected = "at most one IPv4 and one IPv6 address, separated by a comma";
         sources.push(address.ok_or_else(|| wrong_part(item, expected))?);
     }
     Ok(text.to_owned())

@@ -1,4 +1,6 @@
-//! Pure. What a file holds that has nothing but the value of one option.
+//! Decodes a secret file or systemd credential, which contains the value of one option.
+//!
+//! Pure: no I/O and no clock.
 
 use std::path::PathBuf;
 
@@ -31,14 +33,14 @@ impl SecretText {
         let bytes = self
             .found
             .as_ref()
-            .map_err(|why| format!("found {path}, which can't be read: {why}"))?;
+            .map_err(|why| format!("failed to read {path}: {why}"))?;
         if bytes.len() > SECRET_BYTES_MAX {
             return Err(format!(
-                "found more than {SECRET_BYTES_MAX} bytes in {path}, expected one value"
+                "{path} is larger than {SECRET_BYTES_MAX} bytes, expected a single value"
             ));
         }
         std::str::from_utf8(bytes)
             .map(str::trim)
-            .map_err(|_| format!("found bytes in {path} that are no UTF-8, expected text"))
+            .map_err(|_| format!("{path} is not valid UTF-8"))
     }
 }

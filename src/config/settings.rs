@@ -1,4 +1,6 @@
-//! Pure. The checks that need more than one option, and what follows from several.
+//! Checks options against each other and computes derived settings.
+//!
+//! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -138,8 +140,9 @@ impl HistorySettings {
     };
 
     /// What whoever runs a database has to know that was taken over, as long as not both are set.
-    pub const OF_TAKEN_OVER: &str = "the database was taken over from Ceilometer: what [database] history_interval and \
-         metering_time_to_live don't say is every reading, for ever";
+    pub const OF_TAKEN_OVER: &str = "the database was taken over from Ceilometer or migrated from \
+        release 3bc7489, so by default it keeps every reading forever; [database] \
+        history_interval and metering_time_to_live limit its growth";
 
     /// From one sample to the next; zero for every reading.
     pub fn interval(self, is_taken_over: bool) -> Duration {
@@ -168,7 +171,7 @@ impl DatabaseSettings {
     pub fn shown(&self) -> String {
         match Connection::parse(self.connection.expose()) {
             Ok(connection) => connection.to_string(),
-            Err(_) => "of another kind".to_owned(),
+            Err(_) => "(unsupported URL)".to_owned(),
         }
     }
 }
@@ -243,7 +246,7 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
             .iter()
             .any(|other| other.eq_ignore_ascii_case(&gateway))
         {
-            let message = format!("{gateway} is named twice and counts once");
+            let message = format!("duplicate gateway {gateway} is counted once");
             values.report(Warning, option, message);
         } else {
             gateways.push(gateway);
@@ -255,14 +258,12 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
     let option = &ComputeSettings::storage_quorum;
     match compute.storage_quorum {
         Quorum::AtLeast(least) if least > count => {
-            let message = format!(
-                "found {least}, expected no more than the number of gateways, which is {count}"
-            );
+            let message = format!("a quorum of {least} exceeds the number of gateways ({count})");
             values.report(Error, option, message);
         }
         Quorum::Majority if count == 2 => {
-            let message = "a majority of two gateways is all of them: one lost gateway makes the \
-                           storage unreachable";
+            let message = "with two gateways, majority requires both: losing one marks storage as \
+                unreachable";
             values.report(Warning, option, message);
         }
         Quorum::Any | Quorum::Majority | Quorum::All | Quorum::AtLeast(_) => {}
@@ -274,9 +275,9 @@ fn check_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
     let is_clear = (ratio - RATIO_WITHOUT_DOUBT).abs() <= f64::EPSILON;
     if compute.ping_ratio_meaning.is_none() && !is_clear {
         let message = format!(
-            "{ratio} is read as the share of probes that may be LOST; older systems compared it \
-             with the share that was ANSWERED, which here gives another verdict. Set \
-             ping_ratio_meaning = loss to confirm, or success for the older arithmetic"
+            "{ratio} is read as the maximum ratio of LOST pings, but legacy agents read it as the \
+             minimum ratio of ANSWERED pings; set ping_ratio_meaning = loss to confirm, or \
+             success for the legacy behaviour"
         );
         values.report(Warning, &ComputeSettings::ping_loss_ratio, message);
     }
@@ -288,13 +289,13 @@ fn check_host_tags(compute: &ComputeSettings, values: &mut Values<'_>) {
     values.limit(option, (tags.len(), "tags"), HOST_TAGS_MAX);
     for (index, (key, value)) in tags.iter().enumerate() {
         if tags.iter().take(index).any(|(other, _)| other == key) {
-            let message = format!("found \"{key}:{value}\", expected each key once");
+            let message = format!("duplicate tag key in \"{key}:{value}\"");
             values.report(Error, option, message);
         }
         if RESERVED_TAGS.contains(&key.as_str()) {
             let message = format!(
-                "found the key {key:?}, expected another: the agent fills {} by itself, the \
-                 cluster from [compute] cluster",
+                "tag key {key:?} is reserved: the agent sets {}; use [compute] cluster for the \
+                 cluster name",
                 RESERVED_TAGS.join(", ")
             );
             values.report(Error, option, message);
@@ -307,7 +308,7 @@ fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
     values.limit(&PluginSettings::pollster, declared, PLUGINS_MAX);
     let user = &plugins.user;
     if matches!(user.as_str(), "" | "root" | "0") {
-        let message = format!("found {user:?}, expected a user without privileges");
+        let message = format!("found {user:?}, expected an unprivileged user");
         values.report(Error, &PluginSettings::user, message);
     }
 }
@@ -315,13 +316,12 @@ fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
 fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
     let waits = collector.batch_timeout;
     if waits > BATCH_TIMEOUT_CALM {
-        let words = "or less: what waits is lost if the collector dies";
+        let words = "or less: buffered samples are lost if the collector crashes";
         let option = &CollectorSettings::batch_timeout;
         better(values, option, (waits, BATCH_TIMEOUT_CALM), words);
     }
     if collector.trust.require_proof && collector.trust.host_keys_file.is_none() {
-        let message = "found a demand for proofs and no keys to check them by, expected [collector] \
-                       host_keys_file as well";
+        let message = "requires host keys; set [collector] host_keys_file";
         values.report(Error, &TrustSettings::require_proof, message);
     }
     let consumes = match collector.notifier {
@@ -343,20 +343,21 @@ fn better(
     words: &str,
 ) {
     let (found, better) = (found.as_secs_f64(), better.as_secs_f64());
-    let message = format!("found {found} s, better {better} s {words}");
+    let message = format!("set to {found} s; use {better} s {words}");
     values.report(Warning, option, message);
 }
 
 fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     let history = database.history();
     if let Some(interval) = history.interval.filter(|it| *it > HISTORY_INTERVAL) {
-        let words = "or less: a decider that counts the readings of 240 s would find too few, and take that for silence";
+        let words = "or less: a fencing tool that counts samples over 240 s would find too few \
+            and treat the host as silent";
         let option = &DatabaseSettings::history_interval;
         better(values, option, (interval, HISTORY_INTERVAL), words);
     }
     if let Some(kept) = history.keep(true).filter(|kept| *kept < RETENTION_CALM) {
-        let words = "or more: a decider that looks back over 240 s would find a part of its readings deleted \
-                     already, and might take that for silence";
+        let words = "or more: samples could expire within a fencing tool's 240 s window, making \
+            the host look silent";
         let option = &DatabaseSettings::metering_time_to_live;
         better(values, option, (kept, RETENTION_CALM), words);
     }
@@ -368,7 +369,8 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
         let sign = if url.contains('?') { '&' } else { '?' };
         database.connection = Secret::new(format!("{url}{sign}{}", more.text));
         if let Err(expected) = Connection::parse(database.connection.expose()) {
-            let message = format!("found connection_parameters beside it, expected {expected}");
+            let message =
+                format!("invalid once connection_parameters is appended, expected {expected}");
             values.report(Error, option, message);
         }
     }
@@ -397,8 +399,8 @@ fn check_secret(publisher: &PublisherSettings, values: &mut Values<'_>) {
         values.report(severity, option, message);
     } else if !secret.is_empty() && count < SECRET_CHARS_MIN {
         let message = format!(
-            "found a secret of {count} characters, better {SECRET_CHARS_MIN} or more, as from \
-             `openssl rand -hex 24`"
+            "the secret has only {count} characters; use at least {SECRET_CHARS_MIN}, for example \
+             from `openssl rand -hex 24`"
         );
         values.report(Warning, option, message);
     }
@@ -414,7 +416,7 @@ fn check_gnocchi(settings: &Settings, values: &mut Values<'_>) {
     ];
     for (option, _) in needed.into_iter().filter(|(_, url)| url.is_empty()) {
         if settings.meter_dispatchers.contains(&Dispatcher::Gnocchi) {
-            let message = format!("found gnocchi, expected {} as well", option.title());
+            let message = format!("the gnocchi dispatcher requires {}", option.title());
             values.report(Error, &Settings::meter_dispatchers, message);
         }
     }
@@ -426,19 +428,19 @@ fn check_dashboard(dashboard: &DashboardSettings, values: &mut Values<'_>) {
     let address = dashboard.http_listen.filter(|it| !it.ip().is_loopback());
     if let Some(address) = address.filter(|_| is_open) {
         let message = format!(
-            "found {address}, where everybody could look, expected a token or proxies as well"
+            "{address} would expose the dashboard without authentication; set token or proxies"
         );
         values.report(Error, &DashboardSettings::http_listen, message);
     }
     let is_readable = dashboard.cert_file.is_none() && dashboard.proxies.is_empty();
     if let Some(address) = address.filter(|_| has_token && is_readable) {
         let message = format!(
-            "found {address}, to which the token would go unencrypted, better cert_file as well"
+            "clients would send the token to {address} unencrypted; set cert_file to enable TLS"
         );
         values.report(Warning, &DashboardSettings::http_listen, message);
     }
     if dashboard.key_file.is_some() && dashboard.cert_file.is_none() {
-        let message = "found it alone, expected its certificate in cert_file as well";
+        let message = "a private key requires its certificate; set cert_file";
         values.report(Error, &DashboardSettings::key_file, message.to_owned());
     }
 }
@@ -454,8 +456,8 @@ fn check_collectors(publisher: &mut PublisherSettings, values: &mut Values<'_>) 
         match server(&text, COLLECTOR_PORT) {
             Some((host, port)) => publisher.collectors.push(joined(&host, port)),
             None => {
-                let message = "found a collector that is no ADDRESS or ADDRESS:PORT, an address of \
-                               IPv6 in brackets and a port from 1 to 65535";
+                let message = "invalid collector address, expected ADDRESS or ADDRESS:PORT (IPv6 \
+                    in brackets, port 1 to 65535)";
                 values.report(Error, option, message);
             }
         }

@@ -1,4 +1,6 @@
-//! Pure. What an option is: what is known of it beside its value, and what the type of a value has to do.
+//! Defines option metadata, the trait for option types and the `options!` macro.
+//!
+//! Pure: no I/O and no clock.
 
 use std::marker::PhantomData;
 use std::ops::{Deref, RangeInclusive};

@@ -1,5 +1,6 @@
-//! Pure. `$other` in an option's text. The rules are those of oslo.config, which has them from Python's
-//! `string.Template`.
+//! Expands `$name` references in option values, as oslo.config does with `string.Template`.
+//!
+//! Pure: no I/O and no clock.
 
 use super::draft::Draft;
 use super::foreign;
@@ -66,7 +67,7 @@ impl<'a> Expansion<'a> {
             if let Some((name, after)) = reference(after) {
                 self.followed += 1;
                 if self.followed > SUBSTITUTIONS_MAX {
-                    return Err("refers to itself through '$'".to_owned());
+                    return Err("circular '$' reference".to_owned());
                 }
                 let value = self.look_up(group, name)?;
                 out.push_str(&value.ok_or_else(|| unknown(form, name))?);
@@ -128,8 +129,8 @@ fn unknown(form: Form, name: &str) -> String {
         false => format!("'${name}'"),
     };
     format!(
-        "{named} refers to an option that is unknown or not set; write $$ for a plain '$', ${{name}} \
-         to end a name early"
+        "{named} refers to an option that is unknown or not set; write $$ for a literal '$', or \
+         ${{name}} to delimit a name"
     )
 }
 

@@ -1,4 +1,6 @@
-//! Pure. What is known of a message broker, and its URL, read as oslo.messaging reads its `transport_url`.
+//! Defines the broker settings and parses oslo.messaging's `transport_url`.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -21,8 +23,8 @@ const GUEST: &str = "guest";
 const OPTIONS_MAX: usize = 64;
 
 /// What a URL looks like, for messages.
-const EXPECTED: &str = "rabbit://USER:PASSWORD@HOST:PORT[,USER:PASSWORD@HOST:PORT]/VIRTUAL_HOST with / ? # and , \
-                        in a name or a password written %2F %3F %23 and %2C";
+const EXPECTED: &str = "rabbit://USER:PASSWORD@HOST:PORT[,USER:PASSWORD@HOST:PORT]/VIRTUAL_HOST \
+    (in credentials, encode / ? # , as %2F %3F %23 %2C)";
 
 /// Drivers of oslo.messaging, which may be named in a message: another word may be anything.
 const FOREIGN_DRIVERS: &[&str] = &["amqp", "fake", "kafka", "kombu", "pika", "qpid", "zmq"];
@@ -113,7 +115,7 @@ pub(super) fn parse(url: &str) -> Result<Transport, String> {
     }
     let (driver, rest) = url.split_once("://").ok_or(EXPECTED)?;
     if is_foreign(url) {
-        let expected = format!("{EXPECTED}: this build has no driver {driver}, it has rabbit");
+        let expected = format!("{EXPECTED}: driver {driver} is not supported, only rabbit");
         return Err(expected);
     }
     if !driver.eq_ignore_ascii_case("rabbit") {
@@ -130,7 +132,7 @@ pub(super) fn parse(url: &str) -> Result<Transport, String> {
     let listed = hosts.split(',').filter(|member| !member.is_empty());
     let members = listed.map(member).collect::<Result<Vec<_>, _>>()?;
     if members.len() > BROKERS_MAX {
-        return Err(format!("{BROKERS_MAX} brokers at most"));
+        return Err(format!("at most {BROKERS_MAX} brokers"));
     }
     let complete = members.iter().filter(|(_, is_complete)| *is_complete);
     let complete = complete.count();
@@ -183,8 +185,8 @@ fn options(query: &str) -> Result<Vec<(String, String)>, String> {
         if value.is_empty() {
             continue;
         }
-        let name = unescaped(name, true, "the options")?;
-        let value = unescaped(value, true, "the options")?;
+        let name = unescaped(name, true, "the query string")?;
+        let value = unescaped(value, true, "the query string")?;
         match options.iter_mut().find(|(known, _)| *known == name) {
             Some((_, values)) => {
                 values.push(',');
@@ -193,7 +195,7 @@ fn options(query: &str) -> Result<Vec<(String, String)>, String> {
             None => options.push((name, value)),
         }
         if options.len() > OPTIONS_MAX {
-            return Err(format!("{OPTIONS_MAX} options behind ? at most"));
+            return Err(format!("at most {OPTIONS_MAX} query parameters"));
         }
     }
     Ok(options)
@@ -221,8 +223,8 @@ mod tests {
         for (url, word) in [
             ("s3cret", "rabbit://USER"),
             ("s3cret://h", "rabbit://USER"),
-            ("kafka://u:s3cret@h", "no driver kafka"),
-            ("amqp://u:s3cret@h", "no driver amqp"),
+            ("kafka://u:s3cret@h", "driver kafka is not supported"),
+            ("amqp://u:s3cret@h", "driver amqp is not supported"),
             ("rabbit://u:s3cret/x@h:5672/", "%2F"),
             ("rabbit://u:s3cret?x@h:5672/", "%3F"),
             ("rabbit://u:s3cret#x@h:5672/", "%23"),
@@ -236,10 +238,13 @@ mod tests {
             ("rabbit://u:s3cret@[::1]5672/", "rabbit://USER"),
             ("rabbit://u:s3cret@[h]/", "rabbit://USER"),
             ("rabbit://u:s3cret@fd00::1:x/", "rabbit://USER"),
-            ("rabbit://u:s3cret%ff@h/", "UTF-8 behind % in the password"),
+            (
+                "rabbit://u:s3cret%ff@h/",
+                "percent-encoded UTF-8 in the password",
+            ),
             (
                 "rabbit://u:s3cret@h/%ff",
-                "UTF-8 behind % in the virtual host",
+                "percent-encoded UTF-8 in the virtual host",
             ),
         ] {
             let error = parse(url).unwrap_err();
@@ -269,7 +274,7 @@ mod tests {
         assert!(
             parse(&options(OPTIONS_MAX + 1))
                 .unwrap_err()
-                .contains("64 options")
+                .contains("64 query parameters")
         );
     }
 

@@ -1,5 +1,6 @@
-//! Pure. The types that an option's value may have: each reads a text, says what would be right, and writes the
-//! value.
+//! Parses and formats each option type: booleans, numbers, addresses, lists and keywords.
+//!
+//! Pure: no I/O and no clock.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -55,7 +56,7 @@ pub(super) use words;
 
 pub(super) fn one_of(words: &[&str]) -> String {
     match words.split_last() {
-        Some((only, [])) => format!("{only}: no other is built"),
+        Some((only, [])) => format!("{only} (the only supported value)"),
         Some((last, others)) => format!("{} or {last}", others.join(", ")),
         None => String::new(),
     }
@@ -147,7 +148,7 @@ macro_rules! numbers {
 }
 
 numbers! {
-    "integer" "a whole number" Int: u16 u64 usize i64;
+    "integer" "an integer" Int: u16 u64 usize i64;
     "number" "a number" Float: f64;
 }
 
@@ -188,7 +189,7 @@ impl OptionType for IpAddr {
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
         without_brackets(text)
             .parse()
-            .map_err(|_| wrong("an IPv4 or IPv6 address, or nothing to switch it off"))
+            .map_err(|_| wrong("an IPv4 or IPv6 address, or an empty value to disable it"))
     }
 
     fn text(&self) -> String {
@@ -208,7 +209,10 @@ impl OptionType for SocketAddr {
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
         text.parse().map_err(|_| {
-            wrong("address:port such as 127.0.0.1:9180 or [::1]:9180, or nothing to switch it off")
+            wrong(
+                "address:port such as 127.0.0.1:9180 or [::1]:9180, or an empty value to \
+                disable it",
+            )
         })
     }
 
@@ -228,7 +232,7 @@ impl OptionType for (String, String) {
             return Ok((key.to_owned(), value.to_owned()));
         }
         Err(wrong(
-            "key:value, separated by commas, keys of letters, digits, '_' and '-'",
+            "comma-separated key:value pairs, with keys of letters, digits, '_' and '-'",
         ))
     }
 

@@ -1,5 +1,8 @@
-//! Pure. From the texts of options to their values: `$other` is replaced, then the option's type reads the text.
-//! Every wrong value is reported, and its default stands in so that the checks go on.
+//! Resolves every option to a typed value: substitution first, then parsing.
+//!
+//! An invalid value is reported and replaced by its default so that validation can continue.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -83,7 +86,7 @@ impl<'a> Values<'a> {
     /// Reports it if an option has more of something than it may have.
     pub(super) fn limit(&mut self, spec: &OptionSpec, (count, of): (usize, &str), most: usize) {
         if count > most {
-            let message = format!("found {count} {of}, expected {most} at most");
+            let message = format!("found {count} {of}, expected at most {most}");
             self.report(Severity::Error, spec, message);
         }
     }
@@ -127,7 +130,7 @@ impl Draft {
                     if spec.words.is_empty()
                         && all.iter().any(|other| name(other) == name(&one)) =>
                 {
-                    format!("found {:?} again, expected each name once", name(&one))
+                    format!("duplicate name {:?}", name(&one))
                 }
                 Ok(one) => {
                     all.push(one);
@@ -178,9 +181,9 @@ fn first_word(text: &str) -> &str {
 fn wrong_value(spec: &OptionSpec, found: &str, expected: &str) -> String {
     let count = found.chars().count();
     if spec.form.is_secret() {
-        format!("found a secret of {count} characters, expected {expected}")
+        format!("invalid value ({count} characters, not shown), expected {expected}")
     } else if found.is_empty() {
-        format!("found nothing, expected {expected}")
+        format!("empty value, expected {expected}")
     } else if count > FOUND_CHARS_MAX {
         let start: String = found.chars().take(FOUND_CHARS_MAX).collect();
         let more = count - FOUND_CHARS_MAX;

@@ -1,5 +1,6 @@
-//! Pure. Secrets that keep nothing secret: those that stand in public files, and those that are made of
-//! the words with which guides and templates hold the place of one.
+//! Detects signing secrets that are empty, published or placeholders.
+//!
+//! Pure: no I/O and no clock.
 
 use sha2::{Digest, Sha256};
 

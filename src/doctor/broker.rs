@@ -1,4 +1,4 @@
-//! Every member of the message broker's cluster: does it let us in, and does it take messages?
+//! Checks login and publishing on each RabbitMQ node, and the state of the sample queues.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ pub(super) async fn check_members(
                 }
                 let user = &member.user;
                 about.pass(format!(
-                    "lets {user} in within {took_ms:.0} ms, and takes messages"
+                    "logged in as {user} in {took_ms:.0} ms; accepts messages"
                 ))
             }
             Err((wrong, advice)) if is_served => about.warn(wrong, advice),
@@ -65,8 +65,8 @@ async fn ask(broker: &Broker) -> Result<(Link, f64), (String, &'static str)> {
     };
     link.close().await;
     Err((
-        format!("takes nothing: {why}"),
-        "it has raised an alarm: look at its memory and its disk, `rabbitmq-diagnostics alarms`",
+        format!("RabbitMQ is blocking publishers: {why}"),
+        "check its memory and disk alarms with `rabbitmq-diagnostics alarms`",
     ))
 }
 
@@ -74,27 +74,26 @@ async fn ask(broker: &Broker) -> Result<(Link, f64), (String, &'static str)> {
 fn about(error: &BrokerError) -> &'static str {
     match error {
         BrokerError::Unreachable { .. } => {
-            "look at the broker, its port and the firewalls between; correct `[DEFAULT] \
-             transport_url` if it is elsewhere"
+            "check that RabbitMQ is running, that firewalls allow its port and that `[DEFAULT] \
+             transport_url` is correct"
         }
         BrokerError::TooLate { .. } => {
-            "it hangs, or something on the way drops packets: look at the broker's log and load, \
-             and at firewalls"
+            "RabbitMQ is hung or packets are being dropped: check its log and load, and the \
+             firewalls"
         }
         BrokerError::Tls { .. } | BrokerError::File { .. } => {
             "correct the `ssl` options of `[oslo_messaging_rabbit]`, or the broker's certificate"
         }
         BrokerError::Login { .. } => {
-            "correct user and password in `[DEFAULT] transport_url`, or set that password in the \
-             broker: `rabbitmqctl change_password`"
+            "correct the user and password in `[DEFAULT] transport_url`, or run `rabbitmqctl \
+             change_password`"
         }
         BrokerError::VirtualHost { .. } => {
-            "correct the virtual host in `[DEFAULT] transport_url`, or let the user use it: \
+            "correct the virtual host in `[DEFAULT] transport_url`, or grant access with \
              `rabbitmqctl set_permissions`"
         }
         BrokerError::Failed { .. } => {
-            "the broker refused in its own words: look at the user's permissions, `rabbitmqctl \
-             list_permissions`, and at its log"
+            "check RabbitMQ's log and the user's permissions (`rabbitmqctl list_permissions`)"
         }
     }
 }
@@ -106,8 +105,11 @@ pub(super) async fn check_queue(link: &Link, topic: &str) -> Finding {
     let queue = match queue(link, &name).await {
         Ok(Some(queue)) => queue,
         Ok(None) => {
-            let advice = "start the collector, or the agent: whoever is first declares it";
-            return about.fail("isn't there: nothing that is published is kept", advice);
+            let advice = "start the collector or an agent; either one declares the queue";
+            return about.fail(
+                "the queue does not exist, so published messages are discarded",
+                advice,
+            );
         }
         Err(unseen) => return unseen,
     };
@@ -117,14 +119,14 @@ pub(super) async fn check_queue(link: &Link, topic: &str) -> Finding {
         counted(queue.consumers, "consumer")
     );
     if queue.consumers == 0 {
-        let advice = "start the collector; its `/readyz` says why it doesn't consume this topic, which \
-                      `[collector] topics` has to name";
+        let advice = "start the collector and check that `[collector] topics` includes this \
+            topic; its `/readyz` shows why it is not consuming";
         return about.fail(found, advice);
     }
     match queue.messages > BACKLOG {
         true => about.warn(
-            format!("{found}: history is behind, the present is not"),
-            "look at the database, which doesn't keep up; after an outage it passes",
+            format!("{found}: history is delayed, but current state is not"),
+            "check the database's write throughput; a backlog after an outage clears by itself",
         ),
         false => about.pass(found),
     }

@@ -1,4 +1,6 @@
-//! Pure. The closed list of what is looked at. The names are a contract: programs go by them.
+//! Lists the diagnostic checks. Their names are a stable interface in JSON output.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 

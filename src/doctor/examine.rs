@@ -1,5 +1,4 @@
-//! Makes many checks side by side, for `ceilometer-polling-ha --check` and `compute-ha doctor`: a thread for each
-//! group of checks, and one limit for all of them. Nothing is written, and nobody who runs is disturbed.
+//! Runs groups of read-only checks in parallel threads under one timeout and prints the report.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -36,17 +35,17 @@ pub(super) fn examine<C: Send + Sync + 'static>(
     for (check, look) in groups.iter().copied() {
         let context = Arc::clone(&context);
         let answer = begin(&format!("check {check}"), move || look(&context));
-        let failed = |error| DaemonError::failed(format!("checking {check}"), error);
+        let failed = |error| DaemonError::failed(format!("starting the {check} check"), error);
         asked.push((check, answer.map_err(failed)?));
     }
     let mut findings = Vec::new();
     for (check, answer) in asked {
-        output::progress(&format!("waiting for the check of {check}"));
+        output::progress(&format!("waiting for the {check} check"));
         let left = (begun + EXAMINE_LIMIT).saturating_duration_since(clock::now());
         findings.extend(answer.recv_timeout(left).unwrap_or_else(|_| {
             vec![check.itself().unseen(
-                format!("no answer within {} s", EXAMINE_LIMIT.as_secs()),
-                "something that it waits for hangs: look at disks, resolvers and daemons there, and run this again",
+                format!("timed out after {} s", EXAMINE_LIMIT.as_secs()),
+                "check for a hung disk, DNS resolver or daemon, then run this check again",
             )]
         }));
     }

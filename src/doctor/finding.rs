@@ -1,4 +1,6 @@
-//! Pure. One thing that was looked at, and what came of it.
+//! Defines the result of one check: verdict, observation and advice.
+//!
+//! Pure: no I/O and no clock.
 
 use serde::Serialize;
 
@@ -101,7 +103,7 @@ impl About<'_> {
 
     /// Nobody could look.
     pub fn unseen(self, why: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
-        let found = format!("could not be looked at: {}", why.as_ref());
+        let found = format!("could not be checked: {}", why.as_ref());
         self.warn(found, advice)
     }
 
@@ -151,7 +153,7 @@ mod tests {
         }
         let unseen = about.unseen("no permission", "grant it");
         assert_eq!(unseen.verdict, Verdict::Warn);
-        assert_eq!(unseen.found, "could not be looked at: no permission");
+        assert_eq!(unseen.found, "could not be checked: no permission");
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! Pure. What a database knows of the fleet, looked at for what is wrong: who is silent, which ways bring
-//! nothing while others do, whose clock is off, which names two agents use, who proves what it says.
+//! Checks the fleet for silent hosts, failed paths, clock skew, duplicate names and missing keys.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,7 @@ const AGREE_SECONDS: f64 = 5.0;
 
 /// What else is known.
 #[derive(Debug, Clone, Default)]
-pub struct Beside {
+pub struct FleetContext {
     /// By how many seconds the clocks of those that send just now are behind the database's, as history
     /// has it.
     pub clocks: BTreeMap<String, f64>,
@@ -36,7 +37,7 @@ pub struct Beside {
 }
 
 /// Everything that the fleet's state says is wrong, and what it says is well.
-pub fn check_fleet(view: &FleetView, beside: &Beside) -> Vec<Finding> {
+pub fn check_fleet(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
     let hosts = view.hosts.iter();
     let heard = hosts
         .clone()
@@ -49,21 +50,21 @@ pub fn check_fleet(view: &FleetView, beside: &Beside) -> Vec<Finding> {
     if hosts.clone().all(|host| host.paths.is_empty()) {
         findings.push(Check::Host.itself().warn(
             "no host has reported yet",
-            "start ceilometer-polling-ha on the compute nodes, with a publisher that names this \
-             collector and the same `telemetry_secret`; `--check` there says what is in the way",
+            "start ceilometer-polling-ha on the compute nodes with this collector's address and \
+             `telemetry_secret`; run it with `--check` to diagnose problems",
         ));
     } else if !is_host_told && !heard.is_empty() {
         let heard = counted(heard.len(), "host");
-        findings.push(Check::Host.itself().pass(format!("heard: {heard}")));
+        findings.push(Check::Host.itself().pass(format!("{heard} reporting")));
     }
     if !is_conflict_told {
-        findings.push(Check::Identity.itself().pass("no two agents use one name"));
+        findings.push(Check::Identity.itself().pass("no duplicate host names"));
     }
     findings.extend(refusals(view));
     findings.extend(publishers(&heard));
     findings.extend(limiting_gateways(&heard));
-    findings.extend(clocks(&heard, beside));
-    findings.extend(proofs(&heard, beside));
+    findings.extend(clocks(&heard, context));
+    findings.extend(proofs(&heard, context));
     findings.extend(legacy_agents(&heard));
     findings
 }
@@ -90,8 +91,9 @@ fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
     refusing.map(|collector| {
         let (name, refused) = (&collector.collector, collector.refusals());
         Check::Collector.itself().warn(
-            format!("collector {name} has refused messages since its start: {refused}"),
-            "its log names the senders; a host of which all is refused looks silent. docs/wire.md explains each reason",
+            format!("collector {name} has rejected messages since it started: {refused}"),
+            "find the senders in the collector's log and the reasons in docs/reference/wire.md; a \
+             host whose messages are all rejected appears silent",
         )
     })
 }
@@ -140,15 +142,16 @@ fn publishers(heard: &[&HostView]) -> Vec<Finding> {
         let about = Check::Ways.about(path);
         let all = counted(count, "host");
         let whose = match quiet.len() {
-            0 => return about.pass(format!("brings readings of {all}")),
+            0 => return about.pass(format!("delivers readings from {all}")),
             some if some == count => format!("any of its {all}"),
             some => format!("{some} of its {all}"),
         };
         let some = some_of(&quiet, NAMED);
-        let found = format!("brings nothing of {whose}, while another way does: {some}");
-        let advice = "that is what a firewall or a dead network looks like from here: run \
-                      `ceilometer-polling-ha --check` on one of them. A way that was taken out of the \
-                      pipeline is shown until `compute-ha forget HOST`";
+        let found =
+            format!("delivers no readings from {whose}, although another path does: {some}");
+        let advice = "check for a firewall or network failure with `ceilometer-polling-ha \
+            --check` on an affected host; a path removed from the pipeline stays listed until \
+            `compute-ha forget HOST`";
         about.warn(found, advice).of_hosts(&quiet)
     };
     publishers.map(finding).collect()
@@ -170,13 +173,14 @@ fn limiting_gateways(heard: &[&HostView]) -> Vec<Finding> {
     });
     let finding = |(gateway, (asking, losing)): (&str, (usize, Vec<String>))| {
         let found = format!(
-            "{} of {} lose a part of their probes to it at once: it seems to limit how many pings it answers",
+            "{} of {} see partial packet loss at the same time: the gateway may be rate-limiting \
+             ICMP",
             losing.len(),
             counted(asking, "host")
         );
-        let advice = "raise that limit (FreeBSD and appliances built on it: `sysctl \
-                      net.inet.icmp.icmplim`, 200 a second for all who ask), or the interval of the \
-                      agents; else look at errors and drops of its links (docs/operations.md)";
+        let advice = "raise its ICMP rate limit (FreeBSD-based systems: `sysctl \
+            net.inet.icmp.icmplim`, 200 per second in total by default) or the agents' polling \
+            interval; otherwise check its links for errors and drops";
         let about = Check::Gateway.about(gateway);
         about.warn(found, advice).of_hosts(&losing)
     };
@@ -186,12 +190,12 @@ fn limiting_gateways(heard: &[&HostView]) -> Vec<Finding> {
 /// A host, and by how many seconds its clock is behind.
 type Off = (String, f64);
 
-fn clocks(heard: &[&HostView], beside: &Beside) -> Vec<Finding> {
+fn clocks(heard: &[&HostView], context: &FleetContext) -> Vec<Finding> {
     let shown = heard.iter();
     let shown = shown.filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
     // Whose clock is off by minutes sends, and is silent all the same, or isn't known at all.
     let known: BTreeSet<&String> = heard.iter().map(|host| &host.host).collect();
-    let of_history = beside.clocks.clone().into_iter();
+    let of_history = context.clocks.clone().into_iter();
     let mut off: Vec<Off> = shown
         .chain(of_history.filter(|(host, _)| !known.contains(host)))
         .filter(|(_, behind)| behind.abs() > CLOCK_OFF_SECONDS)
@@ -205,7 +209,7 @@ fn clocks(heard: &[&HostView], beside: &Beside) -> Vec<Finding> {
     if let Some(finding) = own_clock(&known, &off) {
         return vec![finding];
     }
-    let most = beside.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
+    let most = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
     let moves_state = |(_, behind): &Off| behind.abs() <= most;
     let finding = |off: &[Off]| {
         let words = off.iter().map(|(host, behind)| {
@@ -213,12 +217,15 @@ fn clocks(heard: &[&HostView], beside: &Beside) -> Vec<Finding> {
             format!("{host} {} {way}", age(behind.abs()))
         });
         let some = some_of(&Vec::from_iter(words), NAMED);
-        let found = |by| format!("clocks that are off by {by}: {some}");
-        let mend =
-            "set their clocks, and let NTP keep them; a queue or a slow network looks the same";
+        let found = |by| format!("clock skew {by}: {some}");
+        let mend = "correct their clocks and enable NTP; queueing or network delay can also appear as \
+             skew";
         let finding = match off.iter().all(moves_state) {
-            true => about.warn(found("more than a second"), mend),
-            false => about.fail(found("so much that readings move no state"), mend),
+            true => about.warn(found("above one second"), mend),
+            false => about.fail(
+                found("above clock_tolerance, so readings do not update current state"),
+                mend,
+            ),
         };
         finding.of_hosts(&Vec::from_iter(off.iter().map(|(host, _)| host.clone())))
     };
@@ -237,20 +244,20 @@ fn own_clock(heard: &BTreeSet<&String>, off: &[Off]) -> Option<Finding> {
     }
     let way = if most < 0.0 { "behind" } else { "ahead of" };
     let found = format!(
-        "it is {} {way} the clocks of all {}, which agree with each other",
+        "its clock is {} {way} the clocks of all {}, which agree with each other",
         age(most.abs()),
         counted(off.len(), "host")
     );
-    let about = Check::Clock.about("the database's machine, or this one");
+    let about = Check::Clock.about("the database server or this machine");
     Some(about.fail(
         found,
-        "set its clock, and let NTP keep it; the hosts' are right",
+        "correct its clock and enable NTP; the hosts' clocks need no change",
     ))
 }
 
 /// Who proves what it says by a key of its own; nothing where there are no keys.
-fn proofs(heard: &[&HostView], beside: &Beside) -> Option<Finding> {
-    if !beside.has_keys || heard.is_empty() {
+fn proofs(heard: &[&HostView], context: &FleetContext) -> Option<Finding> {
+    if !context.has_keys || heard.is_empty() {
         return None;
     }
     let about = Check::Key.about("the hosts");
@@ -259,18 +266,23 @@ fn proofs(heard: &[&HostView], beside: &Beside) -> Option<Finding> {
     let unproven: Vec<String> = unproven.map(|host| host.host.clone()).collect();
     let all = heard.len();
     if unproven.is_empty() {
-        let is = if beside.require_proof { "is" } else { "is not" };
+        let is = if context.require_proof {
+            "is"
+        } else {
+            "is not"
+        };
         return Some(about.pass(format!(
-            "all {all} prove what they say by keys of their own; require_proof {is} set"
+            "all reporting hosts ({all}) authenticate with host keys; require_proof {is} set"
         )));
     }
     let found = format!(
-        "{} of {all} prove nothing, so that whoever has the shared secret may speak for them: {}",
+        "{} of {all} hosts use no host key, so anyone with the shared secret can impersonate \
+         them: {}",
         unproven.len(),
         some_of(&unproven, NAMED)
     );
-    let advice =
-        "`compute-ha key issue HOST`, and `[publisher] host_key_file` there (docs/security.md)";
+    let advice = "run `compute-ha key issue HOST` and set `[publisher] host_key_file` on each host \
+         (docs/guide/security.md)";
     Some(about.warn(found, advice).of_hosts(&unproven))
 }
 
@@ -353,8 +365,8 @@ mod tests {
         fleet
     }
 
-    fn found(rows: &Fleet, beside: &Beside, check: Check) -> Vec<(Verdict, String)> {
-        let findings = check_fleet(&status::view(rows), beside).into_iter();
+    fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(Verdict, String)> {
+        let findings = check_fleet(&status::view(rows), context).into_iter();
         let its = findings.filter(|finding| finding.check == check);
         its.map(|finding| (finding.verdict, finding.found))
             .collect()
@@ -371,13 +383,13 @@ mod tests {
 
     #[test]
     fn lost_and_silent_hosts_fail_and_others_are_counted() {
-        let beside = Beside::default();
+        let context = FleetContext::default();
         for (hosts, verdict, words) in [
             (&[][..], Verdict::Warn, "no host has reported yet"),
             (
                 &[("a", 1, 1, 0), ("b", 1, 900, 0)],
                 Verdict::Pass,
-                "heard: 2 hosts",
+                "2 hosts reporting",
             ),
             (
                 &[("a", 1, 1, 0), ("b", 900, 900, 0)],
@@ -391,7 +403,7 @@ mod tests {
             ),
         ] {
             expect(
-                &found(&fleet_of(hosts), &beside, Check::Host),
+                &found(&fleet_of(hosts), &context, Check::Host),
                 verdict,
                 words,
             );
@@ -401,16 +413,16 @@ mod tests {
     #[test]
     fn a_way_that_brings_nothing_while_another_does_is_told() {
         let none = fleet_of(&[("a", 1, 900, 0), ("b", 1, 900, 0), ("c", 900, 900, 0)]);
-        let ways = found(&none, &Beside::default(), Check::Ways);
-        expect(&ways, Verdict::Pass, "brings readings of 2 hosts");
+        let ways = found(&none, &FleetContext::default(), Check::Ways);
+        expect(&ways, Verdict::Pass, "delivers readings from 2 hosts");
         expect(
             &ways,
             Verdict::Warn,
-            "brings nothing of any of its 2 hosts, while another way does: a, b",
+            "delivers no readings from any of its 2 hosts, although another path does: a, b",
         );
         let some = fleet_of(&[("a", 1, 900, 0), ("b", 1, 1, 0)]);
-        let ways = found(&some, &Beside::default(), Check::Ways);
-        expect(&ways, Verdict::Warn, "nothing of 1 of its 2 hosts");
+        let ways = found(&some, &FleetContext::default(), Check::Ways);
+        expect(&ways, Verdict::Warn, "no readings from 1 of its 2 hosts");
     }
 
     #[test]
@@ -432,20 +444,24 @@ mod tests {
                 row.volume = if number < losing { loss } else { 0.0 };
                 rows.states.push(row);
             }
-            let told = found(&rows, &Beside::default(), Check::Gateway);
+            let told = found(&rows, &FleetContext::default(), Check::Gateway);
             assert_eq!(!told.is_empty(), is_told, "{what}");
             if is_told {
-                expect(&told, Verdict::Warn, "10 of 100 hosts lose a part");
+                expect(
+                    &told,
+                    Verdict::Warn,
+                    "10 of 100 hosts see partial packet loss",
+                );
             }
         }
     }
 
     #[test]
     fn the_worst_clocks_come_first_and_those_that_move_no_state_fail() {
-        let beside = Beside {
+        let context = FleetContext {
             clocks: [("gone".to_owned(), 3600.0), ("dead".to_owned(), 0.1)].into(),
             tolerance: Some(Duration::from_secs(300)),
-            ..Beside::default()
+            ..FleetContext::default()
         };
         let hosts = [
             ("a", 1, 1, 0),
@@ -454,40 +470,44 @@ mod tests {
             ("gone", 900, 900, 0),
             ("dead", 900, 900, 0),
         ];
-        let clocks = found(&fleet_of(&hosts), &beside, Check::Clock);
+        let clocks = found(&fleet_of(&hosts), &context, Check::Clock);
         expect(
             &clocks,
             Verdict::Fail,
-            "clocks that are off by so much that readings move no state: gone 60 min behind",
+            "above clock_tolerance, so readings do not update current state: gone 60 min behind",
         );
         expect(
             &clocks,
             Verdict::Warn,
-            "clocks that are off by more than a second: c 20 s ahead, b 2.0 s behind",
+            "clock skew above one second: c 20 s ahead, b 2.0 s behind",
         );
-        let clocks = found(&fleet_of(&hosts[..1]), &Beside::default(), Check::Clock);
+        let clocks = found(
+            &fleet_of(&hosts[..1]),
+            &FleetContext::default(),
+            Check::Clock,
+        );
         expect(&clocks, Verdict::Pass, "no clock is off");
     }
 
     #[test]
     fn twins_and_hosts_that_prove_nothing_are_named() {
         let twins = fleet_of(&[("a", 1, 1, 0), ("twin", 1, 1, 0)]);
-        let beside = Beside {
+        let context = FleetContext {
             has_keys: true,
-            ..Beside::default()
+            ..FleetContext::default()
         };
         expect(
-            &found(&twins, &beside, Check::Identity),
+            &found(&twins, &context, Check::Identity),
             Verdict::Fail,
             "the name of twin",
         );
         expect(
-            &found(&twins, &beside, Check::Key),
+            &found(&twins, &context, Check::Key),
             Verdict::Warn,
-            "1 of 2 prove nothing",
+            "1 of 2 hosts use no host key",
         );
         assert_eq!(
-            found(&twins, &Beside::default(), Check::Key),
+            found(&twins, &FleetContext::default(), Check::Key),
             [],
             "without keys nobody could"
         );
@@ -499,7 +519,7 @@ mod tests {
         for row in fleet.states.iter_mut().filter(|row| row.observer == "old") {
             row.quality = "legacy".into();
         }
-        let findings = found(&fleet, &Beside::default(), Check::Key);
+        let findings = found(&fleet, &FleetContext::default(), Check::Key);
         let expected = "1 host with a 3bc7489 agent are unfit for fencing: old";
         expect(&findings, Verdict::Warn, expected);
     }
@@ -511,7 +531,7 @@ mod tests {
             .iter()
             .map(|name| (name.as_str(), 1, 900, 9))
             .collect();
-        let findings = check_fleet(&status::view(&fleet_of(&hosts)), &Beside::default());
+        let findings = check_fleet(&status::view(&fleet_of(&hosts)), &FleetContext::default());
         assert!(findings.len() < 8, "{findings:?}");
         let bytes = serde_json::to_string(&findings).unwrap().len();
         assert!(bytes < 10_000, "{bytes} bytes");

@@ -1,8 +1,7 @@
-//! What is wrong with a node, or with a controller, before it is what fails: `ceilometer-polling-ha
-//! --check` and `compute-ha doctor` look, and say here what they found. Each [`Finding`] is one thing that
-//! was looked at: a verdict, what was found, and unless it passed what to do.
+//! Diagnoses compute nodes (`ceilometer-polling-ha --check`) and controllers (`compute-ha doctor`).
 //!
-//! Nothing is guessed: what could not be looked at is a warning that says why.
+//! Each [`Finding`] has a verdict, an observation and, unless it passed, advice. A check that cannot
+//! run gives a warning with the reason.
 
 mod broker;
 mod check;
@@ -24,5 +23,10 @@ mod table;
 pub use check::{Check, Subject};
 pub use finding::{About, Finding, HOSTS_NAMED_MAX, Hosts, Verdict, some_of};
 #[cfg(feature = "decider")]
-pub use fleet::{Beside, check_fleet};
+pub use fleet::{FleetContext, check_fleet};
 pub use report::Report;
+
+#[cfg(feature = "decider")]
+#[doc(hidden)]
+#[deprecated(note = "renamed to FleetContext")]
+pub type Beside = FleetContext;

@@ -1,5 +1,4 @@
-//! Whether something keeps the clock of this machine right. The kernel knows; systemd's `timedatectl` asks it,
-//! whichever program disciplines the clock.
+//! Checks NTP synchronization with `timedatectl`, which reads the kernel's status for any NTP client.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -22,14 +21,14 @@ pub(super) fn check_ntp() -> Finding {
     });
     let said = asked.flatten().map(|output| output.stdout);
     match said.as_deref().map(<[u8]>::trim_ascii) {
-        Ok(b"yes") => about.pass("kept right by NTP, as the kernel says"),
+        Ok(b"yes") => about.pass("the clock is synchronized by NTP"),
         Ok(b"no") => about.warn(
-            "nothing keeps it right, as the kernel says",
-            "install one program that keeps the clock, such as chrony, and let it reach its servers",
+            "the clock is not synchronized by NTP",
+            "install an NTP client such as chrony and check that it can reach its servers",
         ),
         _ => about.unseen(
-            "timedatectl doesn't say whether NTP keeps it right",
-            "`chronyc tracking` or `ntpq -p` may know",
+            "timedatectl did not report the NTP status",
+            "check with `chronyc tracking` or `ntpq -p`",
         ),
     }
 }

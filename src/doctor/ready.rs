@@ -1,4 +1,4 @@
-//! What a daemon of this machine says of itself: the lines of its `/readyz`, and single metrics.
+//! Queries a local daemon's `/readyz` and `/metrics` endpoints.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,7 +12,7 @@ const ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// What isn't ready, a line each; none if all is.
 pub(super) fn ask(address: SocketAddr) -> io::Result<Vec<String>> {
     read(&get(address, "/readyz")?).ok_or_else(|| {
-        let words = "it answers as no daemon of ours does";
+        let words = "unexpected /readyz response; another service may be using the port";
         io::Error::new(io::ErrorKind::InvalidData, words)
     })
 }

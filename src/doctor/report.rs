@@ -1,4 +1,6 @@
-//! Pure. All that was found, as one document.
+//! Collects findings into a report with an overall verdict.
+//!
+//! Pure: no I/O and no clock.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! The files that secrets stand in: may everybody read them?
+//! Checks for world-readable secret files and a publicly known signing secret.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -57,13 +57,13 @@ fn finding(path: &Path, options: &str) -> Option<Finding> {
     let mode = fs::metadata(path).ok()?.permissions().mode() & 0o7777;
     Some(match mode & READ_BY_OTHERS {
         0 => about.pass(format!(
-            "holds {options}, and not everybody may read it (mode {mode:o})"
+            "contains {options} and is not world-readable (mode {mode:o})"
         )),
         _ => about.warn(
-            format!("holds {options}, and every user of this machine may read it (mode {mode:o})"),
+            format!("contains {options} and is world-readable (mode {mode:o})"),
             format!(
-                "give it to the daemon's group, `chgrp`, and then `chmod o-r {name}`; or put the \
-                 secret into a file of its own (docs/operations.md, Secrets)"
+                "`chgrp` the file to the daemon's group and run `chmod o-r {name}`, or move the \
+                 secret to a separate file (docs/guide/security.md)"
             ),
         ),
     })

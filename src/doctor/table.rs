@@ -1,4 +1,6 @@
-//! Pure. The report for people: a line for each finding, below it what to do, and at the end the sum.
+//! Renders a report as text: one line per finding, its advice, and a summary.
+//!
+//! Pure: no I/O and no clock.
 
 use super::{Finding, Report, Verdict};
 use crate::status::printer::{Printer, TableOptions, Tone};
@@ -35,7 +37,7 @@ impl Report {
                 }
             }
             if let more @ 1.. = alike.len().saturating_sub(LINES_MAX) {
-                let words = format!("{more} more; --format json has them all");
+                let words = format!("{more} more; use --format json to list all");
                 printer.paragraph(&prefix, &words, None);
             }
         }
@@ -55,7 +57,7 @@ impl Report {
         };
         let parts = [
             part(Verdict::Fail, "failed"),
-            part(Verdict::Warn, "to look at"),
+            part(Verdict::Warn, "warned"),
             part(Verdict::Pass, "passed"),
         ];
         let parts = Vec::from_iter(parts.into_iter().flatten()).join(", ");
@@ -96,8 +98,8 @@ fail  gateway  192.0.2.7: silent: 0 of 4 probes answered
                   cable
 warn  ways     all leave by mg0
                -> add another
-node-1: 1 failed (gateway), 1 to look at (ways), 1 passed,
-in 0.9 s
+node-1: 1 failed (gateway), 1 warned (ways), 1 passed, in
+0.9 s
 ";
         assert_eq!(text, expected);
     }

@@ -1,4 +1,6 @@
-//! Pure. In which sources and publishers two pipelines differ, in words for the log.
+//! Describes the differences between two pipelines for the reload log.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 
@@ -31,12 +33,10 @@ fn publishers_of(pipeline: &Pipeline) -> BTreeSet<String> {
 }
 
 fn names(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Vec<String> {
-    let new = after
-        .difference(before)
-        .map(|name| format!("{name} is new"));
+    let new = after.difference(before).map(|name| format!("{name} added"));
     let gone = before
         .difference(after)
-        .map(|name| format!("{name} is gone"));
+        .map(|name| format!("{name} removed"));
     new.chain(gone).collect()
 }
 
@@ -61,7 +61,7 @@ fn of_source(before: &Source, after: &Source) -> Option<String> {
         .into_iter()
         .filter_map(|(part, differs)| differs.then_some(part))
         .collect();
-    (!changed.is_empty()).then(|| format!("source {name} has other {}", changed.join(", ")))
+    (!changed.is_empty()).then(|| format!("source {name} changed {}", changed.join(", ")))
 }
 
 #[cfg(test)]
@@ -98,11 +98,11 @@ mod tests {
         assert_eq!(
             differences(&before, &after),
             [
-                "source c is new",
-                "source a is gone",
-                "source b has other interval, meters",
-                "publisher udp://h:2 of sink s is new",
-                "publisher udp://h:1 of sink s is gone",
+                "source c added",
+                "source a removed",
+                "source b changed interval, meters",
+                "publisher udp://h:2 of sink s added",
+                "publisher udp://h:1 of sink s removed",
             ]
         );
         let order = pipeline(&[("b", "1", "cpu"), ("a", "1", "cpu")], &["udp://h:1"]);

@@ -1,5 +1,6 @@
-//! Pure. Turns samples into readings: tags them with what the host is known by and
-//! how often they come, and numbers them.
+//! Turns samples into readings by adding host tags, the polling interval and sequence numbers.
+//!
+//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! Pure. The meters that somebody yields, so that a misspelt name is found and put right.
+//! Lists the meters that pollsters provide, to detect misspelt names and suggest corrections.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 

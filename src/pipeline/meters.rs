@@ -1,6 +1,9 @@
-//! Pure. Which meters a source wants. The rules are those of Ceilometer's pipeline: first what is
-//! excluded, then what is included; with exclusions alone everything else is wanted. Names match as
-//! Python's `fnmatch` has it.
+//! Selects a source's meters by Ceilometer's include and exclude rules.
+//!
+//! Exclusions apply first; a list of only exclusions selects everything else. Patterns follow Python's
+//! `fnmatch`.
+//!
+//! Pure: no I/O and no clock.
 
 use glob::Pattern;
 

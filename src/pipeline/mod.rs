@@ -1,6 +1,9 @@
-//! Pure. `pipeline_ha.yaml`: which meters are polled how often, and where their readings go. The
-//! format and the wording of its errors are Ceilometer's. And [`Emitter`], which tags and numbers
-//! what is polled on its way there.
+//! Parses `pipeline_ha.yaml`, which sets the meters to poll, their intervals and their publishers.
+//!
+//! The format and the main error messages follow Ceilometer. [`Emitter`] tags and numbers the polled
+//! samples.
+//!
+//! Pure: no I/O and no clock.
 
 use std::path::Path;
 use std::time::Duration;
@@ -99,15 +102,15 @@ pub fn parse(
     };
     let found = text.len();
     if found > FILE_BYTES_MAX {
-        let message = format!("found {found} bytes, expected {FILE_BYTES_MAX} at most");
+        let message = format!("file is too large: {found} bytes, limit {FILE_BYTES_MAX}");
         return Err(refused(None, message));
     }
     let root = yaml::read(text).map_err(|unreadable| {
         let hint = match text.contains('\u{a0}') {
-            true => "; the file has no-break spaces, as text from a web page has them",
+            true => "; the file contains non-breaking spaces, perhaps pasted from a web page",
             false => "",
         };
-        let message = format!("can't be read as YAML: {}{hint}", unreadable.message);
+        let message = format!("invalid YAML: {}{hint}", unreadable.message);
         refused(unreadable.line, message)
     })?;
     let mut reader = reader::Reader::new(path, against);

@@ -1,4 +1,6 @@
-//! Pure. `notifier://` publishers: their URLs' options, as current Ceilometer reads them.
+//! Parses `notifier://` publisher URLs, with the same query parameters as Ceilometer.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -55,7 +57,7 @@ impl NotifierTarget {
         }
         let mut odd = Vec::new();
         if !folder.is_empty() {
-            odd.push(Odd::Ignored("found something".to_owned()));
+            odd.push(Odd::Ignored("unexpected text".to_owned()));
         }
         // The last value of each option. One without a value counts as absent, as it does in Ceilometer.
         let mut options = BTreeMap::new();
@@ -87,9 +89,9 @@ impl NotifierTarget {
         if !(1..=TOPIC_CHARS_MAX).contains(&topic.len()) || !topic.chars().all(is_plain) {
             return Err(PublisherError::Topic);
         }
-        let expected = "a whole number up to 100000";
+        let expected = "an integer up to 100000";
         let tries = number(options, "max_retry", 0..=RETRIES_MAX, expected)?;
-        let expected = "a whole number from 1 to 65536, for no queue here is without bound";
+        let expected = "an integer from 1 to 65536 (unbounded queues are not supported)";
         let rounds = number(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
         let per_meter = number(options, "per_meter_topic", 0..=1, "0 or 1")?;
         // The first try is none of again; who asks for none has it all the same.
@@ -241,13 +243,13 @@ mod tests {
             ("notifier://?driver=kafka", vec![Odd::Driver]),
             (
                 "notifier://?copies=2",
-                vec![ignored("found the option copies")],
+                vec![ignored("unknown option copies")],
             ),
             (
                 "notifier://?pass%20word=2",
-                vec![ignored("found something")],
+                vec![ignored("unexpected text")],
             ),
-            ("notifier:///x", vec![ignored("found something")]),
+            ("notifier:///x", vec![ignored("unexpected text")]),
             (
                 "notifier://?policy=qeue",
                 vec![Odd::Policy("qeue".to_owned())],
@@ -267,8 +269,8 @@ mod tests {
             found: found.to_owned(),
             expected,
         };
-        let length = "a whole number from 1 to 65536, for no queue here is without bound";
-        let tries = "a whole number up to 100000";
+        let length = "an integer from 1 to 65536 (unbounded queues are not supported)";
+        let tries = "an integer up to 100000";
         for (url, error) in [
             ("notifier://u:hunter2@h:5672/?topic=a", OwnBroker),
             ("notifier://h", OwnBroker),

@@ -1,6 +1,9 @@
-//! Pure. Ceilometer's rules for a pipeline, checked over the whole tree. What is wrong is reported
-//! and replaced by something empty, so that the checks after it go on; the result of a file with an
-//! error is thrown away.
+//! Builds a pipeline from a YAML tree and validates it by Ceilometer's rules.
+//!
+//! An invalid part is reported and replaced by an empty value so that validation can continue. The
+//! result is discarded if there was any error.
+//!
+//! Pure: no I/O and no clock.
 
 use std::path::Path;
 use std::time::Duration;
@@ -36,19 +39,19 @@ const OLDER: &[(&str, &str)] = &[("counters", "meters")];
 const LEFT_OUT: &[(&str, &str)] = &[
     (
         "interval",
-        "; Ceilometer has it in polling.yaml since Ocata, here it stands beside the meters, as \
-         `interval: 10`",
+        "; add it to the source, as in `interval: 10` (Ceilometer has kept it in polling.yaml \
+         since Ocata)",
     ),
     (
         "sinks",
-        "; Ceilometer's polling.yaml has none since Ocata, here sources and the sinks with their \
-         publishers stand in one file",
+        "; unlike Ceilometer's polling.yaml since Ocata, this file needs both sources and sinks",
     ),
 ];
 
 /// What else is said of a file that begins with a list.
-const OLD_LIST: &str = "; Ceilometer's oldest files are a list: name, interval and meters of each item go \
-                        under sources, its publishers under sinks, and the source names its sink";
+const OLD_LIST: &str = "; to convert Ceilometer's old list format, move each item's name, \
+    interval and meters under sources and its publishers under sinks, and list the sink in the \
+    source";
 
 /// Keys of Ceilometer's pipelines of events.
 const OF_EVENTS: &[&str] = &["events", "triggers"];
@@ -124,7 +127,7 @@ impl<'a> Reader<'a> {
         let untold = self.problems.split_off(told);
         self.problems.sort_by_key(|problem| problem.line);
         if let Some(worst) = untold.iter().map(|problem| problem.severity).max() {
-            let message = format!("{} more problems are not told", untold.len());
+            let message = format!("{} more problems omitted", untold.len());
             let last = self.problems.last().and_then(|problem| problem.line);
             let problem = Problem::new(worst, message).in_file(self.path, last);
             self.problems.push(problem);
@@ -167,7 +170,7 @@ impl<'a> Reader<'a> {
         for (subject, Sink { name, .. }) in subjects.into_iter().zip(&pipeline.sinks) {
             let mut used = pipeline.sources.iter().flat_map(|source| &source.sinks);
             if !name.is_empty() && !used.any(|sink| sink == name) {
-                self.warn(subject, "no source leads here");
+                self.warn(subject, "not used by any source");
             }
         }
         pipeline
@@ -184,7 +187,7 @@ impl<'a> Reader<'a> {
             discovery: self.texts(fields, "discovery"),
         };
         if !source.discovery.is_empty() {
-            let message = "accepted, but without effect in this version";
+            let message = "ignored: discovery is not supported";
             self.report(Severity::Note, fields.field("discovery"), message);
         }
         source
@@ -220,7 +223,7 @@ impl<'a> Reader<'a> {
         } else if interval < EFFECTIVE_TIMEOUT_MIN {
             let least = EFFECTIVE_TIMEOUT_MIN.as_secs_f64();
             let message = format!(
-                "an interval of {found} s is shorter than a silent gateway is waited for, {least} s"
+                "an interval of {found} s is shorter than the minimum ping timeout of {least} s"
             );
             self.warn(subject, message);
         }
@@ -255,10 +258,10 @@ impl<'a> Reader<'a> {
         if name.is_empty() || known.may_hold(name) {
             return;
         }
-        let meant = known.nearest(name).map_or_else(String::new, |meant| {
-            format!("; the nearest known one is {meant}")
-        });
-        let message = format!("no pollster of this version yields {}{meant}", plain(name));
+        let meant = known
+            .nearest(name)
+            .map_or_else(String::new, |meant| format!("; did you mean {meant}"));
+        let message = format!("no pollster provides the meter {}{meant}", plain(name));
         self.report(self.unknown(), subject, message);
     }
 
@@ -276,7 +279,7 @@ impl<'a> Reader<'a> {
             };
             let subject = fields.inside("sinks", node);
             if sinks.iter().any(|known| known == sink) {
-                let message = format!("{} is named twice and used once", plain(sink));
+                let message = format!("duplicate sink {} is used once", plain(sink));
                 self.warn(subject, message);
                 continue;
             }
@@ -284,9 +287,9 @@ impl<'a> Reader<'a> {
                 let names = there.iter().map(|known| known.name.as_str());
                 let mut named = names.filter(|name| !name.is_empty());
                 let hint = match (nearest(sink, named.clone()), named.next()) {
-                    (Some(meant), _) => format!("the nearest one there is {}", plain(meant)),
-                    (None, Some(first)) => format!("the first one there is {}", plain(first)),
-                    (None, None) => "there is none".to_owned(),
+                    (Some(meant), _) => format!("did you mean {}", plain(meant)),
+                    (None, Some(first)) => format!("the first defined sink is {}", plain(first)),
+                    (None, None) => "no sinks are defined".to_owned(),
                 };
                 let sink = plain(sink);
                 self.error(
@@ -309,8 +312,8 @@ impl<'a> Reader<'a> {
         };
         let named = shown(named.map_or(first, |(_, name)| name));
         let message = format!(
-            "No transformer named {named} loaded: this version has none; leave `transformers:` \
-             empty and derive from the stored samples what it would have made"
+            "No transformer named {named} loaded: transformers are not supported; leave \
+             `transformers:` empty and compute derived values from the stored samples"
         );
         self.error(fields.inside("transformers", first), message);
     }
@@ -338,7 +341,7 @@ impl<'a> Reader<'a> {
                 // Readings call their path by this name, so that it must be one publisher's.
                 let path = publisher.path();
                 if publishers.iter().any(|known| known.path() == path) {
-                    let message = format!("{path} is named twice and used once");
+                    let message = format!("duplicate publisher {path} is used once");
                     self.warn(subject.clone(), message);
                 } else {
                     publishers.push(publisher);
@@ -359,19 +362,19 @@ impl<'a> Reader<'a> {
         let path = publisher.path();
         for odd in odd {
             let (severity, found, effect) = match odd {
-                Odd::Ignored(found) => (self.unknown(), found, ", expected nothing: it is ignored"),
+                Odd::Ignored(found) => (self.unknown(), found, " is ignored"),
                 Odd::Driver => (
                     Severity::Note,
                     "driver".to_owned(),
-                    ": without effect, RabbitMQ is spoken",
+                    " is ignored: only RabbitMQ is supported",
                 ),
                 Odd::Policy(policy) => (
                     Severity::Warning,
-                    format!("found the policy {}", plain(&policy)),
-                    ", expected default, queue or drop: default is used",
+                    format!("unknown policy {}", plain(&policy)),
+                    ", expected default, queue or drop; using default",
                 ),
             };
-            let message = format!("{found} behind {path}{effect}");
+            let message = format!("{found} in publisher {path}{effect}");
             self.report(severity, subject.clone(), message);
         }
         Some(publisher)
@@ -407,11 +410,11 @@ impl<'a> Reader<'a> {
             if let Some((older, newer)) = older.filter(|(_, newer)| known.contains(newer)) {
                 self.warn(subject, format!("{older}: deprecated, use {newer}"));
             } else if OF_EVENTS.contains(&name) {
-                let message = "belong to a pipeline of events, which isn't polled";
+                let message = "belong to an event pipeline, which is not supported";
                 self.report(self.unknown(), subject, format!("{name} {message}"));
             } else if !known.contains(&name) {
                 let meant = nearest(name, known.iter().copied());
-                let hint = meant.map(|meant| format!("; the nearest known one is {meant}"));
+                let hint = meant.map(|meant| format!("; did you mean {meant}"));
                 let hint = hint.unwrap_or_default();
                 let message = format!("unknown field {} is ignored{hint}", quoted(name));
                 self.report(self.unknown(), subject, message);
@@ -455,7 +458,7 @@ impl<'a> Reader<'a> {
     fn few<'n>(&mut self, fields: &Fields<'n>, name: &str) -> &'n [Node] {
         let items = self.list(fields, name);
         if items.len() > ITEMS_MAX {
-            let message = format!("found {} {name}, expected {ITEMS_MAX} at most", items.len());
+            let message = format!("found {} {name}, expected at most {ITEMS_MAX}", items.len());
             self.error(fields.field(name), message);
         }
         items.get(..ITEMS_MAX).unwrap_or(items)
@@ -478,12 +481,12 @@ impl<'a> Reader<'a> {
     fn text<'n>(&mut self, fields: &Fields<'_>, name: &str, node: &'n Node) -> Option<&'n str> {
         let Kind::Text(text) = &node.value else {
             let found = node.value.words();
-            let message = format!("found {found}, expected text; quotes make it text");
+            let message = format!("found {found}, expected a string; put it in quotes");
             self.error(fields.inside(name, node), message);
             return None;
         };
         if text.contains(char::REPLACEMENT_CHARACTER) {
-            let message = "found bytes that are no UTF-8, save the file as UTF-8";
+            let message = "invalid UTF-8; save the file as UTF-8";
             self.warn(fields.inside(name, node), message);
         }
         Some(text)

@@ -1,4 +1,6 @@
-//! Pure. Publishers as URLs.
+//! Parses publisher URLs.
+//!
+//! Pure: no I/O and no clock.
 
 use super::notifier::NotifierTarget;
 use crate::config::nearest::nearest;
@@ -34,39 +36,33 @@ pub struct UdpTarget {
 /// A URL that is no publisher of this version. Only what can't be a password is repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PublisherError {
-    #[error(
-        "found the publisher {0}://, expected udp://host:port or notifier://: this version publishes {1}"
-    )]
+    #[error("unsupported publisher {0}://, expected udp://host:port or notifier://{1}")]
     Foreign(&'static str, &'static str),
-    #[error(
-        "found the publisher {0}://, expected udp://host:port or notifier://: this version has no other{1}"
-    )]
+    #[error("unknown publisher {0}://, expected udp://host:port or notifier://{1}")]
     Unknown(String, &'static str),
-    #[error("found no publisher's URL, expected udp://host:port or notifier://")]
+    #[error("invalid publisher URL, expected udp://host:port or notifier://")]
     NoUrl,
     #[error(
-        "found udp:// with a user, expected udp://host:port: the secret is [publisher] telemetry_secret"
+        "udp:// takes no credentials; use udp://host:port and set [publisher] telemetry_secret"
     )]
     User,
-    #[error(
-        "found udp:// with no usable host, expected udp://host:port, an IPv6 address in brackets"
-    )]
+    #[error("invalid host in udp:// publisher, expected udp://host:port (IPv6 in brackets)")]
     Host,
-    #[error("found udp:// with the port {0:?}, expected one from 1 to 65535")]
+    #[error("invalid port {0:?} in udp:// publisher, expected 1 to 65535")]
     Port(String),
     #[error(
-        "found notifier:// with a broker of its own, expected notifier://?topic=TOPIC: the broker is [DEFAULT] transport_url"
+        "notifier:// takes no broker address; use notifier://?topic=TOPIC and set [DEFAULT] \
+         transport_url"
     )]
     OwnBroker,
-    #[error(
-        "found notifier:// with two topics, expected one: a publisher for each topic has two URLs"
-    )]
+    #[error("notifier:// takes one topic; add a separate publisher for each")]
     Topics,
     #[error(
-        "found notifier:// with a topic that can't be used, expected one of letters, digits, '.', '_' and '-', 200 at most (without ?topic= it is [publisher_notifier] metering_topic)"
+        "invalid notifier:// topic in ?topic= or [publisher_notifier] metering_topic, expected up \
+         to 200 letters, digits, '.', '_' and '-'"
     )]
     Topic,
-    #[error("found notifier:// with {name} {found:?}, expected {expected}")]
+    #[error("invalid {name} {found:?} in notifier:// publisher, expected {expected}")]
     Option {
         name: &'static str,
         found: String,
@@ -74,40 +70,29 @@ pub(super) enum PublisherError {
     },
 }
 
-/// The schemes of Ceilometer's other publishers, of any release, and what this version lacks of them.
+/// Ceilometer's other publishers, each with a hint at the alternative if there is one.
 const FOREIGN: &[(&str, &str)] = &[
-    (
-        "rpc",
-        "no rpc to a message broker; notifier:// takes its place",
-    ),
-    ("kafka", "to no Kafka; a message broker is RabbitMQ here"),
-    (
-        "direct",
-        "to no database; the collector stores what comes by UDP",
-    ),
-    (
-        "database",
-        "to no database; the collector stores what comes by UDP",
-    ),
+    ("rpc", "; notifier:// replaces rpc://"),
+    ("kafka", "; RabbitMQ is the only supported message broker"),
+    ("direct", "; the collector writes to the database"),
+    ("database", "; the collector writes to the database"),
     (
         "gnocchi",
-        "to no Gnocchi; a collector with meter_dispatchers = gnocchi does",
+        "; set meter_dispatchers = gnocchi on the collector",
     ),
-    ("zaqar", "to no Zaqar"),
-    ("http", NO_HTTP),
-    ("https", NO_HTTP),
+    ("zaqar", ""),
+    ("http", ""),
+    ("https", ""),
     (
         "prometheus",
-        "to no Pushgateway; [agent] http_listen serves its own metrics",
+        "; scrape the agent's own metrics at [agent] http_listen",
     ),
-    ("opentelemetryhttp", NO_HTTP),
-    ("opentelemetryhttps", NO_HTTP),
-    ("tcp", "over no TCP"),
-    ("file", "to no file"),
-    ("test", "to no memory of a test"),
+    ("opentelemetryhttp", ""),
+    ("opentelemetryhttps", ""),
+    ("tcp", ""),
+    ("file", ""),
+    ("test", ""),
 ];
-
-const NO_HTTP: &str = "to no HTTP server";
 
 /// A publisher, and what of its URL has no effect.
 #[derive(Debug, PartialEq, Eq)]
@@ -135,9 +120,9 @@ impl Odd {
         let is_name = (1..=OPTION_CHARS_MAX).contains(&name.len())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         Odd::Ignored(if is_name {
-            format!("found the option {name}")
+            format!("unknown option {name}")
         } else {
-            "found something".to_owned()
+            "unexpected text".to_owned()
         })
     }
 }
@@ -225,8 +210,8 @@ fn not_ours(scheme: &str) -> PublisherError {
         return PublisherError::NoUrl;
     }
     let hint = match nearest(&lower, ["udp", "notifier"]) {
-        Some("udp") => "; the nearest known one is udp",
-        Some(_) => "; the nearest known one is notifier",
+        Some("udp") => "; did you mean udp",
+        Some(_) => "; did you mean notifier",
         None => "",
     };
     PublisherError::Unknown(scheme.to_owned(), hint)
@@ -301,11 +286,11 @@ mod tests {
     #[test]
     fn what_follows_host_and_port_is_ignored_and_said() {
         for (url, words) in [
-            ("udp://h:1/x", "found something"),
-            ("udp://h:1?a=b", "found the option a"),
-            ("udp://h:1/?copies=2&x=y", "found the option copies"),
-            ("udp://h:1?pass word", "found something"),
-            ("udp://h:1#x", "found something"),
+            ("udp://h:1/x", "unexpected text"),
+            ("udp://h:1?a=b", "unknown option a"),
+            ("udp://h:1/?copies=2&x=y", "unknown option copies"),
+            ("udp://h:1?pass word", "unexpected text"),
+            ("udp://h:1#x", "unexpected text"),
         ] {
             let odd = Publisher::parse(url, "").unwrap().odd;
             assert_eq!(odd, [Odd::Ignored(words.to_owned())], "{url}");
@@ -315,25 +300,19 @@ mod tests {
     #[test]
     fn other_urls_are_refused_by_name() {
         use PublisherError::*;
-        let near = "; the nearest known one is udp";
+        let near = "; did you mean udp";
         for (url, error) in [
-            (
-                "rpc",
-                Foreign(
-                    "rpc",
-                    "no rpc to a message broker; notifier:// takes its place",
-                ),
-            ),
+            ("rpc", Foreign("rpc", "; notifier:// replaces rpc://")),
             (
                 "notifer://",
-                Unknown("notifer".into(), "; the nearest known one is notifier"),
+                Unknown("notifer".into(), "; did you mean notifier"),
             ),
-            ("file:///var/log/x", Foreign("file", "to no file")),
+            ("file:///var/log/x", Foreign("file", "")),
             (
                 "gnocchi://u:hunter2@h",
                 Foreign(
                     "gnocchi",
-                    "to no Gnocchi; a collector with meter_dispatchers = gnocchi does",
+                    "; set meter_dispatchers = gnocchi on the collector",
                 ),
             ),
             ("upd://h", Unknown("upd".into(), near)),

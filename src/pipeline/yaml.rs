@@ -1,5 +1,6 @@
-//! Pure. A YAML file as a tree that knows its lines, so that the checks can look at everything and
-//! report all that is wrong, not only what a typed reader stumbles over first.
+//! Parses YAML into a tree with line numbers, so that validation can report every error at once.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt;
 
@@ -36,9 +37,9 @@ impl Kind {
     pub(super) fn words(&self) -> &'static str {
         match self {
             Kind::Null => "nothing",
-            Kind::Bool => "a truth value",
+            Kind::Bool => "a boolean",
             Kind::Number(_) => "a number",
-            Kind::Text(_) => "text",
+            Kind::Text(_) => "a string",
             Kind::List(_) => "a list",
             Kind::Map(_) => "a map",
         }

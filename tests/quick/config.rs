@@ -223,7 +223,7 @@ fn load_original(name: &str) -> Loaded {
     let original = fixture(name);
     let problems = load_one(&original).unwrap_err().to_string();
     assert!(
-        problems.contains("was published with a configuration"),
+        problems.contains("known from a published configuration"),
         "{problems}"
     );
     let allowed = (
@@ -246,8 +246,8 @@ fn the_original_agents_file_works_unchanged_but_for_its_secret() {
         lines(warnings),
         "warning: /etc/ha/ha.conf:1: [DEAFULT]: unknown section, read as [DEFAULT]; correct the \
          header\n\
-         warning: /etc/ha/ha.conf:45: [publisher] telemetry_secret: found a secret that was published \
-         with a configuration, which anybody may know; make one with `openssl rand -hex 24`\n"
+         warning: /etc/ha/ha.conf:45: [publisher] telemetry_secret: the secret is publicly known \
+         from a published configuration; generate one for all hosts with `openssl rand -hex 24`\n"
     );
     let settings = loaded.settings;
     assert_eq!(settings.host, "node-1");
@@ -481,7 +481,7 @@ fn a_file_without_end_is_refused_as_a_whole() {
     let problems = load_one(&huge).unwrap_err();
     assert_eq!(
         problems.to_string(),
-        "/etc/ha/ha.conf: found 1048577 bytes, expected 1048576 at most"
+        "/etc/ha/ha.conf: file is too large: 1048577 bytes, limit 1048576"
     );
     assert!(parse(Path::new("p.yaml"), &huge, false).is_err());
 }
@@ -634,13 +634,13 @@ fn the_ratio_means_what_it_is_said_to_mean() {
 fn a_secret_that_everybody_knows_is_none_unless_it_is_allowed() {
     assert_eq!(settings("[publisher]\n").publisher.telemetry_secret, None);
     for (secret, words) in [
-        ("", "found nothing"),
-        ("\"\"", "found nothing"),
-        ("change this for valid signing", "Ceilometer's default"),
-        ("change this or be hacked", "Ceilometer's default"),
-        ("TELEMETRY_SECRET", "a placeholder"),
-        ("the-same-48-hex-digits-on-every-host", "a placeholder"),
-        ("nmWpu7Pu8DDWhQ3oPaBpVQjn", "was published"),
+        ("", "the secret is empty"),
+        ("\"\"", "the secret is empty"),
+        ("change this for valid signing", "known default"),
+        ("change this or be hacked", "known default"),
+        ("TELEMETRY_SECRET", "placeholder"),
+        ("the-same-48-hex-digits-on-every-host", "placeholder"),
+        ("nmWpu7Pu8DDWhQ3oPaBpVQjn", "a published configuration"),
     ] {
         for (group, name) in [
             ("publisher", "telemetry_secret"),
@@ -752,7 +752,7 @@ fn variables_have_their_place_in_messages() {
     .unwrap_err();
     assert_eq!(
         problems.to_string(),
-        "[compute] ping_count from OS_COMPUTE__PING_COUNT: found \"x\", expected a whole number \
+        "[compute] ping_count from OS_COMPUTE__PING_COUNT: found \"x\", expected an integer \
          from 1 to 100"
     );
     let loaded = load(
@@ -765,7 +765,7 @@ fn variables_have_their_place_in_messages() {
     .unwrap();
     assert_eq!(
         lines(&loaded.warnings),
-        "warning: OS_COMPUTE__PNG_COUNT: unknown option; the nearest known one is ping_count\n"
+        "warning: OS_COMPUTE__PNG_COUNT: unknown option; did you mean ping_count\n"
     );
     for foreign in [
         "OS_AUTH_URL",

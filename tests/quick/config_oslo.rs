@@ -349,7 +349,7 @@ const DIFFERENCES: &[Difference] = &[
         environment: &[],
         option: "compute.ping_count",
         theirs: "{\"value\":null}",
-        ours: "found nothing, expected a whole number from 1 to 100",
+        ours: "empty value, expected an integer from 1 to 100",
     },
     Difference {
         what: "Numbers with `_`",
@@ -357,7 +357,7 @@ const DIFFERENCES: &[Difference] = &[
         environment: &[],
         option: "collector.batch_size",
         theirs: "{\"value\":10}",
-        ours: "found \"1_0\", expected a whole number from 1 to 10000",
+        ours: "found \"1_0\", expected an integer from 1 to 10000",
     },
     Difference {
         what: "A reference to a list",

@@ -162,20 +162,14 @@ fn what_is_wrong_with_a_file_is_said_at_the_option_that_names_it() {
     for (found, expected) in [
         (
             Err("Permission denied (os error 13)".to_owned()),
-            "found /etc/ha/s, which can't be read: Permission denied (os error 13)",
+            "failed to read /etc/ha/s: Permission denied (os error 13)",
         ),
-        (
-            Ok(b" \n".to_vec()),
-            "found nothing in /etc/ha/s, expected a secret",
-        ),
+        (Ok(b" \n".to_vec()), "/etc/ha/s is empty, expected a secret"),
         (
             Ok(vec![b'x'; SECRET_BYTES_MAX + 1]),
-            "found more than 65536 bytes in /etc/ha/s, expected one value",
+            "/etc/ha/s is larger than 65536 bytes, expected a single value",
         ),
-        (
-            Ok(vec![0xff]),
-            "found bytes in /etc/ha/s that are no UTF-8, expected text",
-        ),
+        (Ok(vec![0xff]), "/etc/ha/s is not valid UTF-8"),
     ] {
         let result = load_with(
             "[publisher]\ntelemetry_secret_file = s\n",
@@ -204,9 +198,9 @@ fn what_is_wrong_with_a_file_is_said_at_the_option_that_names_it() {
     assert_eq!(
         messages(&result),
         [
-            "/etc/ha/s: [database] connection: found a secret of 26 characters, expected \
-          sqlite:////path or mysql+pymysql://USER:PASSWORD@HOST/DATABASE: this build has no engine \
-          postgresql, it has mysql and sqlite"
+            "/etc/ha/s: [database] connection: invalid value (26 characters, not shown), expected \
+          sqlite:////path or mysql+pymysql://USER:PASSWORD@HOST/DATABASE: postgresql is not supported, \
+          only mysql and sqlite"
         ]
     );
 }
@@ -236,8 +230,8 @@ fn a_secret_that_is_set_twice_is_refused_wherever_it_is_set() {
         assert_eq!(
             messages(&result),
             [format!(
-                "{FILE}:2: [publisher] telemetry_secret_file: found [publisher] telemetry_secret as \
-                 well, at {other}, expected one of the two"
+                "{FILE}:2: [publisher] telemetry_secret_file: conflicts with [publisher] telemetry_secret \
+                 at {other}; set only one of them"
             )]
         );
     }
@@ -358,12 +352,12 @@ fn a_wrong_credential_is_told_by_its_name() {
         messages(&result),
         [
             "credential publisher.telemetry_secrt: unknown credential, expected the name \
-             <group>.<option>; the nearest known one is publisher.telemetry_secret",
+             <group>.<option>; did you mean publisher.telemetry_secret",
             "credential tls-key: unknown credential, expected the name <group>.<option>",
-            "[compute] cluster from credential compute.cluster: found bytes in /c/compute.cluster \
-             that are no UTF-8, expected text",
-            "[compute] ping_count from credential compute.ping_count: found \"hunter\", expected a \
-             whole number from 1 to 100",
+            "[compute] cluster from credential compute.cluster: /c/compute.cluster is not valid \
+             UTF-8",
+            "[compute] ping_count from credential compute.ping_count: found \"hunter\", expected an \
+             integer from 1 to 100",
         ]
     );
 }
@@ -443,12 +437,12 @@ fn a_database_is_shown_without_its_password() {
         ("mysql://u:hunter2@h/d?charset=utf8", "mysql://u@h:3306/d"),
         ("mysql://u:p@hunter2@h/d", "mysql://u@h:3306/d"),
         ("mysql://u:p?hunter2@h/d", "mysql://u@h:3306/d"),
-        ("mysql://u:p@x?hunter2@h/d", "of another kind"),
+        ("mysql://u:p@x?hunter2@h/d", "(unsupported URL)"),
         (
             "mysql+pymysql://u@h:1,[::1]/d",
             "mysql://u@h:1,[::1]:3306/d",
         ),
-        ("hunter2", "of another kind"),
+        ("hunter2", "(unsupported URL)"),
     ] {
         assert_eq!(settings(url), shown, "{url}");
     }
@@ -565,7 +559,7 @@ fn an_agent_needs_a_message_broker_only_where_it_publishes_to_one() {
     let site = Site::new("[DEFAULT]\ntransport_url = kafka://u:hunter2@h\n");
     let (code, _, said) = site.check(AGENT, &[]);
     assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("this build has no driver kafka"), "{said}");
+    assert!(said.contains("driver kafka is not supported"), "{said}");
     let pipeline = fs::read_to_string(site.path("pipeline_ha.yaml")).unwrap();
     site.write(
         "pipeline_ha.yaml",
@@ -627,9 +621,9 @@ fn a_program_reads_directories_credentials_and_secrets() {
     );
     assert_eq!(
         complaints,
-        "warning: ~/more.conf:2: [publisher] telemetry_secret_file: every user may read ~/secret, \
-         better its owner alone: chmod 600\nwarning: credential compute.ping_intervl: unknown \
-         credential, expected the name <group>.<option>; the nearest known one is \
+        "warning: ~/more.conf:2: [publisher] telemetry_secret_file: ~/secret is world-readable; \
+         restrict it with chmod 600\nwarning: credential compute.ping_intervl: unknown \
+         credential, expected the name <group>.<option>; did you mean \
          compute.ping_interval\n"
     );
 }

@@ -158,39 +158,39 @@ fn options_behind_a_question_mark_win() {
 #[test]
 fn what_is_odd_about_a_url_is_said_without_a_word_of_it() {
     for (url, is_usable, words) in [
-        ("rabbit://u:s3cret@a,b/v", true, "log in as guest"),
+        ("rabbit://u:s3cret@a,b/v", true, "will use guest"),
         ("rabbit://u:s3cret@a/v#s3cret", true, "%23"),
         (
             "rabbit://u:s3cret@a/v?kombu_ssl_version=s3cret",
             true,
-            "kombu_ssl_version in the URL, which has no effect",
+            "kombu_ssl_version is not supported",
         ),
         (
             "rabbit://u:s3cret@a/v?s3cret=1",
             true,
-            "unknown option in the URL, which has no effect",
+            "unknown URL parameter is ignored",
         ),
         (
             "rabbit://u:s3cret@a/v?ssl_ca_fil=s3cret",
             true,
-            "one that is like it",
+            "looks like a misspelt",
         ),
         (
             "rabbit://u:s3cret@a/v?ssl=s3cret",
             false,
-            "unusable ssl in the URL, expected true or false",
+            "invalid URL parameter ssl, expected true or false",
         ),
         (
             "rabbit://u:s3cret@a/v?ssl=1&ssl_cert_file=/s3cret",
             false,
-            "ssl_key_file as well",
+            "set ssl_key_file",
         ),
         (
             "rabbit://u:s3cret@a/v?ssl=1&ssl_key_file=/s3cret",
             false,
-            "ssl_cert_file as well",
+            "set ssl_cert_file",
         ),
-        ("rabbit://u:s3cret@a:x/v", false, "a URL that can't be used"),
+        ("rabbit://u:s3cret@a:x/v", false, "invalid URL, expected"),
     ] {
         let said = match read(url, "") {
             Ok(loaded) => {

@@ -126,7 +126,7 @@ fn check_slip(text: &str, line: usize, slip: &str, meant: &str) {
         problem.line == Some(line)
             && problem.file.as_deref() == Some(Path::new("p.yaml"))
             && problem.message.contains(meant)
-            && (problem.message.ends_with(meant) || !meant.contains("nearest"))
+            && (problem.message.ends_with(meant) || !meant.contains("did you mean"))
     };
     let all: Vec<String> = told.iter().map(ToString::to_string).collect();
     assert!(
@@ -159,12 +159,7 @@ fn every_misspelt_key_is_found_with_its_line_and_the_right_word() {
             let all = with_slip(WHOLE, before, &format!("{key}:"), &format!("{slip}:"));
             assert!(!all.is_empty(), "{key}");
             for (text, line) in all {
-                check_slip(
-                    &text,
-                    line,
-                    slip,
-                    &format!("the nearest known one is {key}"),
-                );
+                check_slip(&text, line, slip, &format!("did you mean {key}"));
                 checked += 1;
             }
         }
@@ -196,7 +191,7 @@ fn every_misspelt_meter_is_found_with_its_line_and_the_right_word() {
                 continue;
             }
             let text = WHOLE.replace("storage_connectivity", &slip);
-            check_slip(&text, 6, &slip, &format!("the nearest known one is {name}"));
+            check_slip(&text, 6, &slip, &format!("did you mean {name}"));
             checked += 1;
         }
     }
@@ -208,12 +203,7 @@ fn every_misspelt_sink_is_found_with_its_line_and_the_right_word() {
     for name in ["main_sink", "second_sink"] {
         for slip in slips(name) {
             for (text, line) in with_slip(WHOLE, "          - ", name, &slip) {
-                check_slip(
-                    &text,
-                    line,
-                    &slip,
-                    &format!("the nearest one there is {name}"),
-                );
+                check_slip(&text, line, &slip, &format!("did you mean {name}"));
             }
         }
     }
@@ -268,12 +258,7 @@ fn slips_in_the_shipped_file_are_found() {
                 .trim()
                 .starts_with('#')
             {
-                check_slip(
-                    &text,
-                    line,
-                    &slip,
-                    &format!("the nearest known one is {meter}"),
-                );
+                check_slip(&text, line, &slip, &format!("did you mean {meter}"));
             }
         }
     }
@@ -285,7 +270,7 @@ fn slips_in_the_shipped_file_are_found() {
             .trim()
             .starts_with('#')
         {
-            check_slip(&text, line, "ha_snik", "the nearest one there is ha_sink");
+            check_slip(&text, line, "ha_snik", "did you mean ha_sink");
         }
     }
 }
@@ -307,35 +292,29 @@ fn the_agent_tells_a_slip_by_check_config() {
             "intervall: 30",
             14,
             2,
-            "the nearest known one is interval",
+            "did you mean interval",
         ),
         (
             "transformers:",
             "tranformers:",
             21,
             0,
-            "the nearest known one is transformers",
+            "did you mean transformers",
         ),
-        (
-            "sources:",
-            "sorces:",
-            2,
-            2,
-            "the nearest known one is sources",
-        ),
+        ("sources:", "sorces:", 2, 2, "did you mean sources"),
         (
             "publishers:",
             "publisher:",
             22,
             2,
-            "the nearest known one is publishers",
+            "did you mean publishers",
         ),
         (
             "- storage_connectivity",
             "- storage_conectivity",
             6,
             0,
-            "no pollster of this version yields storage_conectivity; the nearest known one is \
+            "no pollster provides the meter storage_conectivity; did you mean \
              storage_connectivity",
         ),
         (
@@ -343,21 +322,21 @@ fn the_agent_tells_a_slip_by_check_config() {
             "- secnd_sink",
             12,
             2,
-            "the nearest one there is second_sink",
+            "did you mean second_sink",
         ),
         (
             "udp://127.0.0.1:4953",
             "upd://127.0.0.1:4953",
             23,
             2,
-            "the nearest known one is udp",
+            "did you mean udp",
         ),
         (
             "udp://127.0.0.1:4953",
             "rpc://",
             23,
             2,
-            "publishes no rpc to a message broker; notifier:// takes its place",
+            "notifier:// replaces rpc://",
         ),
     ] {
         fs::write(&pipeline, WHOLE.replacen(right, wrong, 1)).unwrap();
@@ -402,7 +381,7 @@ fn a_file_with_a_thousand_slips_is_refused_in_a_hundred_lines() {
     let (told, is_taken) = problems(&text, false);
     assert_eq!((told.len(), is_taken), (101, false));
     let last = told.last().unwrap();
-    assert_eq!(last.message, "901 more problems are not told");
+    assert_eq!(last.message, "901 more problems omitted");
     assert_eq!(last.severity, Severity::Error);
 }
 
@@ -418,6 +397,6 @@ fn more_than_64_sources_sinks_or_publishers_are_refused() {
     assert!(!is_taken);
     assert_eq!(
         told[0].to_string(),
-        "p.yaml:25: sink second_sink: publishers: found 65 publishers, expected 64 at most"
+        "p.yaml:25: sink second_sink: publishers: found 65 publishers, expected at most 64"
     );
 }

@@ -1,5 +1,4 @@
-//! The message broker, where the collector consumes from one: its members, what waits for the collector, and what
-//! it put aside.
+//! Checks the collector's RabbitMQ nodes, sample queues and quarantine queues.
 
 use super::Controller;
 use crate::broker::Link;
@@ -37,10 +36,10 @@ async fn put_aside(link: &Link, topic: &str) -> Finding {
                 "{} could not be read or verified",
                 counted(queue.messages, "message")
             ),
-            "`rabbitmqadmin get queue=` and its name shows them, with the header `ha_reason`; \
-             after another secret move them back into the topic's queue with a shovel",
+            "inspect their `ha_reason` header with `rabbitmqadmin get queue=NAME`; after fixing a \
+             secret mismatch, shovel them back to the topic's queue",
         ),
-        Ok(_) => about.pass("nothing was put aside"),
+        Ok(_) => about.pass("no quarantined messages"),
         Err(finding) => finding,
     }
 }

@@ -1,4 +1,4 @@
-//! The collector that runs here: what it says of itself, and what the kernel gave it to receive with.
+//! Checks the local collector's readiness and UDP receive buffer.
 
 use super::Controller;
 use crate::config::RECEIVE_BUFFER;
@@ -12,19 +12,19 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let about = Check::Collector.itself();
     let settings = &controller.settings.collector;
     let Some(address) = settings.http_listen else {
-        let advice = "set `[collector] http_listen`, on loopback, to have it looked at";
-        return vec![about.unseen("it serves no /readyz", advice)];
+        let advice = "set `[collector] http_listen` to a loopback address to enable this check";
+        return vec![about.unseen("the collector's /readyz endpoint is disabled", advice)];
     };
     let mut findings = match ready::ask(address) {
-        Ok(lines) if lines.is_empty() => vec![about.pass("it is ready")],
+        Ok(lines) if lines.is_empty() => vec![about.pass("the collector is ready")],
         Ok(lines) => {
-            let advice = "docs/troubleshooting.md has this line under \"What readyz says\"";
+            let advice = "look up this /readyz message in docs/guide/troubleshooting.md";
             lines.iter().map(|line| about.fail(line, advice)).collect()
         }
         Err(error) => {
             return vec![about.unseen(
-                format!("nobody answers at {address}: {error}"),
-                "start ceilometer-collector-ha, or run this where it runs",
+                format!("failed to query the collector at {address}: {error}"),
+                "start ceilometer-collector-ha, or run doctor on the collector's host",
             )];
         }
     };
@@ -39,20 +39,24 @@ fn buffer(granted: Option<f64>) -> Finding {
     let about = Check::Buffer.itself();
     let asked = RECEIVE_BUFFER;
     let advice = format!(
-        "`sysctl -w net.core.rmem_max={asked}`, or grant CAP_NET_ADMIN; then restart the collector"
+        "run `sysctl -w net.core.rmem_max={asked}` or grant CAP_NET_ADMIN, then restart the \
+         collector"
     );
     let Some(granted) = granted else {
-        return about.unseen("the collector doesn't say what it was granted", advice);
+        return about.unseen(
+            "the collector does not report its receive buffer size",
+            advice,
+        );
     };
     // The kernel counts twice what was asked for.
     let share = granted / 2.0 / asked as f64;
     let found = format!(
-        "the kernel granted {:.0} % of the {asked} bytes that are asked for",
+        "the kernel granted {:.0} % of the requested {asked}-byte UDP receive buffer",
         share * 100.0
     );
     match share < 1.0 {
         true => about.warn(
-            format!("{found}: a burst of the whole fleet may be lost"),
+            format!("{found}: datagrams may be dropped when many hosts send at once"),
             advice,
         ),
         false => about.pass(found),

@@ -1,11 +1,11 @@
-//! The database: does it answer, in which state are its tables, and what does it know of the fleet?
+//! Checks database latency, schema, retention and quarantine, and runs the fleet checks.
 
 use std::time::Duration;
 
 use super::Controller;
 use crate::clock;
 use crate::config::{HistorySettings, RETENTION_CALM, TrustSettings};
-use crate::doctor::{Beside, Check, Finding, check_fleet};
+use crate::doctor::{Check, Finding, FleetContext, check_fleet};
 use crate::log::Chain;
 use crate::program::keys;
 use crate::status;
@@ -37,14 +37,14 @@ async fn ask(controller: &Controller, findings: &mut Vec<Finding>) -> Result<(),
     let took = clock::now() - begun;
     if let Ok(answers) = &answers {
         let (engine, took_ms) = (&answers.engine, took.as_secs_f64() * 1000.0);
-        let found = format!("{engine} answers five questions in {took_ms:.0} ms");
+        let found = format!("{engine} answered the status queries in {took_ms:.0} ms");
         let name = settings.database.shown();
         let about = Check::Database.about(&name);
-        let advice =
-            "look at its load and its disk: each batch of the collector asks more than that";
+        let advice = "check the database's load and disk latency; each collector batch needs more queries \
+             than this check";
         findings.push(about.warn_if(took >= SLOW, found, advice));
         let version = answers.schema;
-        let found = format!("the tables are at version {version}, which is that of this program");
+        let found = format!("the schema is up to date (version {version})");
         findings.push(Check::Schema.itself().pass(found));
         findings.push(ids(answers.sample_ids_free, answers.has_wide_sample_ids));
         findings.push(retention(
@@ -54,7 +54,7 @@ async fn ask(controller: &Controller, findings: &mut Vec<Finding>) -> Result<(),
         let behind = answers.now.seconds_since(clock::utc());
         let tolerance = settings.collector.trust.clock_tolerance;
         let about = Check::Clock.about("this machine");
-        findings.push(about.clock(behind, "the database's", "asking it", tolerance));
+        findings.push(about.clock(behind, "the database's clock", "an SQL query", tolerance));
         findings.extend(fleet(&settings.collector.trust, &database).await);
         findings.push(quarantine(&database).await);
     }
@@ -71,11 +71,11 @@ fn refused(name: &str, error: &StoreError) -> Finding {
         ),
         StoreError::NewerSchema { .. } => (
             Check::Schema.itself(),
-            "install the newer package here as well: an older one doesn't know these tables",
+            "upgrade the package on this host; it does not support the newer schema",
         ),
         _ => (
             Check::Database.about(name),
-            "look at the server, its log and its disk, and at user and password in `[database] \
+            "check the database server, its log and disk, and the credentials in `[database] \
              connection`",
         ),
     };
@@ -88,12 +88,11 @@ fn ids(free: f64, are_wide: bool) -> Finding {
         return about.pass("sample.id has 64 bits");
     }
     let found = format!(
-        "sample.id is INT, as a database that was taken over has it, with {:.1} % of its numbers \
-         left",
+        "sample.id is a 32-bit INT inherited from Ceilometer, with {:.1} % of its IDs left",
         free * 100.0
     );
-    let advice = "`ceilometer-collector-ha dbsync --widen`, which copies the table and may take \
-                  hours; nothing can be stored once there are none";
+    let advice = "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts \
+        fail; it copies the table and may take hours";
     match free < IDS_LEAST {
         true => about.fail(found, advice),
         false => about.warn_if(free < IDS_CALM, found, advice),
@@ -105,23 +104,23 @@ fn retention(history: HistorySettings, is_taken_over: bool) -> Finding {
     if is_taken_over && (history.interval.is_none() || history.keep.is_none()) {
         return about.warn(
             HistorySettings::OF_TAKEN_OVER,
-            "set both, to 0 if it shall be so",
+            "set both options; 0 keeps everything",
         );
     }
     let every = match history.interval(is_taken_over).as_secs() {
         0 => "every reading is kept".to_owned(),
-        seconds => format!("a reading each {seconds} s is kept"),
+        seconds => format!("one reading per {seconds} s is kept"),
     };
     let Some(kept) = history.keep(is_taken_over) else {
-        return about.pass(format!("{every}, for ever"));
+        return about.pass(format!("{every} forever"));
     };
-    let found = format!("{every}, for {} s", kept.as_secs());
+    let found = format!("{every} for {} s", kept.as_secs());
     match kept < RETENTION_CALM {
         true => about.warn(
-            format!("{found}, less than twice the window of a decider"),
+            format!("{found}, less than twice the 240 s window that fencing tools query"),
             format!(
-                "set `[database] metering_time_to_live` to {} or more: a part of its readings \
-                 would be gone, which looks like silence",
+                "set `[database] metering_time_to_live` to {} or more, or expired samples may \
+                 make a host look silent",
                 RETENTION_CALM.as_secs()
             ),
         ),
@@ -137,7 +136,7 @@ async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
         Ok(read) => read,
         Err(error) => {
             let why = Chain(&error).to_string();
-            let advice = "look at the database: the collector needs these tables as well";
+            let advice = "check the database; the collector needs these tables too";
             return vec![Check::Host.itself().unseen(why, advice)];
         }
     };
@@ -145,7 +144,7 @@ async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
     let ring = ring.and_then(|path| keys::ring(path).ok());
     check_fleet(
         &status::view(&rows),
-        &Beside {
+        &FleetContext {
             clocks,
             tolerance: trust.clock_tolerance,
             has_keys: ring.is_some_and(|ring| !ring.is_empty()),
@@ -159,17 +158,20 @@ async fn quarantine(database: &Database) -> Finding {
     let put_aside = match database.quarantined().await {
         Ok(put_aside) => put_aside,
         Err(error) => {
-            return about.unseen(Chain(&error).to_string(), "look at the database");
+            return about.unseen(
+                Chain(&error).to_string(),
+                "check the database server's log and the user's privileges",
+            );
         }
     };
     let Some(newest) = put_aside.first() else {
-        return about.pass("everything that came could be stored");
+        return about.pass("no quarantined messages");
     };
     let messages = counted(put_aside.len(), "message");
     let (ago, reason) = (age(newest.age_seconds), &newest.reason);
     about.warn(
         format!("{messages} could not be stored, the newest {ago} ago: {reason}"),
-        "`compute-ha quarantine list` shows them; mend their senders, then `purge` what was looked \
-         at",
+        "inspect them with `compute-ha quarantine list`, fix the senders, then run `compute-ha \
+         quarantine purge`",
     )
 }

@@ -1,4 +1,4 @@
-//! The secret that verifies, the files that it and the keys of hosts stand in, and keys that nobody uses any more.
+//! Checks the signing secret, the host key file and the progress of key rotation.
 
 use std::collections::BTreeMap;
 
@@ -25,17 +25,17 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let ring = match keys::ring(path) {
         Ok(ring) => ring,
         Err(error) => {
-            let advice = "mend the file, or take it from another collector: this one doesn't start, and \
-                          doesn't reload";
+            let advice = "repair the file or copy it from another collector; until then this \
+                collector cannot start or reload";
             findings.push(about.fail(Chain(&error).to_string(), advice));
             return findings;
         }
     };
     let masters = ring.masters().filter(|(_, is_retired)| !is_retired);
     let masters: Vec<u32> = masters.map(|(number, _)| number).collect();
-    let count = counted(masters.len(), "master");
+    let count = counted(masters.len(), "active master key");
     findings.push(about.pass(format!(
-        "holds {count} that are believed, for its owner alone"
+        "contains {count} and is readable only by its owner"
     )));
     if let Some((newest, older @ [_, ..])) = masters.split_last() {
         // A database that can't be read is told by itself.
@@ -63,7 +63,7 @@ fn secret(controller: &Controller) -> Finding {
         return about.pass("[publisher] telemetry_secret is set");
     }
     about.warn(
-        "[publisher] telemetry_secret is not set: only agents of this machine can be verified",
+        "[publisher] telemetry_secret is not set: only agents on this machine can be verified",
         "set the same `[publisher] telemetry_secret` here and on every node",
     )
 }
@@ -72,12 +72,13 @@ fn without_keys(controller: &Controller) -> Finding {
     let about = Check::Key.itself();
     match controller.settings.collector.trust.require_proof {
         true => about.fail(
-            "require_proof is set, and there are no keys: nothing of ours is believed",
-            "`compute-ha key rotate` makes the first (docs/security.md), or unset `[collector] \
-             require_proof`",
+            "require_proof is set without host keys, so all agent readings are rejected",
+            "create the first key with `compute-ha key rotate` (docs/guide/security.md), or unset \
+             `[collector] require_proof`",
         ),
-        false => about
-            .pass("hosts have no keys of their own: the shared secret alone proves what they say"),
+        false => {
+            about.pass("no host keys are configured: only the shared secret authenticates readings")
+        }
     }
 }
 
@@ -87,20 +88,21 @@ fn old_key(number: u32, newest: u32, users: &[String]) -> Finding {
     let about = Check::Key.about(&name);
     match users.len() {
         0 => about.warn(
-            format!("nobody uses it any more, and it is still believed beside key {newest}"),
+            format!("unused, but still accepted alongside key {newest}"),
             format!(
-                "`compute-ha key retire {number}`, copy the file to the other collectors, reload \
-                 them"
+                "run `compute-ha key retire {number}`, copy the key file to the other collectors \
+                 and reload them"
             ),
         ),
         count => about
             .warn(
                 format!(
-                    "{} still use it instead of key {newest}: {}",
+                    "still used by {} instead of key {newest}: {}",
                     counted(count, "host"),
                     some_of(users, NAMED)
                 ),
-                "`compute-ha key issue HOST` for each, and reload their agents",
+                "run `compute-ha key issue HOST` for each host, install the key and reload its \
+                 agent",
             )
             .of_hosts(users),
     }

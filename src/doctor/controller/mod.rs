@@ -1,5 +1,6 @@
-//! `compute-ha doctor`: what is wrong with a controller, and with the fleet as its database knows it, before it is
-//! what fails. It may run beside a collector, only reads, and moves no state.
+//! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
+//!
+//! It is read-only and safe to run beside a collector.
 
 mod broker;
 mod collector;
