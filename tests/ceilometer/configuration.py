@@ -35,7 +35,7 @@ def option(spec):
     if kind == "multi":
         made.default = [text] if text else []
     elif kind in ("bool", "int", "float"):
-        made.default = made.type(text)
+        made.default = made.type(text) if text else None
     elif kind == "list":
         made.default = made.type(text) if text else []
     else:
