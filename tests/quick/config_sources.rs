@@ -635,7 +635,7 @@ fn a_pipe_for_a_secret_is_refused_and_never_waited_for() {
     let (code, _, complaints) = site.check(AGENT, &[]);
     assert_eq!(code, Some(2));
     assert!(
-        complaints.contains("found ~/pipe, which can't be read: it is no regular file"),
+        complaints.contains("failed to read ~/pipe: it is no regular file"),
         "{complaints}"
     );
 }
