@@ -394,12 +394,12 @@ mod tests {
             (
                 &[("a", 1, 1, 0), ("b", 900, 900, 0)],
                 Verdict::Fail,
-                "b has been silent for 15 min",
+                "b has not reported for 15 min",
             ),
             (
                 &[("a", 1, 1, 0), ("lost", 1, 1, 0)],
                 Verdict::Fail,
-                "lost has been without its storage",
+                "lost has had no storage connectivity",
             ),
         ] {
             expect(
@@ -499,7 +499,7 @@ mod tests {
         expect(
             &found(&twins, &context, Check::Identity),
             Verdict::Fail,
-            "the name of twin",
+            "the host name twin",
         );
         expect(
             &found(&twins, &context, Check::Key),

@@ -625,7 +625,7 @@ fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
     };
     reload(
         &[&site.url(), "notifier://?policy=queue"],
-        "publisher notifier://?topic=metering_ha&policy=queue of sink ha_sink is new",
+        "publisher notifier://?topic=metering_ha&policy=queue of sink ha_sink added",
     );
     let more = |than: u64| {
         wait_until("more readings", || match published() {
@@ -640,7 +640,7 @@ fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
     assert_eq!(series, 15, "docs/metrics.md has it");
     reload(
         &[&site.url(), "notifier://?policy=drop"],
-        "publisher notifier://?topic=metering_ha&policy=drop of sink ha_sink is new",
+        "publisher notifier://?topic=metering_ha&policy=drop of sink ha_sink added",
     );
     more(sent + 4);
     let sequence: Vec<u64> = consume(&server.url())
@@ -662,7 +662,10 @@ fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
         }
     });
     server.start_app();
-    assert!(!agent.log().contains("publisher stopped"), "the path goes on");
+    assert!(
+        !agent.log().contains("publisher stopped"),
+        "the path goes on"
+    );
     write_pipeline(&site, &[&site.url()]);
     agent.signal(Signal::SIGHUP);
     wait_until("its end", || {

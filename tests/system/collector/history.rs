@@ -207,7 +207,7 @@ fn expire_by_hand_says_what_it_deletes() {
     assert_eq!(output.status.code(), Some(0));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
-        error.contains("[database] metering_time_to_live: found 300 s, better 480 s or more"),
+        error.contains("[database] metering_time_to_live: set to 300 s; use 480 s or more"),
         "{error}"
     );
     fs::remove_file(site.database()).unwrap();

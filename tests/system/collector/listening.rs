@@ -245,7 +245,7 @@ fn a_collector_whose_clock_is_wrong_says_so_and_calls_nobody_silent() {
     let words: Vec<&str> = found.split_whitespace().collect();
     let is_told = words
         .join(" ")
-        .contains("it is 6 min ahead of the clocks of all 2 hosts");
+        .contains("its clock is 6 min ahead of the clocks of all 2 hosts");
     assert!(is_told, "{found}");
 }
 

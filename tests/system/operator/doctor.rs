@@ -96,7 +96,7 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
     told.expect(("schema", ""), "pass", "version", "");
     told.expect(("ids", ""), "pass", "64 bits", "");
     told.expect(("collector", ""), "pass", "ready", "");
-    told.expect(("host", ""), "pass", "heard: 1 host", "");
+    told.expect(("host", ""), "pass", "1 host reporting", "");
     told.expect(("ways", &site.url()), "pass", "1 host", "");
     told.expect(("clock", "the hosts"), "pass", "no clock", "");
     told.expect(("clock", "this machine"), "pass", "the database's", "");
@@ -106,11 +106,11 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
         "0 messages waiting, 1 consumer",
         "",
     );
-    told.expect(("quarantine", ""), "pass", "could be stored", "");
+    told.expect(("quarantine", ""), "pass", "no quarantined messages", "");
     let unproven = told.expect(
         ("key", "the hosts"),
         "warn",
-        "1 of 1 prove nothing",
+        "1 of 1 hosts use no host key",
         "key issue",
     );
     assert_eq!(unproven["hosts"]["named"][0], HOST);
@@ -119,18 +119,18 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
         told.expect(
             ("buffer", ""),
             "warn",
-            "of the 26214400 bytes",
+            "of the requested 26214400-byte",
             "net.core.rmem_max",
         );
     }
     let told = node(&site, &transport);
-    told.expect(("broker", ""), "pass", "takes messages", "");
+    told.expect(("broker", ""), "pass", "accepts messages", "");
     told.expect(("queue", &queue), "pass", "waiting, 1 consumer", "");
 
     // A broker that is short of memory says so only to who publishes.
     server.memory_alarm(true);
     for told in [doctor(&config, &[]), node(&site, &transport)] {
-        told.expect(("broker", ""), "fail", "takes nothing: ", "alarm");
+        told.expect(("broker", ""), "fail", "blocking publishers: ", "alarm");
     }
     server.memory_alarm(false);
     let wrong = transport.replace("p%40ss", "other");
@@ -139,7 +139,7 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
         ("broker", ""),
         "fail",
         "wrong password or unknown user",
-        "correct user and password",
+        "correct the user and password",
     );
 
     // What could not be read, and what could not be stored.
@@ -186,7 +186,7 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
     told.expect(
         ("collector", ""),
         "warn",
-        "nobody answers",
+        "failed to query the collector",
         "start ceilometer-collector-ha",
     );
     told.expect(
@@ -211,7 +211,7 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
     told.expect(
         ("ways", "udp://dead"),
         "warn",
-        "while another way does: quiet",
+        "although another path does: quiet",
         "firewall",
     );
     told.expect(("identity", ""), "fail", "twin", "a unique");
@@ -219,12 +219,17 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
     told.expect(
         ("key", "key 1"),
         "warn",
-        "nobody uses it any more",
+        "unused, but still accepted",
         "key retire 1",
     );
     fs::set_permissions(&keys, Permissions::from_mode(0o644)).unwrap();
     let told = doctor(&config, &[("OS_DATABASE__METERING_TIME_TO_LIVE", "60")]);
-    told.expect(("key", ""), "fail", "mode 644", "this one doesn't start");
+    told.expect(
+        ("key", ""),
+        "fail",
+        "mode 644",
+        "this collector cannot start",
+    );
     told.expect(("retention", ""), "warn", "60 s", "480 or more");
 
     server.stop_app();
@@ -234,7 +239,7 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
     );
     let told = doctor(&config, &[]);
     told.expect(("broker", ""), "fail", "refused", "transport_url");
-    told.expect(("schema", ""), "fail", "version 99", "newer package");
+    told.expect(("schema", ""), "fail", "version 99", "upgrade the package");
     let older = "DELETE FROM ha_schema WHERE version > 1; UPDATE ha_schema SET version = 0";
     change(&site.database(), older);
     doctor(&config, &[]).expect(("schema", ""), "fail", "version 0", "dbsync");
@@ -261,7 +266,7 @@ fn a_database_that_runs_out_of_numbers_or_is_gone_is_named() {
     told.expect(
         ("ids", ""),
         "fail",
-        "0.0 % of its numbers left",
+        "0.0 % of its IDs left",
         "dbsync --widen",
     );
     told.expect(
@@ -283,6 +288,6 @@ fn a_database_that_runs_out_of_numbers_or_is_gone_is_named() {
         ("database", ""),
         "fail",
         "connecting to",
-        "look at the server",
+        "check the database server",
     );
 }
