@@ -133,7 +133,7 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let mut lines = format!("[database]\nhistory_interval = 30\nconnection = {connection}\n");
     let mut to = site.url();
     if let Way::Rabbitmq(server) = &way {
-        // As docs/sizing.md advises.
+        // As docs/reference/performance.md advises.
         lines += &format!(
             "[collector]\nprefetch = {}\n",
             (2 * hosts).clamp(500, 10_000)

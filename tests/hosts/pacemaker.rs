@@ -1,4 +1,4 @@
-//! Three controllers under Pacemaker by the recipe of docs/pacemaker.md, with fencing and quorum.
+//! Three controllers under Pacemaker by the recipe of docs/guide/pacemaker.md, with fencing and quorum.
 
 use std::fs::{self, Permissions};
 use std::net::TcpListener;
@@ -93,7 +93,7 @@ fn a_collector_whose_host_loses_its_power_is_active_on_another_one() {
     println!("no reading was stored for {gap:.1?}");
 }
 
-/// Boots a controller, makes it a member of the cluster, and prepares it as docs/pacemaker.md says.
+/// Boots a controller, makes it a member of the cluster, and prepares it as docs/guide/pacemaker.md says.
 fn controller(lab: &Lab, name: &str) -> Host {
     let host = Host::boot(lab, name, name);
     fs::write(host.file("/etc/corosync/corosync.conf"), corosync()).unwrap();
@@ -151,7 +151,7 @@ fn corosync() -> String {
 
 /// The recipe for crm, with the fence agent and the address of this cluster.
 fn recipe() -> String {
-    let page = include_str!("../../docs/pacemaker.md");
+    let page = include_str!("../../docs/guide/pacemaker.md");
     let (_, crm) = page.split_once("## With crm").unwrap();
     let recipe = crm.split("```").nth(1).unwrap().trim();
     let (fencing, resources) = recipe.split_once("\n\n").unwrap();

@@ -1,5 +1,5 @@
-//! Holds the documents to the code: what they list is what there is, what they show loads, and where
-//! they point something stands. `BLESS=1` rewrites the generated parts.
+//! Checks the manual against the code: its tables are complete, its examples load, and its links
+//! resolve. `BLESS=1` rewrites the generated parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,13 +13,13 @@ use ceilometer_ha::clock;
 use ceilometer_ha::collector::readiness::Readiness as CollectorReadiness;
 use ceilometer_ha::config::foreign::{EXPECTED, Expected};
 use ceilometer_ha::config::options::OPTIONS;
-use ceilometer_ha::config::spec::{Form, OptionSpec, Reload};
+use ceilometer_ha::config::spec::{OptionSpec, Reload};
 use ceilometer_ha::config::{self, ConfigText, Purpose};
 use ceilometer_ha::doctor::{Check, Subject};
 use ceilometer_ha::metrics::{Declaration, Metrics};
 use ceilometer_ha::model::{
-    Evidence, FailReason, GatewayStatus, Identity, Meter, Received, ReceivedMeter, Standing,
-    UtcTime, Value, meters,
+    Evidence, FailReason, GatewayStatus, Identity, Received, ReceivedMeter, Standing, UtcTime,
+    Value, meters,
 };
 use ceilometer_ha::pipeline::{KEYS, SINK_KEYS, SOURCE_KEYS};
 use ceilometer_ha::publisher::notifier::delivery::Delivery;
@@ -38,6 +38,33 @@ fn read(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
+/// The files below a directory, relative to the repository.
+fn files_below(folder: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(folder)).unwrap() {
+        let name = format!("{folder}/{}", entry.unwrap().file_name().display());
+        if root().join(&name).is_dir() {
+            found.extend(files_below(&name));
+        } else {
+            found.push(name);
+        }
+    }
+    found
+}
+
+/// The cells of each table row.
+fn table_rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
+    let rows = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("| ")?.strip_suffix('|'));
+    rows.map(|row| row.split('|').map(str::trim).collect())
+}
+
+/// The parts of a text that are in backticks.
+fn code_spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
 /// Every document that a person reads.
 fn documents() -> Vec<String> {
     let mut names: Vec<String> = [
@@ -48,14 +75,8 @@ fn documents() -> Vec<String> {
     ]
     .map(str::to_owned)
     .into();
-    for folder in ["docs", "docs/design"] {
-        for entry in fs::read_dir(root().join(folder)).unwrap() {
-            let file = entry.unwrap().file_name().into_string().unwrap();
-            if file.ends_with(".md") {
-                names.push(format!("{folder}/{file}"));
-            }
-        }
-    }
+    let pages = files_below("docs").into_iter();
+    names.extend(pages.filter(|name| name.ends_with(".md")));
     names
 }
 
@@ -101,114 +122,80 @@ fn code(text: impl std::fmt::Display) -> String {
     format!("`{text}`")
 }
 
-/// Who yields a reason, as far as its name tells.
-fn whose(reason: FailReason) -> &'static str {
-    let name = reason.as_str();
-    let of = [
-        ("hypervisor_", "libvirt"),
-        ("instance_", "libvirt"),
-        ("plugin_", "plug-ins, ipmitool"),
-        ("bmc_", "ipmitool"),
-        ("no_witness", "hosts from outside"),
-        ("no_hosts", "hosts from outside"),
-        ("not_configured", "gateways"),
-        ("name_", "gateways"),
-        ("path_", "gateways"),
-        ("never_answered", "gateways"),
-        ("own_address", "gateways"),
-        ("no_quorum", "gateways"),
-    ];
-    let found = of.iter().find(|(start, _)| name.starts_with(start));
-    found.map_or("any ping", |(_, whose)| whose)
+#[test]
+fn every_meter_is_described_with_its_type_and_unit() {
+    let failure = meters::POLLSTER_FAILED;
+    let emitted = pollsters::TABLE
+        .iter()
+        .flat_map(|entry| entry.meters)
+        .chain([&failure]);
+    let mut emitted: Vec<[&str; 3]> = emitted
+        .map(|meter| {
+            let unit = if meter.unit.is_empty() {
+                "none"
+            } else {
+                &meter.unit
+            };
+            [&meter.name, meter.kind.as_str(), unit]
+        })
+        .collect();
+    let text = read("docs/reference/meters.md");
+    let mut described = Vec::new();
+    for row in table_rows(&text) {
+        if let [names, kind @ ("gauge" | "delta" | "cumulative"), unit, ..] = row[..] {
+            described.extend(code_spans(names).map(|name| [name, kind, unit]));
+        }
+    }
+    emitted.sort_unstable();
+    described.sort_unstable();
+    assert_eq!(described, emitted);
 }
 
 #[test]
-fn meters_and_their_codes_are_those_of_the_code() {
-    let statuses = GatewayStatus::ALL.iter().map(|status| {
+fn reason_codes_and_advice_match_the_code() {
+    // Messages cite pages by path; the manual links to them.
+    let linked = |text: &str| {
+        text.replace("docs/guide/plugins.md", "[Plug-ins](plugins.md)")
+            .replace(
+                "docs/guide/troubleshooting.md",
+                "[below](#gateway-statuses)",
+            )
+    };
+    let reasons = FailReason::ALL.map(|reason| {
+        let mark = if makes_unready(reason) { "" } else { " †" };
+        [
+            reason.code().to_string(),
+            code(reason) + mark,
+            reason.words().to_owned(),
+            linked(reason.advice()),
+        ]
+    });
+    let statuses = GatewayStatus::ALL.map(|status| {
         [
             status.code().to_string(),
             code(status),
             status.words().to_owned(),
+            linked(status.advice()),
         ]
     });
-    let reasons = FailReason::ALL.iter().map(|reason| {
-        [
-            reason.code().to_string(),
-            code(reason),
-            reason.words().to_owned(),
-            whose(*reason).to_owned(),
-            if makes_unready(*reason) { "yes" } else { "no" }.to_owned(),
-        ]
-    });
-    let header = ["code", "name", "words"];
-    let with_whose = ["code", "name", "words", "of", "in `/readyz`"];
-    hold(
-        "docs/meters.md",
-        &[
-            ("gateway status", table(header, statuses)),
-            ("reasons", table(with_whose, reasons)),
-        ],
-    );
-}
-
-#[test]
-fn every_meter_is_described_with_its_type_and_unit() {
-    let text = read("docs/meters.md");
-    let mut emitted: Vec<&Meter> = pollsters::TABLE
-        .iter()
-        .flat_map(|entry| entry.meters)
-        .collect();
-    let failure = meters::POLLSTER_FAILED;
-    emitted.push(&failure);
-    for meter in &emitted {
-        let unit = if meter.unit.is_empty() {
-            "none"
-        } else {
-            &meter.unit
-        };
-        let row = format!("| `{}` | {} | {unit} |", meter.name, meter.kind.as_str());
-        assert!(text.contains(&row), "docs/meters.md has no row {row}");
-    }
-    let described = text
-        .lines()
-        .filter(|line| line.contains("| gauge |") || line.contains("| cumulative |"))
-        .count();
-    assert_eq!(
-        described,
-        emitted.len(),
-        "docs/meters.md describes a meter that nobody emits"
-    );
-}
-
-#[test]
-fn what_to_do_is_what_the_checks_say() {
-    // A program has no links.
-    let linked = |text: &str| text.replace("(docs/plugins.md)", "([plugins.md](plugins.md))");
-    let reasons = FailReason::ALL
-        .iter()
-        .map(|reason| [code(reason), linked(reason.advice())]);
-    let statuses = GatewayStatus::ALL
-        .iter()
-        .map(|status| [code(status), status.advice().to_owned()]);
     let problems = ProblemKind::ALL.iter().map(|kind| {
         let name = serde_json::to_value(kind).unwrap();
-        let below = "([below](#what-a-failure-asks-you-to-do))";
-        let to_do = kind.advice().replace("(docs/troubleshooting.md)", below);
-        [code(name.as_str().unwrap()), to_do]
+        [code(name.as_str().unwrap()), linked(kind.advice())]
     });
+    let header = ["Code", "Name", "Message", "What to do"];
     hold(
-        "docs/troubleshooting.md",
+        "docs/guide/troubleshooting.md",
         &[
-            ("what to do", table(["reason", "what to do"], reasons)),
-            ("gateways", table(["status", "what to do"], statuses)),
-            ("problems", table(["kind", "what to do"], problems)),
+            ("reasons", table(header, reasons)),
+            ("gateways", table(header, statuses)),
+            ("problems", table(["Kind", "What to do"], problems)),
         ],
     );
 }
 
-/// The checks that a section of docs/troubleshooting.md has a row for.
+/// The checks that a section of docs/guide/troubleshooting.md has a row for.
 fn explained_checks(heading: &str) -> Vec<String> {
-    let text = read("docs/troubleshooting.md");
+    let text = read("docs/guide/troubleshooting.md");
     let section = text.split(&format!("\n## {heading}\n")).nth(1).unwrap();
     let section = section.split("\n## ").next().unwrap();
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `"));
@@ -223,9 +210,9 @@ fn every_check_is_explained() {
         let its = checks.filter(move |check| check.of().contains(&subject));
         its.map(|check| check.to_string()).collect::<Vec<_>>()
     };
-    let of_nodes = explained_checks("What is wrong with a node");
+    let of_nodes = explained_checks("Node checks");
     assert_eq!(of_nodes, checks_of(Subject::Node));
-    let of_controllers = explained_checks("What is wrong with a controller");
+    let of_controllers = explained_checks("Controller checks");
     assert_eq!(of_controllers, checks_of(Subject::Controller));
 }
 
@@ -319,8 +306,8 @@ fn of_another_time() -> Received {
 
 #[test]
 fn every_line_of_readyz_is_explained() {
-    let text = read("docs/troubleshooting.md");
-    let section = text.split("## What readyz says").nth(1).unwrap();
+    let text = read("docs/guide/troubleshooting.md");
+    let section = text.split("## Readiness messages").nth(1).unwrap();
     let section = section.split("\n## ").next().unwrap();
     let words = |text: &str| -> Vec<String> {
         let names = [
@@ -357,7 +344,7 @@ fn every_line_of_readyz_is_explained() {
         let shown: Vec<String> = line.split(' ').map(str::to_owned).collect();
         assert!(
             patterns.iter().any(|pattern| is_like(&shown, pattern)),
-            "docs/troubleshooting.md doesn't explain {line:?}"
+            "docs/guide/troubleshooting.md doesn't explain {line:?}"
         );
     }
 }
@@ -389,7 +376,7 @@ fn metrics_table(metrics: &BTreeMap<&str, Declaration>, is_there: impl Fn(&str) 
         let (kind, help) = (metric.kind.to_owned(), metric.help.to_owned());
         [code(metric.name), kind, labels.join(", "), help]
     });
-    table(["metric", "type", "labels", "meaning"], rows)
+    table(["Metric", "Type", "Labels", "Meaning"], rows)
 }
 
 #[test]
@@ -401,55 +388,62 @@ fn metrics_are_those_of_the_daemons() {
         ceilometer_ha::metrics::render(lists, clock::now(), || {});
     }
     let is_of_both = |name: &str| agent.contains_key(name) && collector.contains_key(name);
-    let is_of = |name: &str, start| name.starts_with(&format!("ceilometer_ha_{start}"));
-    let is_elsewhere = |name: &str| is_of(name, "config_") || is_of(name, "log_");
     let all = all_declared();
     let lists = all.values().filter_map(|metric| {
-        let values: Vec<String> = metric.last_label_is?().iter().map(code).collect();
+        let values = label_values(&metric.last_label_is?());
         let name = metric.name.trim_start_matches("ceilometer_ha_");
-        let label = metric.labels.last()?;
-        Some([code(name), code(label), values.join(", ")])
+        Some([code(name), code(metric.labels.last()?), values])
     });
     let own = |name: &str| !is_of_both(name);
-    let alerts_header = ["alert", "severity", "when", "what it means and what to do"];
     hold(
-        "docs/metrics.md",
+        "docs/reference/metrics.md",
         &[
-            (
-                "both",
-                metrics_table(&agent, |name| is_of_both(name) && !is_elsewhere(name)),
-            ),
+            ("both", metrics_table(&agent, is_of_both)),
             ("agent", metrics_table(&agent, own)),
             ("collector", metrics_table(&collector, own)),
-            (
-                "config",
-                metrics_table(&agent, |name| is_of(name, "config_")),
-            ),
-            ("log", metrics_table(&agent, |name| is_of(name, "log_"))),
-            ("closed lists", table(["metric", "label", "values"], lists)),
-            ("alerts", table(alerts_header, alerts())),
+            ("closed lists", table(["Metric", "Label", "Values"], lists)),
         ],
     );
 }
 
-/// The rules of docs/alerts.yml, in its own order: name, severity, condition, words.
-fn alerts() -> Vec<[String; 4]> {
+/// Lists a label's values, with a link in place of a list that another page has.
+fn label_values(values: &[&str]) -> String {
+    let elsewhere: [(&[&str], &str); 3] = [
+        (
+            &Refusal::ALL.map(|reason| reason.as_str()),
+            "a [rejection reason](wire.md#rejection-reasons)",
+        ),
+        (
+            &RowRefusal::ALL.map(RowRefusal::as_str),
+            "a [storage rejection](wire.md#storage-rejections)",
+        ),
+        (
+            &FailReason::ALL.map(FailReason::as_str),
+            "a [pollster failure](../guide/troubleshooting.md#pollster-failures)",
+        ),
+    ];
+    let (listed, link) = elsewhere
+        .iter()
+        .find_map(|(list, link)| Some((values.strip_suffix(*list)?, Some((*link).to_owned()))))
+        .unwrap_or((values, None));
+    listed
+        .iter()
+        .map(code)
+        .chain(link)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+#[test]
+fn every_alert_has_a_severity_and_an_explanation() {
     let text = read("docs/alerts.yml");
-    let rules = text.split("- alert: ").skip(1);
-    let field = |rule: &str, name: &str| {
-        let line = rule
-            .lines()
-            .find_map(|line| line.trim_start().strip_prefix(name));
-        line.map(|value| value.trim().trim_matches('\'').replace("''", "'"))
-    };
-    let row = |rule: &str| {
-        let name = rule.lines().next().unwrap().trim();
-        let get = |key: &str| field(rule, key).unwrap_or_else(|| panic!("{name} has no {key}"));
-        let lasting = field(rule, "for:").map_or(String::new(), |time| format!(" for {time}"));
-        let when = format!("{}{lasting}", code(get("expr:").replace('|', "\\|")));
-        [code(name), get("severity:"), when, get("description:")]
-    };
-    rules.map(row).collect()
+    let rules: Vec<&str> = text.split("- alert: ").skip(1).collect();
+    assert!(!rules.is_empty());
+    for rule in rules {
+        for key in ["expr:", "severity:", "summary:", "description:"] {
+            assert!(rule.contains(key), "no {key} in {rule}");
+        }
+    }
 }
 
 #[test]
@@ -494,9 +488,9 @@ fn refusals_are_those_of_the_wire_and_of_the_tables() {
     let in_the_tables = RowRefusal::ALL
         .iter()
         .map(|refusal| [code(refusal), refusal.words().to_owned()]);
-    let header = ["label", "why"];
+    let header = ["Reason", "Meaning"];
     hold(
-        "docs/wire.md",
+        "docs/reference/wire.md",
         &[
             ("refusals", table(header, on_the_wire)),
             ("row refusals", table(header, in_the_tables)),
@@ -504,31 +498,7 @@ fn refusals_are_those_of_the_wire_and_of_the_tables() {
     );
 }
 
-/// What an option takes, in words.
-fn takes(spec: &OptionSpec) -> String {
-    let words: Vec<String> = spec.words.iter().map(code).collect();
-    let words = words.join(", ");
-    let (takes, least, most) = (spec.takes, spec.range.start(), spec.range.end());
-    match spec.form {
-        Form::Int | Form::Float if *least == f64::NEG_INFINITY => format!("{takes} up to {most}"),
-        Form::Int | Form::Float => format!("{takes}, {least} to {most}"),
-        Form::Multi if words.is_empty() => format!("{takes}; may be set several times"),
-        Form::Multi => format!("{words}; may be set several times"),
-        _ if words.is_empty() => takes.to_owned(),
-        Form::List => format!("{takes} of {words}"),
-        _ => format!("{takes} {words}"),
-    }
-}
-
-/// What becomes of a new value.
-fn on_reload(reload: Reload) -> &'static str {
-    match reload {
-        Reload::Live => "holds at once",
-        Reload::Restart => "needs a restart",
-    }
-}
-
-fn option_row(spec: &OptionSpec) -> [String; 6] {
+fn option_row(spec: &OptionSpec) -> [String; 4] {
     let mut help = spec.help.to_owned();
     if !spec.deprecated.is_empty() {
         let names: Vec<String> = spec
@@ -536,21 +506,18 @@ fn option_row(spec: &OptionSpec) -> [String; 6] {
             .iter()
             .map(|(group, name)| format!("`[{group}] {name}`"))
             .collect();
-        write!(help, " Older names: {}.", names.join(", ")).unwrap();
+        write!(help, " Deprecated names: {}.", names.join(", ")).unwrap();
     }
     let default = if spec.default.is_empty() {
         String::new()
     } else {
         code(spec.default)
     };
-    [
-        code(spec.name),
-        takes(spec),
-        default,
-        spec.since.to_owned(),
-        on_reload(spec.reload).to_owned(),
-        help,
-    ]
+    let mark = match spec.reload {
+        Reload::Live => "",
+        Reload::Restart => " (restart)",
+    };
+    [code(spec.name) + mark, spec.allowed_values(), default, help]
 }
 
 fn options_by_section() -> String {
@@ -566,14 +533,7 @@ fn options_by_section() -> String {
             .iter()
             .filter(|spec| spec.group == group)
             .map(option_row);
-        let header = [
-            "option",
-            "takes",
-            "default",
-            "since",
-            "after a reload",
-            "what it is",
-        ];
+        let header = ["Option", "Type", "Default", "Description"];
         write!(text, "\n### [{group}]\n\n{}", table(header, rows)).unwrap();
     }
     text
@@ -596,13 +556,13 @@ fn expected_elsewhere() -> String {
             (*instead).to_owned(),
         ]
     });
-    table(["option", "but for", "what holds here"], rows)
+    table(["Option", "No warning for", "Behaviour"], rows)
 }
 
 #[test]
 fn options_are_those_of_the_table() {
     hold(
-        "docs/options.md",
+        "docs/reference/configuration.md",
         &[
             ("read", options_by_section()),
             ("expected", expected_elsewhere()),
@@ -612,11 +572,11 @@ fn options_are_those_of_the_table() {
 
 #[test]
 fn every_key_of_the_pipeline_is_explained_once() {
-    let document = read("docs/pipeline.md");
+    let document = read("docs/reference/pipeline.md");
     for (heading, keys) in [
-        ("\n## At the top\n", &KEYS[..]),
-        ("\n## In a source\n", &SOURCE_KEYS),
-        ("\n## In a sink\n", &SINK_KEYS),
+        ("\n## Top level\n", &KEYS[..]),
+        ("\n## Source\n", &SOURCE_KEYS),
+        ("\n## Sink\n", &SINK_KEYS),
     ] {
         let (_, part) = document.split_once(heading).unwrap();
         let part = part.split("\n## ").next().unwrap();
@@ -626,21 +586,6 @@ fn every_key_of_the_pipeline_is_explained_once() {
             .collect();
         assert_eq!(told, keys, "{heading}");
     }
-}
-
-#[test]
-fn options_that_need_a_restart_are_listed() {
-    let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for spec in OPTIONS {
-        if spec.reload == Reload::Restart {
-            groups.entry(spec.group).or_default().push(code(spec.name));
-        }
-    }
-    let rows = groups
-        .into_iter()
-        .map(|(group, names)| [format!("[{group}]"), names.join(", ")]);
-    let list = table(["section", "options"], rows);
-    hold("docs/operations.md", &[("restart", list)]);
 }
 
 /// A fenced block of a document.
@@ -694,7 +639,7 @@ fn looks_like_configuration(text: &str) -> bool {
 }
 
 fn against(strict: bool) -> pipeline::Against {
-    // What docs/plugins.md and the shipped configuration declare as examples.
+    // What docs/guide/plugins.md and the shipped configuration declare as examples.
     let plugins = ["load", "entropy"];
     let known = pollsters::TABLE.iter().flat_map(|entry| entry.meters);
     let known = known.map(|meter| meter.name.as_ref());
@@ -808,9 +753,15 @@ fn uncommented(text: &str, is_sample: fn(&str) -> bool) -> String {
     text.lines().map(line).collect()
 }
 
+/// A document without its fenced blocks.
+fn prose(text: &str) -> String {
+    text.split("```").step_by(2).collect()
+}
+
 /// The anchors of a document's headings, as GitHub makes them.
 fn anchors(text: &str) -> BTreeSet<String> {
-    text.lines()
+    prose(text)
+        .lines()
         .filter(|line| line.starts_with('#'))
         .map(|line| {
             let heading = line.trim_start_matches('#').trim().to_lowercase();
@@ -849,13 +800,90 @@ fn every_link_between_documents_leads_somewhere() {
     }
 }
 
+#[test]
+fn the_readme_links_to_every_page() {
+    let readme = read("README.md");
+    for page in documents().iter().filter(|page| *page != "README.md") {
+        assert!(
+            readme.contains(&format!("]({page})")),
+            "README.md has no link to {page}"
+        );
+    }
+}
+
+#[test]
+fn pages_cited_outside_the_manual_exist() {
+    let mut files = ["src", "packaging", "scripts", "benches"]
+        .map(files_below)
+        .concat();
+    files.extend(["ceilometer_ha.conf", "pipeline_ha.yaml", "docs/alerts.yml"].map(str::to_owned));
+    let (mut cited, mut broken) = (0, Vec::new());
+    for file in files {
+        let bytes = fs::read(root().join(&file)).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        for word in text.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-#".contains(c)) {
+            let Some(start) = word.find("docs/").filter(|_| word.contains(".md")) else {
+                continue;
+            };
+            let target = word[start..].trim_end_matches('.');
+            let (page, anchor) = target.split_once('#').unwrap_or((target, ""));
+            let page = fs::read_to_string(root().join(page));
+            cited += 1;
+            if !page.is_ok_and(|page| anchor.is_empty() || anchors(&page).contains(anchor)) {
+                broken.push(format!("{file}: {target}"));
+            }
+        }
+    }
+    assert!(cited > 10, "found only {cited} citations");
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn repository_paths_in_the_manual_exist() {
+    let folders = [
+        "src/",
+        "tests/",
+        "docs/",
+        "scripts/",
+        "packaging/",
+        ".config/",
+        ".ci/",
+    ];
+    let mut missing = Vec::new();
+    for document in documents() {
+        let text = prose(&read(&document));
+        for path in code_spans(&text).flat_map(str::split_whitespace) {
+            if folders.iter().any(|folder| path.starts_with(folder)) && !root().join(path).exists()
+            {
+                missing.push(format!("{document}: {path}"));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+fn examples_contain_no_secret_that_could_be_copied() {
+    for document in documents() {
+        for block in blocks(&document) {
+            for (key, _) in block.text.lines().filter_map(|line| line.split_once('=')) {
+                assert!(
+                    !["telemetry_secret", "token"].contains(&key.trim()),
+                    "{document}:{}: generate the secret instead",
+                    block.line
+                );
+            }
+        }
+    }
+}
+
 /// Constants that are named like bounds and aren't: the exponents at which Python changes its way of
 /// writing a number.
 const NO_BOUNDS: &[&str] = &["EXPONENT_MAX_OLD", "EXPONENT_MAX_REPR"];
 
-/// The constants of one file that are named like bounds: name, value and what is said of each; tests left out.
-fn bounds_of(file: &Path) -> Vec<[String; 3]> {
-    let text = fs::read_to_string(file).unwrap();
+/// The names and values of a file's limit constants, outside its tests. Each must have a comment.
+fn bounds_of(file: &str) -> Vec<(String, String)> {
+    let text = read(file);
     let code = text.split("#[cfg(test)]").next().unwrap();
     let bounds = code.match_indices("const ").filter_map(|(at, word)| {
         let (name, rest) = code[at + word.len()..].split_once(": ")?;
@@ -868,60 +896,53 @@ fn bounds_of(file: &Path) -> Vec<[String; 3]> {
             return None;
         }
         let line = code[..at].rfind('\n').unwrap_or(0);
-        let above = code[..line].lines().rev().map(str::trim);
-        let comment = above.skip_while(|line| line.starts_with("#["));
-        let mut said: Vec<&str> = comment
-            .map_while(|line| line.strip_prefix("/// "))
-            .collect();
-        said.reverse();
+        let mut above = code[..line].lines().rev().map(str::trim);
+        let comment = above.find(|line| !line.starts_with("#["));
         assert!(
-            !said.is_empty(),
-            "{name} in {} isn't explained",
-            file.display()
+            comment.is_some_and(|line| line.starts_with("/// ")),
+            "{name} in {file} isn't explained"
         );
-        let value: Vec<&str> = value.split_whitespace().collect();
-        Some([name.to_owned(), value.join(" "), said.join(" ")])
+        Some((name.to_owned(), value.to_owned()))
     });
     bounds.collect()
 }
 
-fn sources_below(folder: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(sources_below(&path));
-        } else if path.extension().is_some_and(|is| is == "rs") {
-            found.push(path);
-        }
+/// How the source writes a documented value such as `1,000`, `64 MiB` or `10 s`, without underscores.
+fn spellings(value: &str) -> Vec<String> {
+    let (number, unit) = value.split_once(' ').unwrap_or((value, ""));
+    let number: u64 = number.replace(',', "").parse().unwrap();
+    let shifted = |bits: u32| vec![format!("{number} << {bits}"), (number << bits).to_string()];
+    match unit {
+        "" => vec![number.to_string()],
+        "s" => vec![format!("Duration::fromsecs({number})")],
+        "KiB" => shifted(10),
+        "MiB" => shifted(20),
+        _ => panic!("unknown unit in {value}"),
     }
-    found
 }
 
 #[test]
-fn every_bound_is_listed() {
-    let mut rows = Vec::new();
-    let mut files = sources_below(&root().join("src"));
-    files.sort();
-    for file in files {
-        let short = file.strip_prefix(root().join("src")).unwrap().display();
-        for [name, value, said] in bounds_of(&file) {
-            rows.push([
-                code(name),
-                code(value),
-                code(&short),
-                said.replace('|', "\\|"),
-            ]);
+fn limits_are_explained_and_documented_values_match() {
+    let sources = files_below("src")
+        .into_iter()
+        .filter(|file| file.ends_with(".rs"));
+    let bounds: Vec<_> = sources.flat_map(|file| bounds_of(&file)).collect();
+    let text = read("docs/reference/limits.md");
+    let rows: Vec<_> = table_rows(&text).filter(|row| row[0] != "Limit").collect();
+    assert!(rows.len() > 20, "found only {} limits", rows.len());
+    for row in rows {
+        assert_eq!(
+            code_spans(row[3]).count(),
+            row[1].split("; ").count(),
+            "{row:?}"
+        );
+        for (name, value) in code_spans(row[3]).zip(row[1].split("; ")) {
+            let spellings = spellings(value);
+            let mut named = bounds.iter().filter(|(constant, _)| constant == name);
+            assert!(
+                named.any(|(_, actual)| spellings.contains(&actual.replace('_', ""))),
+                "no constant {name} has the documented value {value}"
+            );
         }
     }
-    let listed = table(
-        [
-            "bound",
-            "value",
-            "file",
-            "why so much, and what is lost beyond it",
-        ],
-        rows,
-    );
-    hold("docs/bounds.md", &[("bounds", listed)]);
 }

@@ -1,5 +1,5 @@
-//! The rules of the house that a compiler doesn't hold: which tier may import which, that pure
-//! files are pure, where `unsafe` may stand, and that every test which a document names as a proof exists.
+//! Checks the project rules that the compiler cannot: import tiers, purity, where `unsafe` is
+//! allowed, and that the tests named for each invariant exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -233,40 +233,24 @@ fn only_calls_that_no_crate_makes_safe_are_unsafe() {
     }
 }
 
-/// Names in back quotes in the last column of the tables whose header ends in "held by".
-fn named_proofs(text: &str) -> Vec<String> {
-    let mut names = Vec::new();
-    let mut in_table = false;
-    for line in text.lines() {
-        let is_row = line.starts_with('|');
-        in_table = is_row && (in_table || line.trim_end_matches(['|', ' ']).ends_with("held by"));
-        if in_table {
-            let last = line
-                .trim_end_matches(['|', ' '])
-                .rsplit('|')
-                .next()
-                .unwrap_or_default();
-            names.extend(last.split('`').skip(1).step_by(2).map(str::to_owned));
-        }
-    }
-    names
-}
-
 #[test]
-fn every_proof_that_the_documents_name_exists() {
+fn every_invariant_names_existing_tests() {
+    let document = "docs/development/invariants.md";
+    let text = fs::read_to_string(root().join(document)).unwrap();
     let mut names = Vec::new();
-    for document in ["docs/invariants.md", "docs/evidence.md", "docs/origins.md"] {
-        let named = named_proofs(&fs::read_to_string(root().join(document)).unwrap());
-        assert!(named.len() >= 15, "{document} names {} tests", named.len());
-        names.extend(named.into_iter().map(|name| (document, name)));
+    for row in text.lines().filter(|line| line.starts_with("| ")).skip(1) {
+        let tests = row.rsplit('|').nth(1).unwrap();
+        assert!(tests.contains('`'), "no test for {row}");
+        names.extend(tests.split('`').skip(1).step_by(2));
     }
+    assert!(names.len() >= 45, "{document} names {} tests", names.len());
     let mut code = String::new();
     for folder in ["src", "tests"] {
         for file in files_below(&root().join(folder), "rs") {
             code += &fs::read_to_string(file).unwrap();
         }
     }
-    for (document, name) in names {
+    for name in names {
         let name = name.rsplit("::").next().unwrap();
         assert!(
             code.contains(&format!("fn {name}(")) || code.contains(&format!("    {name}: ")),

@@ -1,4 +1,4 @@
-//! The worked example of docs/wire.md, recomputed from the page's own words: by the rules as they stand there,
+//! The worked example of docs/reference/wire.md, recomputed from the page's own words: by the rules as they stand there,
 //! and by our code. `BLESS=1` writes what follows from the message.
 
 use std::fs;
@@ -17,7 +17,7 @@ const WIDTH: usize = 120;
 const ID: u128 = 0x296a_b270_cc64_4fb6_8593_870d_b226_cc89;
 
 fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs/wire.md")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs/reference/wire.md")
 }
 
 fn page() -> String {
@@ -199,7 +199,7 @@ fn the_worked_example_follows_from_its_message() {
         assert_eq!(
             &unwrapped(&page, name),
             expected,
-            "docs/wire.md: {name}: run the test with BLESS=1"
+            "docs/reference/wire.md: {name}: run the test with BLESS=1"
         );
     }
     if std::env::var_os("BLESS").is_some() {

@@ -260,7 +260,7 @@ where
 }
 
 /// The page with the queries that deciders may rely on.
-pub const PAGE: &str = include_str!("../../docs/sql-contract.md");
+pub const PAGE: &str = include_str!("../../docs/reference/sql.md");
 
 /// A query of that page, as the engine understands it.
 pub fn query(scratch: &Scratch, name: &str) -> &'static str {

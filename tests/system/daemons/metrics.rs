@@ -200,7 +200,7 @@ fn prometheus_reads_every_daemon_without_a_complaint_and_finds_what_is_documente
             shown.extend(names(&scrape));
         }
     }
-    let text = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
+    let text = fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
     let documented: BTreeSet<String> = rows
         .map(|row| row.split('`').next().unwrap().to_owned())
@@ -256,7 +256,7 @@ fn rounds_probes_and_readings_add_up() {
     assert_eq!(probes("void"), failed * 2 * PROBES);
     // A verdict, and three readings of each gateway.
     assert_eq!(sum(&scrape, "samples_total", storage), well * 7 + failed);
-    // Two pollsters of which one pings, a publisher, a verdict and two gateways: docs/metrics.md has
+    // Two pollsters of which one pings, a publisher, a verdict and two gateways: docs/reference/metrics.md has
     // the sum.
     let steady = series(&scrape)
         .into_iter()
@@ -313,7 +313,11 @@ fn nothing_that_a_peer_sends_makes_a_series() {
     let site = Site::new();
     let _collector = site.collector();
     let before = series(&site.scrape(Daemon::Collector));
-    assert_eq!(before.len(), 139, "docs/metrics.md says how many there are");
+    assert_eq!(
+        before.len(),
+        139,
+        "docs/reference/metrics.md says how many there are"
+    );
     for n in 0..HOSTS {
         // Authentic, and each of a host, a meter and a resource of its own.
         let host = format!("host-{n}\"}}");

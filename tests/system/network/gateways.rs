@@ -1,6 +1,5 @@
 //! Real ICMP over real links: what dying gateways, loss, refusals and cut paths read as, from the
-//! agent in its namespace to the database on the controller. The table "what a probe means" of
-//! docs/invariants.md names these tests.
+//! agent in its namespace to the database on the controller. See docs/reference/evidence.md.
 
 use crate::support::lab::{AgentConfig, Family, Lab, gateway, gateway_status, verdict};
 use crate::support::process::Process;

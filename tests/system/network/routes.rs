@@ -1,5 +1,5 @@
 //! A 0 needs proof that the gateway answered this node before, and a 1 a route that is as good as before: what each
-//! situation reads as, on real links and routes. The table "Storage gateways" of docs/evidence.md names these tests.
+//! situation reads as, on real links and routes. See docs/reference/evidence.md.
 
 use std::fs;
 

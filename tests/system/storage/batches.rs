@@ -1329,7 +1329,7 @@ mod order {
 }
 
 mod contract {
-    //! The queries of docs/sql-contract.md, taken out of the page and run.
+    //! The queries of docs/reference/sql.md, taken out of the page and run.
 
     use crate::support::store::*;
     use ceilometer_ha::model::{Received, UtcTime, Value};

@@ -1,5 +1,4 @@
-//! docs/storage.md names every table and column of a fresh database that anybody uses, each with its type, and none that
-//! isn't there.
+//! Compares the documented tables, columns and types with those of a fresh database.
 
 use std::collections::BTreeMap;
 
@@ -8,34 +7,36 @@ use crate::support::store::{PAGE, Scratch, on_each_engine};
 /// The columns of tables with their types, in order.
 type Schema = BTreeMap<String, Vec<(String, String)>>;
 
-/// What the page says of the engine whose types stand in this place of each row.
-fn documented(place: usize) -> Schema {
-    let page = include_str!("../../../docs/storage.md");
+/// The parts of a text that are in backticks.
+fn code_spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+/// The documented schema of one engine. A row applies to all tables of its heading, unless the
+/// column is written as `table.column`.
+fn documented(is_sqlite: bool) -> Schema {
+    let page = include_str!("../../../docs/reference/schema.md");
     let mut schema = Schema::new();
-    let mut table = None;
+    let mut heading = "";
     for line in page.lines() {
-        if let Some(heading) = line.strip_prefix('#') {
-            let name = heading.trim_start_matches('#').trim();
-            table = name
-                .strip_prefix('`')
-                .and_then(|name| name.strip_suffix('`'));
-            continue;
+        if line.starts_with('#') {
+            heading = line;
         }
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let (Some(table), [_, column, _, _, what, _]) = (table, cells.as_slice()) else {
+        let [_, columns, types, content, _] = cells[..] else {
             continue;
         };
-        let Some(column) = column
-            .strip_prefix('`')
-            .and_then(|name| name.strip_suffix('`'))
-        else {
-            continue;
-        };
-        assert!(!what.is_empty(), "{table}.{column} isn't explained");
-        let kind = cells[place].trim_matches('`');
-        if kind != "–" {
-            let columns = schema.entry(table.to_owned()).or_default();
-            columns.push((column.to_owned(), kind.to_owned()));
+        assert!(!content.is_empty(), "{heading}: {columns} isn't explained");
+        let (sqlite, mysql) = types.split_once(" / ").unwrap_or((types, types));
+        let kind = if is_sqlite { sqlite } else { mysql };
+        for table in code_spans(heading) {
+            for column in code_spans(columns) {
+                let (owner, column) = column.split_once('.').unwrap_or((table, column));
+                if owner == table && kind != "–" {
+                    let columns = schema.entry(table.to_owned()).or_default();
+                    columns.push((column.to_owned(), kind.to_owned()));
+                }
+            }
         }
     }
     schema
@@ -68,7 +69,7 @@ async fn real(scratch: &Scratch) -> Schema {
 on_each_engine! {
     async fn the_page_names_every_table_and_column_that_there_is(scratch: Scratch) {
         scratch.open().await.close().await;
-        let documented = documented(if scratch.is_sqlite() { 2 } else { 3 });
+        let documented = documented(scratch.is_sqlite());
         let mut real = real(&scratch).await;
         real.retain(|table, _| !table.starts_with("event") && !table.starts_with("trait_"));
         let tables = |schema: &Schema| schema.keys().cloned().collect::<Vec<_>>();
@@ -82,8 +83,8 @@ on_each_engine! {
 on_each_engine! {
     async fn the_contract_names_every_column_of_the_view(scratch: Scratch) {
         scratch.open().await.close().await;
-        let (_, section) = PAGE.split_once("## 2. The present").unwrap();
-        let (table, _) = section.split_once("\n\nThe storage of").unwrap();
+        let (_, section) = PAGE.split_once("## Current state").unwrap();
+        let (table, _) = section.split_once("```sql").unwrap();
         let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
         let documented: Vec<&str> = rows.flat_map(|(columns, _)| columns.split("`, `")).collect();
         let text = if scratch.is_sqlite() {

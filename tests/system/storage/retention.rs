@@ -394,7 +394,7 @@ mod day {
     const STEPS: i64 = 24 * 3600 / STEP;
     /// Samples are kept for three hours.
     const KEPT_STEPS: i64 = 12;
-    /// What docs/storage.md says that a sample costs, indexes included.
+    /// What docs/reference/performance.md says that a sample costs, indexes included.
     const SQLITE_SAMPLE_BYTES: i64 = 300;
     const MARIADB_SAMPLE_BYTES: i64 = 700;
     /// What everything else may cost here: states, resources with their metadata, empty tables.
