@@ -1,5 +1,5 @@
 //! Our reader of configuration files against oslo.config's: the same files, option by option. What
-//! differs on purpose is named here and in docs/options.md, nothing else may.
+//! differs on purpose is named here and in docs/reference/configuration.md, nothing else may.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -228,7 +228,7 @@ fn what_oslo_config_refuses_is_an_error_here_too() {
     }
 }
 
-/// What differs on purpose, each with what oslo.config makes of it. docs/options.md has the same list.
+/// What differs on purpose, each with what oslo.config makes of it. docs/reference/configuration.md has the same list.
 #[test]
 fn the_differences_are_those_that_are_documented() {
     let cases: Vec<Case> = DIFFERENCES
@@ -244,7 +244,7 @@ fn the_differences_are_those_that_are_documented() {
         })
         .collect();
     let folder = tempfile::tempdir().unwrap();
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/options.md");
+    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md");
     let document = fs::read_to_string(document).unwrap();
     for (number, (case, theirs)) in cases.iter().zip(oslo(folder.path(), &cases)).enumerate() {
         let difference = &DIFFERENCES[number];
@@ -278,14 +278,14 @@ fn the_differences_are_those_that_are_documented() {
         assert_eq!(our, difference.ours, "{}", case.name);
         assert!(
             document.contains(&format!("- {}", difference.what)),
-            "docs/options.md doesn't say: {}",
+            "docs/reference/configuration.md doesn't say: {}",
             difference.what
         );
     }
 }
 
 struct Difference {
-    /// The beginning of its line in docs/options.md.
+    /// The beginning of its line in docs/reference/configuration.md.
     what: &'static str,
     file: &'static str,
     environment: &'static [(&'static str, &'static str)],

@@ -637,7 +637,7 @@ fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
     let scrape = site.scrape(Daemon::Agent);
     let of_path = |line: &&str| line.contains(PATH) && !line.contains("spool");
     let series = scrape.lines().filter(of_path).count();
-    assert_eq!(series, 15, "docs/metrics.md has it");
+    assert_eq!(series, 15, "docs/reference/metrics.md has it");
     reload(
         &[&site.url(), "notifier://?policy=drop"],
         "publisher notifier://?topic=metering_ha&policy=drop of sink ha_sink added",

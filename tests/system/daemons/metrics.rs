@@ -419,7 +419,7 @@ fn open_fds(scrape: &str) -> u64 {
 fn an_agent_says_what_is_not_ready_and_is_ready_again() {
     let site = Site::new();
     let _agent = site.agent();
-    let line = site.wait_for_unready(Daemon::Agent, "nobody takes what");
+    let line = site.wait_for_unready(Daemon::Agent, "has been unreachable");
     assert!(
         line.ends_with("s: Connection refused (os error 111)") && line.contains(&site.url()),
         "{line}"
@@ -459,8 +459,8 @@ fn an_agent_that_cannot_keep_its_state_or_knows_no_gateway_is_not_ready() {
             && line.ends_with("storage_server_address is empty"),
         "{line}"
     );
-    let line = site.wait_for_unready(Daemon::Agent, "no state can be kept");
-    assert!(line.contains("agent.json failed: "), "{line}");
+    let line = site.wait_for_unready(Daemon::Agent, "unable to save the agent state");
+    assert!(line.contains("agent.json: "), "{line}");
     assert_eq!(
         sum(&site.scrape(Daemon::Agent), "state_saves_total", "failed"),
         1
@@ -551,18 +551,21 @@ fn hosts_that_are_lost_are_told_first_by_everybody() {
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(told.status.code(), Some(3), "{text}");
     assert!(
-        lines[0].starts_with("gateway 10.0.0.1 has been lost for "),
+        lines[0].starts_with("gateway 10.0.0.1 has been down for "),
         "{text}"
     );
     assert!(
-        lines[0].ends_with(": silent to all 4 hosts that ask it"),
+        lines[0].ends_with(": reported by all 4 hosts that probe it (silent)"),
         "{text}"
     );
     assert!(
-        lines[1].starts_with("all 4 hosts of cluster rack-a have been without their storage "),
+        lines[1].starts_with("all 4 hosts of cluster rack-a have had no storage connectivity "),
         "{text}"
     );
-    assert!(lines[1].ends_with(" s: 1 of 1 gateways silent"), "{text}");
+    assert!(
+        lines[1].ends_with(" s: 1 of 1 gateways down (silent)"),
+        "{text}"
+    );
     assert!(
         lines[3].starts_with("4 hosts at ") && lines.len() == 4,
         "{text}"
