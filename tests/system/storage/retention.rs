@@ -100,6 +100,22 @@ async fn pass(db: &Database, mut sweep: Sweep) -> Expired {
     swept
 }
 
+/// Stores a batch, retrying after a lock timeout as a collector does. SQLite's lock is not fair, so
+/// other writers can starve this one for as long as they have work.
+async fn store_with_retry(db: &Database, batch: &[Received]) -> usize {
+    loop {
+        match db.store(batch).await {
+            Ok(report) => return report.stored,
+            Err(error) => {
+                let text = format!("{error:?}");
+                let timeouts = ["database is locked", "Lock wait timeout"];
+                assert!(timeouts.iter().any(|words| text.contains(words)), "{text}");
+                assert_eq!(error.kind(), StoreErrorKind::Passing, "{text}");
+            }
+        }
+    }
+}
+
 fn whole() -> Sweep {
     Sweep::new(Some(KEEP), Reach::Whole, i64::MIN)
 }
@@ -350,7 +366,7 @@ on_each_engine! {
         let mut stored = 0;
         for seq in 1..=200 {
             let batch = ["node-1", "node-2", "node-3"].map(|host| reading(host, seq));
-            stored += storing.store(&batch).await.unwrap().stored;
+            stored += store_with_retry(&storing, &batch).await;
         }
         let mut swept = 0;
         for sweep in sweeps {
@@ -383,7 +399,7 @@ on_each_engine! {
     }
 }
 
-mod day {
+mod long {
     //! A day at a hundred hosts.
 
     use super::*;
