@@ -1,5 +1,7 @@
-//! A MariaDB of the test's own: on a data directory that goes with it, reached by a socket file, started,
-//! stopped, killed and started again.
+//! A private MariaDB or MySQL server that a test can stop, kill and restart.
+//!
+//! [`Server::start`] runs the system's MariaDB, or the MySQL installed under the prefix that
+//! `CEILOMETER_HA_TEST_MYSQL` names. [`Server::start_mysql`] always runs MySQL.
 
 use std::env;
 use std::fs::{self, File};
@@ -23,6 +25,7 @@ const PASSWORD_IN_URL: &str = "p%40ss%3Aw%2Frd";
 
 /// A server, running or not. Its processes and files go when the test ends.
 pub struct Server {
+    flavor: Flavor,
     folder: PathBuf,
     process: Option<Process>,
     options: Vec<String>,
@@ -37,25 +40,50 @@ impl Server {
 
     /// The same with further options of mariadbd, and `TZ=` for where it is, or `PATH=`.
     pub fn start_with(options: &[&str]) -> Self {
+        Server::start_temporary(Flavor::from_env(), options)
+    }
+
+    /// Starts a MySQL version, such as `8.4`, from `target/servers`. For `long` tests only.
+    ///
+    /// Like MariaDB, it listens on TCP if `options` include `--port` (and `--bind-address`).
+    pub fn start_mysql(version: &str, options: &[&str]) -> Self {
+        let prefix = target_dir().join(format!("servers/mysql-{version}"));
+        Server::start_temporary(Flavor::mysql(&prefix), options)
+    }
+
+    /// Like [`Server::start_with`], in a folder that outlives the server.
+    pub fn start_in(folder: &Path, options: &[&str]) -> Self {
+        Server::start_new(Flavor::from_env(), folder, options)
+    }
+
+    /// Whether it is MySQL rather than MariaDB.
+    pub fn is_mysql(&self) -> bool {
+        matches!(self.flavor, Flavor::Mysql(_))
+    }
+
+    fn start_temporary(flavor: Flavor, options: &[&str]) -> Self {
         let own = tempfile::tempdir().expect("make a folder");
-        let mut server = Server::start_in(own.path(), options);
+        let mut server = Server::start_new(flavor, own.path(), options);
         server._own = Some(own);
         server
     }
 
-    /// The same in a folder that stays, such as a disk of its own.
-    pub fn start_in(folder: &Path, options: &[&str]) -> Self {
-        let mut server = Server::make(folder, options);
+    fn start_new(flavor: Flavor, folder: &Path, options: &[&str]) -> Self {
+        let mut server = Server::make(flavor, folder, options);
         server.start_again();
         server.make_database();
         server
     }
 
     /// One that never ran.
-    fn make(folder: &Path, options: &[&str]) -> Self {
+    fn make(flavor: Flavor, folder: &Path, options: &[&str]) -> Self {
         let data = folder.join("data");
-        run(Command::new("cp").arg("-r").arg(template()).arg(&data));
+        run(Command::new("cp")
+            .args(["-r", "--sparse=always"])
+            .arg(flavor.template())
+            .arg(&data));
         Server {
+            flavor,
             folder: folder.to_owned(),
             process: None,
             options: options.iter().map(|option| (*option).to_owned()).collect(),
@@ -85,7 +113,7 @@ impl Server {
         let mut command = self.command();
         command.args(once);
         self.process = Some(Process::start(&mut command, &self.folder.join("log")));
-        wait_until("MariaDB to answer", || {
+        wait_until("the database server to answer", || {
             let answer = run_unchecked(self.client().args(["-e", "SELECT 1"]));
             if answer.status.success() {
                 Ok(())
@@ -98,7 +126,7 @@ impl Server {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new("mariadbd");
+        let mut command = self.flavor.daemon();
         command
             // First, or it isn't taken.
             .arg("--no-defaults")
@@ -108,8 +136,10 @@ impl Server {
             .arg(format!("--tmpdir={}", self.folder.display()))
             .args(["--skip-name-resolve", "--skip-log-bin"])
             .args(["--performance-schema=off", "--key-buffer-size=1M"])
-            .args(SIZES)
-            .args(["--innodb-temp-data-file-path=ibtmp1:4M:autoextend"]);
+            .args(self.flavor.options());
+        if !self.is_mysql() {
+            command.arg("--innodb-temp-data-file-path=ibtmp1:4M:autoextend");
+        }
         let has = |name: &str| self.options.iter().any(|option| option.starts_with(name));
         if !has("--port") {
             command.arg("--skip-networking");
@@ -253,7 +283,7 @@ impl Cluster {
                 ),
                 "--wsrep-sst-method=rsync",
             ];
-            let node = Server::make(&folder, &[&options, further].concat());
+            let node = Server::make(Flavor::Mariadb, &folder, &[&options, further].concat());
             run(Command::new("chown").args(["-R", "nobody"]).arg(&folder));
             node
         };
@@ -310,7 +340,7 @@ impl Server {
 fn programs_of_nobody(folder: &Path) -> String {
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).expect("open a folder");
     let programs = folder.join("programs");
-    let taken = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../galera");
+    let taken = target_dir().join("galera");
     run(Command::new("cp").arg("-r").arg(taken).arg(&programs));
     format!(
         "{}:{}",
@@ -319,36 +349,100 @@ fn programs_of_nobody(folder: &Path) -> String {
     )
 }
 
-/// The same for making a data directory and for using it.
-const SIZES: [&str; 3] = [
-    "--innodb-log-file-size=8M",
-    "--innodb-buffer-pool-size=32M",
-    "--aria-log-file-size=8M",
-];
+/// Which server software to run.
+enum Flavor {
+    Mariadb,
+    /// MySQL, installed under this prefix.
+    Mysql(PathBuf),
+}
 
-/// A data directory to copy, made once for all tests: making one takes seconds.
-fn template() -> PathBuf {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("..");
-    let version = run(Command::new("mariadbd").arg("--version"));
-    let version = version.split_whitespace().nth(2).expect("a version");
-    let made = target.join(format!("mariadb-{version}"));
-    // One of the tests makes it, the others wait for it.
-    let lock = File::create(target.join("mariadb.lock")).expect("make a file");
-    lock.lock().expect("lock it");
-    if made.exists() {
-        return made;
+impl Flavor {
+    fn from_env() -> Self {
+        let prefix = env::var_os("CEILOMETER_HA_TEST_MYSQL").filter(|prefix| !prefix.is_empty());
+        prefix.map_or(Flavor::Mariadb, |prefix| Flavor::mysql(Path::new(&prefix)))
     }
-    let making = target.join("mariadb-making");
-    let _ = fs::remove_dir_all(&making);
-    fs::DirBuilder::new()
-        .mode(0o700)
-        .create(&making)
-        .expect("make a folder");
-    run(Command::new("mariadb-install-db")
-        .args(["--no-defaults", "--user=root", "--skip-test-db"])
-        .args(["--auth-root-authentication-method=normal"])
-        .args(SIZES)
-        .arg(format!("--datadir={}", making.display())));
-    fs::rename(&making, &made).expect("rename a folder");
-    made
+
+    fn mysql(prefix: &Path) -> Self {
+        assert!(
+            prefix.join("bin/mysqld").exists(),
+            "MySQL is not installed in {}; `make test-long` installs it",
+            prefix.display()
+        );
+        Flavor::Mysql(prefix.canonicalize().expect("resolve the prefix"))
+    }
+
+    fn daemon(&self) -> Command {
+        match self {
+            Flavor::Mariadb => Command::new("mariadbd"),
+            Flavor::Mysql(prefix) => Command::new(prefix.join("bin/mysqld")),
+        }
+    }
+
+    /// Options that keep the server small, for both creating and using a data directory.
+    fn options(&self) -> &'static [&'static str] {
+        match self {
+            Flavor::Mariadb => &[
+                "--innodb-log-file-size=8M",
+                "--innodb-buffer-pool-size=32M",
+                "--aria-log-file-size=8M",
+            ],
+            Flavor::Mysql(_) => &[
+                "--innodb-redo-log-capacity=32M",
+                "--innodb-buffer-pool-size=32M",
+                "--innodb-log-buffer-size=4M",
+                "--innodb-log-writer-threads=OFF",
+                "--innodb-doublewrite=OFF",
+                "--innodb-flush-method=nosync",
+                "--skip-log-bin",
+                "--loose-mysqlx=OFF",
+            ],
+        }
+    }
+
+    /// A data directory to copy. It is created once for all tests, because that takes seconds.
+    fn template(&self) -> PathBuf {
+        let (name, mut install, options) = match self {
+            Flavor::Mariadb => (
+                "mariadb",
+                Command::new("mariadb-install-db"),
+                &["--skip-test-db", "--auth-root-authentication-method=normal"][..],
+            ),
+            Flavor::Mysql(_) => ("mysql", self.daemon(), &["--initialize-insecure"][..]),
+        };
+        let target = target_dir();
+        let version = run(self.daemon().arg("--version"));
+        let version = version.split_whitespace().nth(2).expect("a version");
+        let made = target.join(format!("{name}-{version}"));
+        // One test creates it while the others wait.
+        let lock = File::create(target.join(format!("{name}.lock"))).expect("make a file");
+        lock.lock().expect("lock it");
+        if made.exists() {
+            return made;
+        }
+        let making = target.join(format!("{name}-making"));
+        let _ = fs::remove_dir_all(&making);
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&making)
+            .expect("make a folder");
+        run(install
+            .args(["--no-defaults", "--user=root"])
+            .args(options)
+            .args(self.options())
+            .arg(format!("--datadir={}", making.display())));
+        fs::rename(&making, &made).expect("rename a folder");
+        made
+    }
+}
+
+fn target_dir() -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join("..")
+}
+
+/// A derived table for either server whose column `seq` counts from 0 to `count - 1`.
+pub fn sequence(count: usize) -> String {
+    format!(
+        "(SELECT CAST(n AS SIGNED) - 1 AS seq FROM JSON_TABLE(concat('[0', repeat(',0', {count} - 1), ']'), \
+         '$[*]' COLUMNS (n FOR ORDINALITY)) AS items) AS numbers"
+    )
 }

@@ -14,7 +14,7 @@ use nix::sys::signal::Signal;
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row, raw_sql};
 
-use crate::support::mariadb::{DATABASE, PASSWORD, Server, USER};
+use crate::support::mariadb::{DATABASE, PASSWORD, Server, USER, sequence};
 use crate::support::store::*;
 use crate::support::{program, run};
 
@@ -22,13 +22,13 @@ use crate::support::{program, run};
 const CODED: &str = "p%40ss%3Aw%2Frd";
 
 /// A port that nobody listens on now.
-fn free_port() -> u16 {
+pub(super) fn free_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().port()
 }
 
 /// A server that listens on loopback too, with further options.
-fn on_port(options: &[&str]) -> (Server, u16) {
+pub(super) fn on_port(options: &[&str]) -> (Server, u16) {
     let port = free_port();
     let port_option = format!("--port={port}");
     let mut all = vec![port_option.as_str(), "--bind-address=127.0.0.1"];
@@ -37,7 +37,7 @@ fn on_port(options: &[&str]) -> (Server, u16) {
 }
 
 /// A URL of these ports, in their order.
-fn url_of(ports: &[u16], options: &str) -> Secret {
+pub(super) fn url_of(ports: &[u16], options: &str) -> Secret {
     let hosts: Vec<String> = ports
         .iter()
         .map(|port| format!("127.0.0.1:{port}"))
@@ -60,7 +60,7 @@ async fn raw(server: &Server) -> MySqlConnection {
 }
 
 /// Everything that an error says.
-fn said(error: &StoreError) -> String {
+pub(super) fn said(error: &StoreError) -> String {
     let source = error.source().map(ToString::to_string);
     format!("{error}: {}", source.unwrap_or_default())
 }
@@ -165,8 +165,15 @@ async fn tls_proves_who_the_server_is() {
         assert_eq!(opened.is_ok(), is_right, "{host} {options}: {opened:?}");
     }
     // A server that can do no TLS is not spoken to where it was asked for.
-    let (plain, port) = on_port(&[]);
-    assert!(plain.sql("SELECT @@have_ssl") != ["YES"]);
+    let (plain, port) = on_port(if server.is_mysql() {
+        &["--tls-version="]
+    } else {
+        &[]
+    });
+    assert_ne!(
+        plain.sql("SHOW VARIABLES LIKE 'have_ssl'"),
+        ["have_ssl\tYES"]
+    );
     let url = url_of(&[port], "&ssl_mode=REQUIRED");
     let error = Database::dbsync(&url).await.unwrap_err();
     assert!(said(&error).contains("TLS"), "{}", said(&error));
@@ -246,18 +253,22 @@ async fn a_collector_waits_for_its_turn_but_not_for_ever() {
     let db = Database::open(&url).await.unwrap();
     // What a session of a collector is like, as somebody sees who is asked from inside it.
     let mut other = raw(&server).await;
+    let settings = match server.is_mysql() {
+        true => "@@transaction_isolation, @@wait_timeout",
+        false => "@@tx_isolation, @@idle_transaction_timeout",
+    };
     other
-        .execute(
+        .execute(AssertSqlSafe(format!(
             "CREATE TABLE witness (line TEXT); CREATE TRIGGER t BEFORE INSERT ON sample FOR EACH ROW \
-             INSERT INTO witness VALUES (concat_ws(' ', @@tx_isolation, @@idle_transaction_timeout, \
-             @@innodb_lock_wait_timeout, @@time_zone, @@foreign_key_checks))",
-        )
+             INSERT INTO witness VALUES (concat_ws(' ', {settings}, \
+             @@innodb_lock_wait_timeout, @@time_zone, @@foreign_key_checks = 1))",
+        )))
         .await
         .unwrap();
     db.store(&[reading(1)]).await.unwrap();
     assert_eq!(
         server.sql("SELECT line FROM witness"),
-        ["READ-COMMITTED 5 3 +00:00 ON"]
+        ["READ-COMMITTED 5 3 +00:00 1"]
     );
 
     other
@@ -734,7 +745,7 @@ async fn the_end_of_summer_time_makes_nobody_older() {
             "SET timestamp = {at}; UPDATE ha_state SET received_at = {age}; \
              DELETE FROM sample; INSERT INTO sample (meter_id, resource_id, volume, timestamp, recorded_at) \
              SELECT meter.id, internal_id, 1, {at} - 30 * seq, {at} - 30 * seq \
-             FROM meter, resource, seq_0_to_5"
+             FROM meter, resource, {}", sequence(6)
         ));
         let said = server.sql(&format!(
             "SET timestamp = {at}; SELECT now - {at} * 1000000 FROM ha_clock; \

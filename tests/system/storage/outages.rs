@@ -218,7 +218,7 @@ mod sqlite {
 
 mod mariadb {
     use super::*;
-    use crate::support::mariadb::{DATABASE, Server, USER};
+    use crate::support::mariadb::{DATABASE, Server, USER, sequence};
     use crate::support::process::Process;
     use ceilometer_ha::clock;
     use nix::sys::signal::Signal;
@@ -479,7 +479,10 @@ mod mariadb {
         // InnoDB ends the transaction that has changed less: the other one shall have changed more.
         server.sql("CREATE TABLE ballast (a INT) ENGINE = InnoDB");
         let mut other = Client::connect(&server);
-        other.tell("START TRANSACTION; INSERT INTO ballast SELECT seq FROM seq_1_to_20000");
+        other.tell(&format!(
+            "START TRANSACTION; INSERT INTO ballast SELECT seq FROM {}",
+            sequence(20_000)
+        ));
         other.tell("SELECT seq FROM ha_observer WHERE observer = 'node-0' FOR UPDATE");
         feed.send(1_000);
         wait_until("the collector to wait for the other one", || {
