@@ -298,9 +298,11 @@ async fn look_at_unused(
     let mut end: Option<i64> = session
         .ask_one(operation, AssertSqlSafe(text), values)
         .await?;
+    // Scalar subqueries, because MySQL turns NOT EXISTS into an antijoin that reads all of `sample`.
     let text = format!(
-        "SELECT {id} FROM {table} WHERE {id} > ? AND {id} <= ? AND NOT EXISTS \
-         (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} AND NOT {IS_EXPIRED}) ORDER BY {id}"
+        "SELECT {id} FROM {table} WHERE {id} > ? AND {id} <= ? AND \
+         (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} AND NOT {IS_EXPIRED} LIMIT 1) IS NULL \
+         ORDER BY {id}"
     );
     let values = values![sweep.after, end, cutoff(session, sweep, now)];
     let mut ids: Vec<i64> = session.ask(operation, AssertSqlSafe(text), values).await?;
@@ -317,7 +319,7 @@ async fn look_at_unused(
         for (table, id) in metadata.chain([(table, id)]) {
             let text = format!(
                 "DELETE FROM {table} WHERE {id} IN ({marks}) \
-                 AND NOT EXISTS (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id})"
+                 AND (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} LIMIT 1) IS NULL"
             );
             let values = ids.iter().map(|id| (*id).into()).collect();
             step.deletes.push((text, values));

@@ -153,14 +153,16 @@ pub(crate) async fn meters(
         return Ok(None);
     };
     let (conditions, more) = conditions(filter, session.engine());
-    // The newest sample of each row of `resource` is one look into an index.
+    // The newest sample of each pair is one index lookup. For max(), or an ORDER BY that omits the
+    // leading index columns, MySQL reads all of the pair's samples.
     let text = format!(
         "SELECT meter.name, meter.type, meter.unit, resource.resource_id, \
          resource.user_id, resource.project_id, resource.source_id FROM (\
          SELECT newest, row_number() OVER (PARTITION BY meter_id, resource_id ORDER BY newest DESC) AS nth \
          FROM (SELECT meter.id AS meter_id, resource.resource_id AS resource_id, \
-         (SELECT max(sample.id) FROM sample WHERE sample.meter_id = meter.id \
-         AND sample.resource_id = resource.internal_id) AS newest \
+         (SELECT sample.id FROM sample WHERE sample.meter_id = meter.id \
+         AND sample.resource_id = resource.internal_id \
+         ORDER BY sample.meter_id DESC, sample.resource_id DESC, sample.id DESC LIMIT 1) AS newest \
          FROM resource CROSS JOIN meter WHERE resource.resource_id > ? AND resource.resource_id <= ?\
          ) AS pairs WHERE newest IS NOT NULL) AS ranked \
          JOIN sample ON sample.id = ranked.newest JOIN meter ON meter.id = sample.meter_id \

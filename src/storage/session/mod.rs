@@ -119,12 +119,11 @@ impl DbSession {
         }
     }
 
-    /// Whether a new connection would lead to the same database, as far as that can be told at a glance: a file
-    /// may have been replaced.
+    /// Whether the session can be reused: its file was not replaced, or its server has not closed it.
     pub(crate) async fn is_in_place(&mut self) -> bool {
         match self {
             DbSession::Sqlite(session) => session.is_in_place().await,
-            DbSession::Mysql(_) => true,
+            DbSession::Mysql(session) => session.is_alive().await,
         }
     }
 

@@ -8,6 +8,7 @@ mod galera;
 mod gnocchi;
 mod history;
 mod mysql;
+mod mysql_variants;
 mod outages;
 mod quarantine;
 mod queries;

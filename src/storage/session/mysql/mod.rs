@@ -4,12 +4,14 @@
 //! which prevents deadlocks and duplicate `resource` rows, and shows each collector whether another
 //! has written since its last transaction.
 
+mod migration_lock;
+
 use std::future::Future;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt as _;
 use sqlx::mysql::{
@@ -20,7 +22,9 @@ use sqlx::{
     raw_sql,
 };
 
+use self::migration_lock::MigrationLock;
 use super::{Access, SqlDone, SqlValue, arguments};
+use crate::clock;
 use crate::config::{Connection, Endpoint, MysqlConnection, TlsMode};
 use crate::model::Secret;
 use crate::storage::error::{StoreError, StoreErrorKind};
@@ -51,6 +55,13 @@ const IDLE_SECONDS_MAX: u32 = 5;
 /// How many prepared statements a connection keeps: more than there are texts.
 const STATEMENTS_MAX: usize = 256;
 
+/// A connection idle for longer is pinged before use, since a server or proxy may have closed it.
+/// A running collector writes every second, so it needs no pings.
+const PING_AFTER: Duration = Duration::from_secs(2);
+
+/// `ER_ACCESS_DENIED_ERROR`.
+const ACCESS_DENIED: u16 = 1045;
+
 /// Errors that say that a database is not there, or not for this user.
 const NO_DATABASE: [u16; 2] = [1044, 1049];
 
@@ -63,13 +74,6 @@ const THERE_ALREADY: [u16; 3] = [1050, 1060, 1061];
 /// Stands in our tables' texts for a collation of whole UTF-8 that compares bytes, blanks at the end
 /// included. Each engine has a name of its own for it.
 const COLLATION: &str = "OUR_COLLATION";
-
-/// Keeps other migrations of this database out; 1 if nobody else is at it. Names of locks are at most 64 characters
-/// long and hold in the whole server.
-const TAKE_MIGRATION: &str = "SELECT GET_LOCK(CONCAT('ceilometer_ha ', SHA1(DATABASE())), 5)";
-
-/// Lets them in again.
-const RELEASE_MIGRATION: &str = "DO RELEASE_LOCK(CONCAT('ceilometer_ha ', SHA1(DATABASE())))";
 
 /// The servers of a database, and which of them was good last.
 #[derive(Debug, Clone)]
@@ -120,11 +124,12 @@ impl MysqlServers {
         access: Access,
     ) -> Result<MysqlSession, StoreError> {
         let connecting = async {
-            let mut conn = self.options(endpoint).connect().await?;
+            let mut conn = self.log_in(endpoint).await?;
             let look = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
             let row = look.fetch_one(&mut conn).await?;
             let is_mariadb = row.try_get_unchecked::<i64, _>(0)? != 0;
-            let is_read_only = row.try_get_unchecked::<i64, _>(1)? != 0;
+            // A number, except on MariaDB 12: OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
+            let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
             let cluster = ClusterNode::look(&mut conn).await?;
             let settings = raw_sql(AssertSqlSafe(settings(access, is_mariadb, cluster)));
             settings.execute(&mut conn).await?;
@@ -149,9 +154,33 @@ impl MysqlServers {
             name: format!("{:016x}{:016x}", name(), name()),
             turn: 0,
             written: None,
-            good: Arc::clone(&self.good),
+            used_at: clock::now(),
+            migration_lock: None,
+            servers: self.clone(),
+            endpoint: endpoint.clone(),
             next: (index + 1) % self.connection.endpoints.len(),
         })
+    }
+
+    /// Opens an authenticated connection.
+    ///
+    /// When a password is not in MySQL's `caching_sha2_password` cache, sqlx asks for the server's
+    /// RSA key. On a Unix socket the server expects the password itself and denies access. sqlx
+    /// sends that only over TLS, so the login is repeated with TLS, which also fills the cache.
+    async fn log_in(&self, endpoint: &Endpoint) -> Result<MySqlConnection, sqlx::Error> {
+        let options = self.options(endpoint);
+        let is_socket = matches!(endpoint, Endpoint::Unix(_));
+        let denied = match options.connect().await {
+            Err(error) if is_socket && number(&error) == Some(ACCESS_DENIED) => error,
+            result => return result,
+        };
+        match options.ssl_mode(MySqlSslMode::Required).connect().await {
+            Err(sqlx::Error::Tls(_)) => Err(sqlx::Error::InvalidArgument(format!(
+                "{denied}; if the password is correct and the account uses caching_sha2_password, \
+                 connect over TCP or enable TLS on the server"
+            ))),
+            result => result,
+        }
     }
 
     fn refused(&self, endpoint: &Endpoint, source: sqlx::Error) -> StoreError {
@@ -249,10 +278,9 @@ fn settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
     };
     let idle = match access {
         Access::Write if is_mariadb => format!(", idle_transaction_timeout = {IDLE_SECONDS_MAX}"),
-        Access::Write => format!(", wait_timeout = {IDLE_SECONDS_MAX}"),
         // A node that is behind the others answers when it has caught up.
         Access::Read if cluster == ClusterNode::Ready => ", wsrep_sync_wait = 1".to_owned(),
-        Access::Migrate | Access::Read => String::new(),
+        Access::Migrate | Access::Write | Access::Read => String::new(),
     };
     format!(
         "SET NAMES utf8mb4 COLLATE {collation}; \
@@ -308,15 +336,29 @@ pub(crate) struct MysqlSession {
     turn: u64,
     /// The turn that it last committed, if it knows.
     written: Option<u64>,
-    /// Which server is connected to first, and which one that is to be if this one hangs.
-    good: Arc<AtomicUsize>,
+    /// When its last statement finished.
+    used_at: Instant,
+    migration_lock: Option<MigrationLock>,
+    servers: MysqlServers,
+    /// The server that it is connected to.
+    endpoint: Endpoint,
+    /// The index of the server to try first if this one hangs.
     next: usize,
 }
 
 impl MysqlSession {
+    /// Whether the connection is still open. One that was used recently is assumed to be.
+    pub(super) async fn is_alive(&mut self) -> bool {
+        if clock::now().saturating_duration_since(self.used_at) < PING_AFTER {
+            return true;
+        }
+        let result = within(CONNECT_LIMIT, self.conn.ping()).await;
+        self.judged(result).is_ok()
+    }
+
     pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
         match self.access {
-            Access::Migrate => self.begin_migration().await,
+            Access::Migrate => self.lock_migration().await.map(|()| true),
             Access::Write | Access::Read => self.take_turn().await,
         }
     }
@@ -325,9 +367,9 @@ impl MysqlSession {
         // Without an answer nobody knows whose turn it was last.
         self.written = None;
         if self.access == Access::Migrate {
-            return self.run_text(RELEASE_MIGRATION).await;
+            return self.unlock_migration().await;
         }
-        self.run_text("COMMIT").await?;
+        self.end_transaction("COMMIT").await?;
         self.written = Some(self.turn);
         Ok(())
     }
@@ -336,7 +378,7 @@ impl MysqlSession {
         if self.is_broken {
             return Err(sqlx::Error::WorkerCrashed);
         }
-        self.run_text("ROLLBACK").await
+        self.end_transaction("ROLLBACK").await
     }
 
     pub(super) async fn run(
@@ -398,11 +440,12 @@ impl MysqlSession {
 
     /// Gives the connection up after what a server doesn't say of a single statement.
     fn judged<T>(&mut self, result: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
+        self.used_at = clock::now();
         if let Err(error) = &result {
             self.is_broken |= number(error).is_none_or(|number| ELSEWHERE.contains(&number));
             if matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut) {
                 // It may let us in again and hang again.
-                self.good.store(self.next, Ordering::Relaxed);
+                self.servers.good.store(self.next, Ordering::Relaxed);
             }
         }
         result
@@ -419,8 +462,14 @@ impl MysqlSession {
     async fn take_turn(&mut self) -> Result<bool, sqlx::Error> {
         let written = self.written.map(|turn| format!("{} {turn}", self.name));
         self.turn += 1;
+        // MySQL has no idle_transaction_timeout. Its wait_timeout would also close the connection
+        // between transactions, so it is lowered only for their duration.
+        let idle_limit = match self.is_mariadb {
+            true => String::new(),
+            false => format!("SET SESSION wait_timeout = {IDLE_SECONDS_MAX}; "),
+        };
         let texts = format!(
-            "START TRANSACTION; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE; \
+            "{idle_limit}START TRANSACTION; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE; \
              UPDATE ha_writer SET writer = '{} {}' WHERE id = 1",
             self.name, self.turn
         );
@@ -430,16 +479,12 @@ impl MysqlSession {
         Ok(written != Some(last))
     }
 
-    /// Keeps other migrations of this database out. There is no transaction: the engine ends one at
-    /// each change of a table.
-    async fn begin_migration(&mut self) -> Result<bool, sqlx::Error> {
-        let work = raw_sql(TAKE_MIGRATION).fetch_one(&mut self.conn);
-        let result = within(STATEMENT_LIMIT, work).await;
-        let is_taken: Option<i64> = self.judged(result)?.try_get_unchecked(0)?;
-        if is_taken == Some(1) {
-            return Ok(true);
+    /// Commits or rolls back, and lifts the idle limit that [`Self::take_turn`] set on MySQL.
+    async fn end_transaction(&mut self, statement: &'static str) -> Result<(), sqlx::Error> {
+        if self.is_mariadb {
+            return self.run_text(statement).await;
         }
-        let why = "another dbsync of this database runs";
-        Err(io::Error::new(io::ErrorKind::WouldBlock, why).into())
+        let texts = format!("{statement}; SET SESSION wait_timeout = DEFAULT");
+        self.run_text(AssertSqlSafe(texts)).await
     }
 }
