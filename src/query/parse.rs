@@ -56,7 +56,7 @@ impl FromStr for Filter {
             if !part.trim().is_empty() {
                 if conditions.len() == CONDITIONS_MAX {
                     return Err(fail(format!(
-                        "expected {CONDITIONS_MAX} conditions at most"
+                        "expected at most {CONDITIONS_MAX} conditions"
                     )));
                 }
                 conditions.push(condition(part.trim()).map_err(fail)?);
@@ -73,22 +73,24 @@ fn condition(text: &str) -> Result<Condition, String> {
         return Err("expected a field before the operator, such as resource_id=node-1".to_owned());
     }
     if value.is_empty() {
-        return Err("expected a value behind the operator".to_owned());
+        return Err("expected a value after the operator".to_owned());
     }
     let (kind, value) = typed(value);
     if let Some(key) = METADATA.iter().find_map(|start| field.strip_prefix(start)) {
         if key.is_empty() {
-            return Err("expected a key behind metadata., such as metadata.cluster".to_owned());
+            return Err("expected a key after 'metadata.', such as metadata.cluster".to_owned());
         }
         let literal = literal(kind, value)?;
         let of = match &literal {
             Literal::Int(_) | Literal::Float(_) => None,
-            Literal::Text(_) => Some("a text"),
-            Literal::Truth(_) => Some("a truth value"),
+            Literal::Text(_) => Some("a string"),
+            Literal::Truth(_) => Some("a boolean"),
             Literal::None => Some("None"),
         };
         return match of {
-            Some(of) if comparison.is_order() => Err(format!("{of} takes = or !=")),
+            Some(of) if comparison.is_order() => {
+                Err(format!("{of} can only be compared with = or !="))
+            }
             _ => Ok(Condition::Metadata(key.to_owned(), comparison, literal)),
         };
     }
@@ -109,10 +111,10 @@ fn condition(text: &str) -> Result<Condition, String> {
         }
     };
     if !matches!(kind, "" | "string") {
-        return Err(format!("{field} is a text: leave the type out"));
+        return Err(format!("{field} is always a string; omit the type prefix"));
     }
     match comparison.is_order() {
-        true => Err(format!("{field} takes = or !=")),
+        true => Err(format!("{field} can only be compared with = or !=")),
         false => Ok(Condition::Text(of, comparison, value.to_owned())),
     }
 }
@@ -148,16 +150,16 @@ fn typed(value: &str) -> (&str, &str) {
 
 fn moment(comparison: Comparison, kind: &str, value: &str) -> Result<Condition, String> {
     if !comparison.is_order() {
-        return Err("timestamp takes <, <=, > or >=".to_owned());
+        return Err("timestamp can only be compared with <, <=, > or >=".to_owned());
     }
     if !matches!(kind, "" | "datetime" | "string") {
-        return Err("timestamp is a datetime: leave the type out".to_owned());
+        return Err("timestamp is always a datetime; omit the type prefix".to_owned());
     }
     // A day alone is its beginning.
     let time = UtcTime::parse(value).or_else(|_| UtcTime::parse(&format!("{value}T00:00:00")));
     time.map(|time| Condition::Taken(comparison, time))
         .map_err(|_| {
-            "expected a time such as 2026-05-04T03:02:01, in UTC unless it names a zone".to_owned()
+            "expected a time such as 2026-05-04T03:02:01 (UTC unless it has an offset)".to_owned()
         })
 }
 
@@ -168,19 +170,19 @@ fn literal(kind: &str, value: &str) -> Result<Literal, String> {
         "string" => return Ok(Literal::Text(value.to_owned())),
         "integer" => match value.parse() {
             Ok(number) => return Ok(Literal::Int(number)),
-            Err(_) => "expected an integer of 64 bits behind integer::",
+            Err(_) => "expected a 64-bit integer after integer::",
         },
         "float" => match value.parse::<f64>() {
             Ok(number) if number.is_finite() => return Ok(Literal::Float(number)),
-            _ => "expected a finite number behind float::",
+            _ => "expected a finite number after float::",
         },
         // In the words that OpenStack takes for one.
         "boolean" => match value.to_ascii_lowercase().as_str() {
             "true" | "t" | "on" | "yes" | "y" | "1" => return Ok(Literal::Truth(true)),
             "false" | "f" | "off" | "no" | "n" | "0" => return Ok(Literal::Truth(false)),
-            _ => "expected true or false behind boolean::",
+            _ => "expected true or false after boolean::",
         },
-        _ => "metadata hold no datetime: leave the type out, or say string::",
+        _ => "datetime:: is not supported for metadata; omit the type prefix or use string::",
     };
     Err(expected.to_owned())
 }
@@ -329,12 +331,12 @@ mod tests {
             ),
             (
                 "user_id=a; timestamp=2016-05-04",
-                "at character 12, \"timestamp=2016-05-04\": timestamp takes <, <=, > or >=",
+                "at character 12, \"timestamp=2016-05-04\": timestamp can only be compared with <, <=, > or >=",
             ),
             (
                 "timestamp>noon",
-                "at character 1, \"timestamp>noon\": expected a time such as 2026-05-04T03:02:01, in \
-                 UTC unless it names a zone",
+                "at character 1, \"timestamp>noon\": expected a time such as 2026-05-04T03:02:01 \
+                 (UTC unless it has an offset)",
             ),
             (
                 "żółw=1",
@@ -343,20 +345,20 @@ mod tests {
             ),
             (
                 "source>a",
-                "at character 1, \"source>a\": source takes = or !=",
+                "at character 1, \"source>a\": source can only be compared with = or !=",
             ),
             (
                 "source=integer::1",
-                "at character 1, \"source=integer::1\": source is a text: leave the type out",
+                "at character 1, \"source=integer::1\": source is always a string; omit the type prefix",
             ),
             (
                 "metadata.a=integer::b",
-                "at character 1, \"metadata.a=integer::b\": expected an integer of 64 bits behind \
+                "at character 1, \"metadata.a=integer::b\": expected a 64-bit integer after \
                  integer::",
             ),
             (
                 "metadata.a<True",
-                "at character 1, \"metadata.a<True\": a truth value takes = or !=",
+                "at character 1, \"metadata.a<True\": a boolean can only be compared with = or !=",
             ),
             (
                 "=a",
@@ -365,7 +367,7 @@ mod tests {
             ),
             (
                 "source=",
-                "at character 1, \"source=\": expected a value behind the operator",
+                "at character 1, \"source=\": expected a value after the operator",
             ),
         ] {
             let error = query.parse::<Filter>().unwrap_err();

@@ -42,7 +42,7 @@ impl ManagedConnection {
         schema::check(&mut session, &self.target).await?;
         if let (Access::Write, DbSession::Sqlite(_)) = (self.access, &session) {
             // In write-ahead logging readers and the writer don't wait for each other. The mode stays with the file.
-            let operation = "preparing the database for storing";
+            let operation = "failed to enable SQLite write-ahead logging";
             session
                 .run_all(operation, "PRAGMA journal_mode = WAL")
                 .await?;
@@ -62,9 +62,10 @@ impl ManagedConnection {
     ) -> Result<T, StoreError> {
         let is_good = match &result {
             Ok(_) => true,
-            Err(error) if error.kind() == StoreErrorKind::Passing => {
-                session.rollback("giving a transaction up").await.is_ok()
-            }
+            Err(error) if error.kind() == StoreErrorKind::Passing => session
+                .rollback("failed to roll back the transaction")
+                .await
+                .is_ok(),
             Err(_) => false,
         };
         self.session = is_good.then_some(session);

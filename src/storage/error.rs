@@ -12,14 +12,14 @@ use crate::config::ConnectionError;
 #[derive(Debug, Error)]
 pub enum StoreError {
     /// The connection is no URL of a kind that we know. It isn't shown: it may hold a password.
-    #[error("database connection: expected {0}")]
+    #[error("invalid database connection URL: expected {0}")]
     Connection(ConnectionError),
     /// The database is not there.
     #[error("database {0} does not exist: run ceilometer-collector-ha dbsync")]
     NoDatabase(String),
     /// The server has no such database, or none for this user.
     #[error(
-        "database {database} does not exist, or {user} may not use it: an administrator runs \
+        "database {database} does not exist, or {user} has no access to it: as a database administrator, run \
          CREATE DATABASE {database} CHARACTER SET utf8; GRANT ALL ON {database}.* TO {user}; \
          then run ceilometer-collector-ha dbsync"
     )]
@@ -30,7 +30,7 @@ pub enum StoreError {
         user: String,
     },
     /// A server didn't let us in, or isn't there.
-    #[error("connecting to {place} as {user}")]
+    #[error("failed to connect to the database at {place} as {user}")]
     Connecting {
         /// Who logs in.
         user: String,
@@ -40,13 +40,13 @@ pub enum StoreError {
         source: sqlx::Error,
     },
     /// The server can be read from alone, as a replica can.
-    #[error("connecting to {0}: it is read-only")]
+    #[error("database server {0} is read-only")]
     ReadOnlyServer(String),
     /// The server has lost its Galera cluster, or hasn't caught up with it yet.
-    #[error("connecting to {0}: it isn't ready in its Galera cluster")]
+    #[error("Galera node {0} is not ready (wsrep_ready is OFF)")]
     OutsideCluster(String),
     /// No server is named.
-    #[error("connecting to {0}: it names no server")]
+    #[error("database URL {0} has no host")]
     NoServer(String),
     /// The file is there, our tables aren't.
     #[error("database {0} has no ha tables yet: run ceilometer-collector-ha dbsync")]
@@ -63,7 +63,7 @@ pub enum StoreError {
     },
     /// Our tables are those of a newer version, whose rules this build can't know.
     #[error(
-        "database schema is at version {found}, this build knows up to {known}: install the newer package"
+        "database schema is at version {found}, this build supports up to {known}: install the newer package"
     )]
     NewerSchema {
         /// The version of the database.
@@ -72,16 +72,16 @@ pub enum StoreError {
         known: i64,
     },
     /// There are tables of another Ceilometer, or none of Ceilometer's.
-    #[error("database can't be taken over: {0}")]
+    #[error("cannot use the existing database: {0}")]
     Foreign(String),
     /// A write through a database that was opened for reading.
-    #[error("storing readings: the database was opened read-only")]
+    #[error("cannot write: the database was opened read-only")]
     ReadOnly,
     /// Another connection doesn't find what was stored.
-    #[error("a fresh connection doesn't find what was stored: the database was replaced")]
+    #[error("the database was replaced: a new connection does not see previously committed data")]
     Elsewhere,
     /// A row of ours that no version of this code wrote.
-    #[error("row of {table} for {subject} is damaged")]
+    #[error("corrupt row in table {table} for {subject}")]
     Damaged {
         /// The table.
         table: &'static str,
@@ -89,7 +89,7 @@ pub enum StoreError {
         subject: String,
     },
     /// The file system refused to make a database's file.
-    #[error("creating the database file {}", .0.display())]
+    #[error("failed to create database file {}", .0.display())]
     File(PathBuf, #[source] std::io::Error),
     /// The database refused.
     #[error("{operation}")]

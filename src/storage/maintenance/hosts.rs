@@ -20,7 +20,7 @@ const HEARD_LATELY_SECONDS: f64 = 60.0;
 /// Up to which number the epochs of an observer move no state. What was seen of them stays.
 const RETIRED_EPOCHS: SqlTable = table(
     "ha_seen",
-    "retiring an observer's epochs",
+    "failed to retire the host's agent epochs",
     Existing::Changes(&["observer", "epoch", "runs", "seen_at"]),
 );
 
@@ -137,7 +137,7 @@ impl Transaction {
              ON round.observer = state.observer AND round.round = state.round \
              WHERE meter IN (?,?,?,?,?)";
         let meters = subject::METERS.map(Into::into).into();
-        let ask = self.session.ask("looking for a host", text, meters);
+        let ask = self.session.ask("failed to look up the host", text, meters);
         let told: Vec<(String, String, String, i64, Option<i64>)> = ask.await?;
         let mut of_others = Vec::new();
         for (observer, meter, resource_id, own, shared) in told {
@@ -174,7 +174,9 @@ impl Transaction {
              WHERE state.observer = ? AND meter = 'compute.heartbeat' AND beat.round = ? \
              AND beat.received_at < ? - beat.believed_for";
         let values = values![self.now, host, rounds::BEAT, self.now];
-        self.session.run("forgetting a host", text, values).await?;
+        self.session
+            .run("failed to delete the host's current state", text, values)
+            .await?;
         // No copy of what is known now brings it back, by whichever door it comes.
         self.retire(host, |_, last| last).await?;
         self.drop_from("ha_host_key", host).await?;
@@ -192,7 +194,7 @@ impl Transaction {
             let values = values![observer, meter, resource_id];
             *count += self
                 .session
-                .run("forgetting a host", text, values)
+                .run("failed to delete the host's current state", text, values)
                 .await?
                 .changed;
         }
@@ -251,7 +253,7 @@ impl Transaction {
              UNION ALL SELECT observer, max(received_at) FROM ha_path GROUP BY observer \
              UNION ALL SELECT observer, received_at FROM ha_observer";
         self.session
-            .ask("looking for observers", text, vec![])
+            .ask("failed to list reporting hosts", text, vec![])
             .await
     }
 
@@ -264,13 +266,17 @@ impl Transaction {
     async fn drop_from(&mut self, table: &str, observer: &str) -> Result<u64, StoreError> {
         let text = format!("DELETE FROM {table} WHERE observer IN (*)");
         self.session
-            .run_for("forgetting a host", &text, &[observer])
+            .run_for(
+                "failed to delete the host's current state",
+                &text,
+                &[observer],
+            )
             .await
     }
 
     /// The lives of an observer, by epoch.
     async fn lives(&mut self, observer: &str) -> Result<BTreeMap<i64, KnownLife>, StoreError> {
-        let operation = "looking for an observer's epochs";
+        let operation = "failed to read the host's agent epochs";
         let text = "SELECT epoch, runs, seen_at, retired_seq FROM ha_seen WHERE observer = ?";
         let ask = self.session.ask(operation, text, values![observer]);
         let seen: Vec<(i64, Vec<u8>, i64, i64)> = ask.await?;

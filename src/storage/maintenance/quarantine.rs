@@ -25,7 +25,9 @@ impl FromRow for Quarantined {
 pub(crate) async fn list(session: &mut DbSession) -> Result<Vec<Quarantined>, StoreError> {
     let text = "SELECT id, quarantined_at, (now - quarantined_at) / 1e6, reason, detail, observer, meter, \
          resource_id, message_id FROM ha_quarantine CROSS JOIN ha_clock ORDER BY id DESC";
-    session.ask("reading the quarantine", text, vec![]).await
+    session
+        .ask("failed to list quarantined messages", text, vec![])
+        .await
 }
 
 /// One of them with its message; None if there is none of that id.
@@ -35,7 +37,7 @@ pub(crate) async fn show(
 ) -> Result<Option<QuarantinedMessage>, StoreError> {
     let about = list(session).await?.into_iter().find(|row| row.id == id);
     let text = "SELECT message FROM ha_quarantine WHERE id = ?";
-    let ask = session.ask("reading a quarantined message", text, values![id]);
+    let ask = session.ask("failed to read the quarantined message", text, values![id]);
     let found: Vec<String> = ask.await?;
     let message = about.zip(found.into_iter().next());
     Ok(message.map(|(about, message)| QuarantinedMessage { about, message }))
@@ -47,7 +49,7 @@ impl Transaction {
         &mut self,
         ids: Option<&[i64]>,
     ) -> Result<Vec<i64>, StoreError> {
-        let operation = "purging the quarantine";
+        let operation = "failed to delete quarantined messages";
         let text = "SELECT id FROM ha_quarantine ORDER BY id";
         let mut purged: Vec<i64> = self.session.ask(operation, text, vec![]).await?;
         purged.retain(|id| ids.is_none_or(|ids| ids.contains(id)));

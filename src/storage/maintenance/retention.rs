@@ -263,7 +263,7 @@ async fn look_at_samples(
          FROM (SELECT id, recorded_at, timestamp FROM sample WHERE id > ? ORDER BY id LIMIT ?) AS chunk"
     );
     let values = values![cutoff.as_str(), sweep.after, CHUNK_MAX];
-    let operation = "looking for samples that are past their time";
+    let operation = "failed to scan for expired samples";
     let (end, looked, expired): (Option<i64>, i64, i64) = session
         .ask_one(operation, AssertSqlSafe(text), values)
         .await?;
@@ -290,7 +290,7 @@ async fn look_at_unused(
     (table, id, column): (&str, &str, &str),
 ) -> Result<u64, StoreError> {
     let sweep = &mut step.next;
-    let operation = "looking for what no sample refers to";
+    let operation = "failed to scan for unused resources and meters";
     let text = format!(
         "SELECT max({id}) FROM (SELECT {id} FROM {table} WHERE {id} > ? ORDER BY {id} LIMIT ?) AS chunk"
     );
@@ -338,7 +338,7 @@ async fn look_at_seen(
         "SELECT observer, epoch FROM ha_seen WHERE seen_at < ? AND {WITHOUT_PRESENT} \
          ORDER BY observer, epoch LIMIT ?"
     );
-    let operation = "looking for what was seen of observers that are gone";
+    let operation = "failed to scan for deduplication records of removed hosts";
     let ask = session.ask(
         operation,
         AssertSqlSafe(text),
@@ -365,7 +365,7 @@ async fn look_at_oldest(
 ) -> Result<(), StoreError> {
     let text =
         format!("SELECT count(*) FROM (SELECT 1 FROM {table} WHERE {at} < ? LIMIT 1) AS old");
-    let operation = "looking for what is old";
+    let operation = "failed to scan for expired state changes, notifications and message IDs";
     let ask = session.ask_one(operation, AssertSqlSafe(text), values![before]);
     let found: i64 = ask.await?;
     if found > 0 {
@@ -395,7 +395,7 @@ impl Transaction {
         };
         for (text, values) in step.deletes {
             let is_metadata = text.starts_with("DELETE FROM metadata_");
-            let operation = "deleting what is past its time";
+            let operation = "failed to delete expired rows";
             let done = self
                 .session
                 .run(operation, AssertSqlSafe(text), values)

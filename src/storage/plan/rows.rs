@@ -46,33 +46,33 @@ closed_list! {
     /// Why one message could not be stored. It costs itself alone, never its batch.
     pub RowRefusal {
         /// An epoch or a sequence number above what a BIGINT holds.
-        OrderOutOfRange = "order_out_of_range", "its epoch or sequence number does not fit a BIGINT";
+        OrderOutOfRange = "order_out_of_range", "the epoch or sequence number is out of range for BIGINT";
         /// A numbered reading without a volume can't be a state.
-        VolumeMissing = "volume_missing", "it is numbered but has no volume";
+        VolumeMissing = "volume_missing", "the agent's sample has no volume";
         /// A volume that is NaN or infinite can't be a state, and MySQL can't hold it at all.
-        VolumeNotFinite = "volume_not_finite", "its volume is NaN or infinite, which no state and not every engine can hold";
+        VolumeNotFinite = "volume_not_finite", "the sample volume is NaN or infinite";
         /// A numbered reading without a time can't be a state.
-        TimestampMissing = "timestamp_missing", "it is numbered but has no timestamp";
+        TimestampMissing = "timestamp_missing", "the agent's sample has no timestamp";
         /// A time that no calendar of a database has.
-        TimestampOutOfRange = "timestamp_out_of_range", "its timestamp lies outside the years 1 to 9999";
+        TimestampOutOfRange = "timestamp_out_of_range", "the timestamp is outside the years 1 to 9999";
         /// A name, an id or a signature longer than its column.
-        TextTooLong = "text_too_long", "a name, an id or the signature is longer than its column";
+        TextTooLong = "text_too_long", "a name, ID or signature is too long for its database column";
         /// An integer in the metadata above what a BIGINT holds.
-        MetadataOutOfRange = "metadata_out_of_range", "an integer in its metadata does not fit a BIGINT";
+        MetadataOutOfRange = "metadata_out_of_range", "a metadata integer is out of range for BIGINT";
         /// A number in the metadata that is NaN or infinite, for which MySQL has no room.
-        MetadataNotFinite = "metadata_not_finite", "a number in its metadata is NaN or infinite, which the database can't hold";
+        MetadataNotFinite = "metadata_not_finite", "a metadata number is NaN or infinite, which the database cannot store";
         /// A key of the metadata, with those above it, is longer than its column.
-        MetadataKeyTooLong = "metadata_key_too_long", "a key of its metadata, with those that it lies in, is longer than its column";
+        MetadataKeyTooLong = "metadata_key_too_long", "a flattened metadata key is too long for its database column";
         /// Metadata nested too deep.
-        MetadataTooDeep = "metadata_too_deep", "its metadata nest too deep";
+        MetadataTooDeep = "metadata_too_deep", "the metadata is nested too deeply";
         /// Metadata with too many values, or too long as text.
-        MetadataTooLarge = "metadata_too_large", "its metadata hold too many values or too much text";
+        MetadataTooLarge = "metadata_too_large", "the metadata is too large or has too many values";
         /// It belongs to a life of its observer so long ago that what was seen of it is forgotten.
-        EpochForgotten = "epoch_forgotten", "its observer has started too often since to tell it from a duplicate";
+        EpochForgotten = "epoch_forgotten", "the sample predates too many agent restarts to be checked for duplicates";
         /// A sample of a plain Ceilometer sender, and a host that has an agent of ours. It enters no table, not even the quarantine.
-        AboutProvenHost = "about_proven_host", "it is a plain sample, and about a host that proves what it says";
+        AboutProvenHost = "about_proven_host", "plain Ceilometer samples are not accepted for a host that has an authenticated agent";
         /// It passed every check of ours, and the database's engine refuses it all the same.
-        DatabaseRefused = "database_refused", "the database refuses what is in it";
+        DatabaseRefused = "database_refused", "the database rejected the sample's data";
     }
 }
 

@@ -23,7 +23,7 @@ const FORMAT: u8 = 1;
 
 /// A list of runs in the database that no version of this code wrote.
 #[derive(Debug, Error, PartialEq, Eq)]
-#[error("the list of sequence numbers seen is damaged")]
+#[error("the list of received sequence numbers is corrupt")]
 pub(crate) struct DamagedRuns;
 
 /// A set of sequence numbers.

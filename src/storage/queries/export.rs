@@ -44,7 +44,7 @@ impl FromRow for StoredSample {
 pub(crate) async fn sample_range(session: &mut DbSession) -> Result<(i64, i64), StoreError> {
     let text = "SELECT coalesce(min(id), 0), coalesce(max(id), 0) FROM sample";
     session
-        .ask_one("reading the numbers of samples", text, values![])
+        .ask_one("failed to read the sample ID range", text, values![])
         .await
 }
 
@@ -61,6 +61,6 @@ pub(crate) async fn samples_between(
          WHERE sample.id > ? AND sample.id <= ? ORDER BY sample.id LIMIT ?";
     let values = values![after, until, i64::try_from(most).unwrap_or(i64::MAX)];
     session
-        .ask("reading samples for Gnocchi", text, values)
+        .ask("failed to read samples for export to Gnocchi", text, values)
         .await
 }

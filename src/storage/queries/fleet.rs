@@ -26,28 +26,30 @@ pub(crate) enum Extent {
 /// Reads the tables in one snapshot.
 pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Fleet, StoreError> {
     session
-        .begin_read("beginning to read the fleet's state")
+        .begin_read("failed to start a transaction to read host states")
         .await?;
     // Ages are counted from when a question is asked, and of a large fleet the states take seconds: they come last.
     let mut fleet = Fleet {
         now: UtcTime::from_unix_micros(session.now().await?),
         paths: session
-            .ask("reading the fleet's paths", paths(), vec![])
+            .ask("failed to read the hosts' network paths", paths(), vec![])
             .await?,
         rounds: session
-            .ask("reading the fleet's rounds", ROUNDS, vec![])
+            .ask("failed to read instance polling rounds", ROUNDS, vec![])
             .await?,
         observers: session
-            .ask("reading the fleet's observers", observers(), vec![])
+            .ask("failed to list reporting hosts", observers(), vec![])
             .await?,
         collectors: session
-            .ask("reading the fleet's collectors", COLLECTORS, vec![])
+            .ask("failed to list collectors", COLLECTORS, vec![])
             .await?,
         states: session
-            .ask("reading the fleet's state", states(extent), vec![])
+            .ask("failed to read current host states", states(extent), vec![])
             .await?,
     };
-    session.commit("ending to read the fleet's state").await?;
+    session
+        .commit("failed to end the transaction after reading host states")
+        .await?;
     // Mostly they are in this order, and an engine that was asked for it would sort them all the same.
     fleet.states.sort_by(|a, b| {
         let [a, b] = [a, b].map(|row| (&row.observer, &row.meter, &row.resource_id));
@@ -91,7 +93,7 @@ pub(crate) async fn news_mark(session: &mut DbSession) -> Result<NewsMark, Store
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
     Ok(NewsMark {
         change: session
-            .ask_one("reading the newest change", text, vec![])
+            .ask_one("failed to read the latest state change", text, vec![])
             .await?,
         at: UtcTime::from_unix_micros(session.now().await?),
     })
@@ -105,7 +107,7 @@ pub(crate) async fn news(
     most: usize,
 ) -> Result<News, StoreError> {
     session
-        .begin_read("beginning to read the fleet's news")
+        .begin_read("failed to start a transaction to read state changes")
         .await?;
     let mut mark = NewsMark {
         at: UtcTime::from_unix_micros(session.now().await?),
@@ -113,7 +115,9 @@ pub(crate) async fn news(
     };
     let text = "SELECT id, observer FROM ha_change WHERE id > ? ORDER BY id LIMIT ?";
     let values = values![since.change, NEWS_ROWS_MAX];
-    let changes: Vec<(i64, String)> = session.ask("reading who changed", text, values).await?;
+    let changes: Vec<(i64, String)> = session
+        .ask("failed to list hosts whose state changed", text, values)
+        .await?;
     let mut observers = BTreeSet::new();
     for (id, observer) in changes {
         if observers.len() == most && !observers.contains(&observer) {
@@ -127,10 +131,14 @@ pub(crate) async fn news(
     let from = since.at.unix_micros().saturating_sub(SILENT_WITHIN);
     let room = i64::try_from(most - observers.len()).unwrap_or(0);
     let values = values![BEAT, from, mark.at.unix_micros(), room];
-    let overdue: Vec<String> = session.ask("reading who is overdue", text, values).await?;
+    let overdue: Vec<String> = session
+        .ask("failed to list hosts with overdue readings", text, values)
+        .await?;
     observers.extend(overdue);
     let fleet = read_some(session, mark.at, &observers).await?;
-    session.commit("ending to read the fleet's news").await?;
+    session
+        .commit("failed to end the transaction after reading state changes")
+        .await?;
     Ok(News { fleet, mark })
 }
 
@@ -146,7 +154,7 @@ async fn read_some(
         rounds: Vec::new(),
         observers: Vec::new(),
         collectors: session
-            .ask("reading the fleet's collectors", COLLECTORS, vec![])
+            .ask("failed to list collectors", COLLECTORS, vec![])
             .await?,
     };
     for observer in observers {
@@ -156,13 +164,23 @@ async fn read_some(
         };
         fleet.states.extend(states_of(session, observer).await?);
         let text = one(paths().as_str(), "path");
-        let paths: Vec<PathRow> = session.ask("reading a host's paths", text, name()).await?;
+        let paths: Vec<PathRow> = session
+            .ask("failed to read the host's network paths", text, name())
+            .await?;
         fleet.paths.extend(paths);
         let text = one(ROUNDS, "round");
-        let rounds: Vec<RoundRow> = session.ask("reading a host's rounds", text, name()).await?;
+        let rounds: Vec<RoundRow> = session
+            .ask(
+                "failed to read the host's instance polling rounds",
+                text,
+                name(),
+            )
+            .await?;
         fleet.rounds.extend(rounds);
         let text = one(self::observers().as_str(), "who");
-        let itself: Vec<ObserverRow> = session.ask("reading an observer", text, name()).await?;
+        let itself: Vec<ObserverRow> = session
+            .ask("failed to read the host's agent record", text, name())
+            .await?;
         fleet.observers.extend(itself);
     }
     Ok(fleet)
@@ -175,7 +193,11 @@ pub(crate) async fn states_of(
 ) -> Result<Vec<StateRow>, StoreError> {
     let text = states_where("metadata, paths", "observer = ?");
     session
-        .ask("reading a host's state", text, values![observer])
+        .ask(
+            "failed to read the host's current state",
+            text,
+            values![observer],
+        )
         .await
 }
 
@@ -345,7 +367,11 @@ pub(crate) async fn clocks_in_history(
          JOIN resource ON resource.internal_id = sample.resource_id \
          WHERE sample.id > (SELECT max(id) FROM sample) - ? \
          AND meter.name IN ('compute.heartbeat', 'storage_connectivity') ORDER BY sample.id";
-    let ask = session.ask("reading the newest samples", text, values![NEWEST_SAMPLES]);
+    let ask = session.ask(
+        "failed to read the latest samples",
+        text,
+        values![NEWEST_SAMPLES],
+    );
     let found: Vec<(String, Option<String>, Option<String>)> = ask.await?;
     let now = UtcTime::from_unix_micros(session.now().await?);
     let engine = session.engine();

@@ -39,7 +39,7 @@ pub(crate) async fn uses(session: &mut DbSession) -> Result<Vec<HostKeyUse>, Sto
     let text = "SELECT observer, number, (now - first_used_at) / 1e6, (now - last_used_at) / 1e6 \
          FROM ha_host_key CROSS JOIN ha_clock WHERE number > 0 ORDER BY observer, number";
     session
-        .ask("reading which keys were used", text, vec![])
+        .ask("failed to read host key usage", text, vec![])
         .await
 }
 

@@ -15,7 +15,7 @@ pub(crate) async fn read(
     let text = "SELECT event, message_id, sent_at, host, destination, instance_id, display_name, reason \
          FROM ha_notification WHERE sent_at >= ? AND sent_at < ? ORDER BY sent_at DESC LIMIT ?";
     let values = values![from.unix_micros(), to.unix_micros(), NOTIFICATIONS_MAX];
-    let ask = session.ask("reading notifications", text, values);
+    let ask = session.ask("failed to read Nova notifications", text, values);
     let found: Vec<Option<NovaNotification>> = ask.await?;
     Ok(found.into_iter().flatten().collect())
 }

@@ -85,7 +85,7 @@ pub(crate) async fn samples(
              resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
              {JOINED}{conditions} AND {behind} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
         );
-        let ask = session.ask("reading samples", AssertSqlSafe(text), values);
+        let ask = session.ask("failed to query samples", AssertSqlSafe(text), values);
         let found: Vec<SampleRow> = ask.await?;
         let count = u64::try_from(found.len()).unwrap_or(u64::MAX);
         page.left -= count.min(page.left);
@@ -171,7 +171,7 @@ pub(crate) async fn meters(
     );
     let values = [values![behind, until], more].concat();
     let found: Vec<TextRow<7>> = session
-        .ask("reading meters", AssertSqlSafe(text), values)
+        .ask("failed to query meters", AssertSqlSafe(text), values)
         .await?;
     Ok(Some(found.into_iter().map(|row| row.0.into()).collect()))
 }
@@ -193,7 +193,7 @@ pub(crate) async fn resources(
          AND resource.resource_id > ? AND resource.resource_id <= ? \
          GROUP BY resource.resource_id ORDER BY resource.resource_id"
     );
-    let operation = "reading resources";
+    let operation = "failed to query resources";
     let found: Vec<(String, Option<String>, Option<String>)> =
         session.ask(operation, AssertSqlSafe(text), values).await?;
     let mut rows = Vec::with_capacity(found.len());
@@ -236,7 +236,9 @@ async fn next_resources(
     let text = "SELECT max(resource_id) FROM (SELECT DISTINCT resource_id FROM resource \
          WHERE resource_id > ? ORDER BY resource_id LIMIT ?) AS span";
     let values = values![&behind, RESOURCES_MAX];
-    let until: Option<String> = session.ask_one("listing resources", text, values).await?;
+    let until: Option<String> = session
+        .ask_one("failed to list resources", text, values)
+        .await?;
     Ok(until.map(|until| {
         page.behind = Some(until.clone());
         [behind, until]
@@ -288,7 +290,11 @@ pub(crate) async fn statistics(
          HAVING count(sample.volume) > 0 \
          ORDER BY nth, by_resource, by_user, by_project, by_source, unit"
     );
-    let ask = session.ask("reading statistics", AssertSqlSafe(text), values);
+    let ask = session.ask(
+        "failed to query sample statistics",
+        AssertSqlSafe(text),
+        values,
+    );
     let found: Vec<Sums> = ask.await?;
     let rows = found.into_iter().map(|sums| sums.cells(periods, groups));
     Ok(rows.collect())
@@ -309,7 +315,11 @@ async fn first_period(
     let engine = session.engine();
     let (conditions, values) = conditions(filter, engine);
     let text = format!("SELECT min(sample.timestamp) {JOINED}{conditions}");
-    let ask = session.ask_one("reading statistics", AssertSqlSafe(text), values);
+    let ask = session.ask_one(
+        "failed to query sample statistics",
+        AssertSqlSafe(text),
+        values,
+    );
     let first: Option<String> = ask.await?;
     Ok(first.and_then(|first| engine.read_moment(&first)))
 }

@@ -40,7 +40,11 @@ pub(crate) async fn read(
          OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
          ORDER BY since DESC, id DESC LIMIT ?"
     );
-    let ask = session.ask("reading changes", sqlx::AssertSqlSafe(text), values);
+    let ask = session.ask(
+        "failed to read state changes",
+        sqlx::AssertSqlSafe(text),
+        values,
+    );
     let mut changes: Vec<ChangeRow> = ask.await?;
     changes.reverse();
     Ok(changes)
@@ -89,7 +93,11 @@ pub(crate) async fn figures(
         FIGURES_MAX
     ];
     session
-        .ask("reading the figures of gateways", text, values)
+        .ask(
+            "failed to read gateway loss ratios and round-trip times",
+            text,
+            values,
+        )
         .await
 }
 

@@ -78,7 +78,7 @@ impl OpenFile {
 pub(super) fn replaced() -> sqlx::Error {
     sqlx::Error::Io(io::Error::new(
         io::ErrorKind::NotFound,
-        "the database's file was replaced, and is opened anew",
+        "the database file was replaced; reopening it",
     ))
 }
 

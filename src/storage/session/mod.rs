@@ -228,7 +228,7 @@ impl DbSession {
     /// The database's clock, in unix microseconds.
     pub(crate) async fn now(&mut self) -> Result<i64, StoreError> {
         let text = "SELECT now FROM ha_clock";
-        self.ask_one("reading the database's clock", text, vec![])
+        self.ask_one("failed to read the database time", text, vec![])
             .await
     }
 
@@ -293,8 +293,12 @@ impl DbSession {
             lookup(engine, table.name, columns, key, count) + " WHERE " + condition
         };
         let statements = statements(numbered(keys, key), ROWS_PER_STATEMENT, UNNUMBERED, text);
-        self.answers("looking up what a batch needs", keys, statements)
-            .await
+        self.answers(
+            "failed to look up existing rows for a batch of readings",
+            keys,
+            statements,
+        )
+        .await
     }
 
     /// Asks the same question for each key, many with each statement. Each answer comes with its key.

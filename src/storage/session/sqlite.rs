@@ -93,7 +93,7 @@ impl SqliteSession {
         let file = OpenFile::at(path).await;
         let connecting = options.connect().await;
         Ok(SqliteSession {
-            conn: connecting.map_err(during("connecting to the database"))?,
+            conn: connecting.map_err(during("failed to open the SQLite database"))?,
             file,
             data_version: None,
         })

@@ -18,7 +18,7 @@ impl Transaction {
         &mut self,
         sent: Option<i64>,
     ) -> Result<Option<i64>, StoreError> {
-        let operation = "claiming the sending to Gnocchi";
+        let operation = "failed to acquire the Gnocchi export lease";
         let text = "SELECT sent_id, collector, claimed_at FROM ha_gnocchi";
         let found: Vec<(i64, String, i64)> = self.session.ask(operation, text, vec![]).await?;
         let Some((before, collector, claimed_at)) = found.into_iter().next() else {

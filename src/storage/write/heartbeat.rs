@@ -15,7 +15,7 @@ use crate::storage::session::{DbSession, Existing, FromRow, SqlRow, SqlTable, ta
 /// Each collector's newest sign of life, and for how long it has listened without a gap.
 const COLLECTORS: SqlTable = table(
     "ha_collector",
-    "storing a sign of life",
+    "failed to store the collector heartbeat",
     Existing::Changes(&["collector"]),
 );
 
@@ -122,7 +122,7 @@ pub(crate) async fn look(
     let ListeningCollector {
         collector, host, ..
     } = listener;
-    let operation = "reading for how long the collector has listened";
+    let operation = "failed to read the previous collector heartbeat";
     let text = "SELECT sent_at, listened_since, listened_until, hosts FROM ha_collector \
          WHERE collector = ?";
     let found: Vec<Signed> = session.ask(operation, text, values![collector]).await?;
@@ -193,7 +193,7 @@ impl Transaction {
                  AND collector NOT IN (SELECT collector FROM ha_observer)";
             let values = values![now - REMEMBERED_MICROS];
             self.session
-                .run("forgetting collectors", text, values)
+                .run("failed to delete stale collector records", text, values)
                 .await?;
         }
         let row = vec![
@@ -217,7 +217,13 @@ impl Transaction {
                  AND EXISTS (SELECT 1 FROM ha_path WHERE ha_path.observer = ha_observer.observer \
                  AND ha_path.path = ? AND ha_path.received_at >= ha_observer.received_at - ha_observer.believed_for)";
             let values = values![collector, silent, path];
-            self.session.run("taking hosts over", text, values).await?;
+            self.session
+                .run(
+                    "failed to take over hosts from an unresponsive collector",
+                    text,
+                    values,
+                )
+                .await?;
         }
         for off in sign.clocks_off {
             // Its history has to have grown. That of whoever sends again what it said before doesn't; an epoch that is
@@ -229,7 +235,7 @@ impl Transaction {
             let epoch = i64::try_from(off.epoch).unwrap_or(i64::MAX);
             let values = values![heard_at, off.observer, epoch, epoch, heard_at - LATE_MICROS];
             self.session
-                .run("noting whose clock is off", text, values)
+                .run("failed to record host clock skew", text, values)
                 .await?;
         }
         listener.written = Some(sent_at);
@@ -252,7 +258,7 @@ async fn orphans(
     let ListeningCollector {
         collector, host, ..
     } = listener;
-    let operation = "looking for collectors that give no sign of life";
+    let operation = "failed to check for unresponsive collectors";
     let late = now - LATE_MICROS;
     let text = "SELECT count(*) FROM ha_collector WHERE collector <> ? AND sent_at < ?";
     let silent: i64 = session

@@ -11,14 +11,30 @@ use crate::storage::plan::rows::{self, ResourceKey, Row};
 use crate::storage::session::{Engine, Existing, SqlTable, SqlValue, intact, table, values};
 
 /// History itself.
-const SAMPLES: SqlTable = table("sample", "storing samples", Existing::Never);
+const SAMPLES: SqlTable = table("sample", "failed to store samples", Existing::Never);
 
 /// The tables that hold metadata, each the values of one type. Of two keys that read the same the first is kept.
 pub(crate) const METADATA: [SqlTable; 4] = [
-    table("metadata_text", "storing metadata", Existing::Stays),
-    table("metadata_int", "storing metadata", Existing::Stays),
-    table("metadata_float", "storing metadata", Existing::Stays),
-    table("metadata_bool", "storing metadata", Existing::Stays),
+    table(
+        "metadata_text",
+        "failed to store resource metadata",
+        Existing::Stays,
+    ),
+    table(
+        "metadata_int",
+        "failed to store resource metadata",
+        Existing::Stays,
+    ),
+    table(
+        "metadata_float",
+        "failed to store resource metadata",
+        Existing::Stays,
+    ),
+    table(
+        "metadata_bool",
+        "failed to store resource metadata",
+        Existing::Stays,
+    ),
 ];
 
 /// A resource that isn't remembered: by what it will be, a message that needs it, its key and its metadata.
@@ -75,13 +91,13 @@ impl Transaction {
             "SELECT min(id) FROM meter WHERE name = ? AND type IS ? AND unit IS ?",
             "SELECT min(id) FROM meter WHERE name = ? AND type <=> ? AND unit <=> ?",
         );
-        let operation = "looking for a meter";
+        let operation = "failed to look up a meter";
         let find = self.session.ask_one(operation, text, values.clone());
         let id = match find.await? {
             Some(id) => id,
             None => {
                 let text = "INSERT INTO meter (name, type, unit) VALUES (?,?,?)";
-                let put = self.session.run("storing a meter", text, values);
+                let put = self.session.run("failed to store a meter", text, values);
                 put.await?.last_id
             }
         };
@@ -116,7 +132,7 @@ impl Transaction {
             values.extend(values.first().cloned());
             values
         };
-        let operation = "looking for resources";
+        let operation = "failed to look up resources";
         let ask = self.session.ask_each(operation, &question, &unknown, key);
         let found: Vec<(&Unknown<'_>, Option<i64>)> = ask.await?;
         let found = found.into_iter();
@@ -141,7 +157,7 @@ impl Transaction {
                     let text = "INSERT INTO resource \
                          (resource_id, user_id, project_id, source_id, metadata_hash, resource_metadata) \
                          VALUES (?,?,?,?,?,?)";
-                    let put = self.session.run("storing a resource", text, values);
+                    let put = self.session.run("failed to store a resource", text, values);
                     let id = put.await?.last_id;
                     for (table, key, value) in rows::flatten(&received.metadata, engine) {
                         let (id, key) = (("id", id.into()), ("meta_key", key.into()));

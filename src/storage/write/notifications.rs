@@ -6,7 +6,11 @@ use crate::storage::error::StoreError;
 use crate::storage::session::{Existing, SqlTable, table};
 
 /// Each once, however often it comes.
-const NOTIFICATIONS: SqlTable = table("ha_notification", "storing notifications", Existing::Stays);
+const NOTIFICATIONS: SqlTable = table(
+    "ha_notification",
+    "failed to store Nova notifications",
+    Existing::Stays,
+);
 
 impl Transaction {
     /// Stores those that aren't there yet.

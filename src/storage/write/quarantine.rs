@@ -16,7 +16,7 @@ const QUARANTINE_ROWS_MAX: i64 = 1000;
 /// What can't be stored, once.
 const QUARANTINE: SqlTable = table(
     "ha_quarantine",
-    "putting messages into quarantine",
+    "failed to quarantine rejected messages",
     Existing::Stays,
 );
 
@@ -59,7 +59,7 @@ impl Transaction {
     }
 
     async fn trim_quarantine(&mut self) -> Result<u64, StoreError> {
-        let operation = "trimming the quarantine";
+        let operation = "failed to delete the oldest quarantined messages";
         let text = "SELECT id FROM ha_quarantine ORDER BY id DESC LIMIT 1 OFFSET ?";
         let ask = self
             .session
@@ -77,7 +77,7 @@ impl Transaction {
 async fn count(session: &mut DbSession) -> Result<u64, StoreError> {
     let text = "SELECT count(*) FROM ha_quarantine";
     let count: i64 = session
-        .ask_one("counting the quarantine", text, vec![])
+        .ask_one("failed to count quarantined messages", text, vec![])
         .await?;
     Ok(count.unsigned_abs())
 }

@@ -29,14 +29,14 @@ pub(crate) const RETIRED: i64 = i64::MAX;
 /// Which numbers of each epoch of an observer were stored.
 const SEEN: SqlTable = table(
     "ha_seen",
-    "writing what was seen",
+    "failed to store sequence numbers for deduplication",
     Existing::Changes(&["observer", "epoch"]),
 );
 
 /// Ids of old senders' messages.
 const SEEN_MESSAGES: SqlTable = table(
     "ha_seen_message",
-    "remembering message ids",
+    "failed to store message IDs for deduplication",
     Existing::Changes(&["message_id"]),
 );
 
@@ -171,7 +171,7 @@ impl Transaction {
         let plain = rows.iter().filter(|row| row.ours.is_none());
         let names = distinct(plain.flat_map(|row| hosts_in(row.received)));
         let engine = self.engine;
-        let operation = "looking for hosts that prove what they say";
+        let operation = "failed to look up authenticated hosts";
         let question = "1 FROM ha_host_key WHERE observer = ?";
         let ask = self.session.ask_each(operation, question, &names, |name| {
             values![engine.text(name)]
@@ -221,7 +221,7 @@ impl Transaction {
         &mut self,
         new: &[EpochKey<'a>],
     ) -> Result<HashSet<EpochKey<'a>>, StoreError> {
-        let operation = "counting epochs of observers";
+        let operation = "failed to count agent epochs";
         let question = "count(*), min(epoch) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
         let ask = self
             .session
@@ -280,7 +280,7 @@ impl Transaction {
         observers: &[&'o str],
         values: impl Fn(&&'o str) -> Vec<SqlValue>,
     ) -> Result<Vec<&'o str>, StoreError> {
-        let operation = "counting what observers have";
+        let operation = "failed to count rows per host";
         let ask = self
             .session
             .ask_each(operation, question, observers, values);
@@ -290,7 +290,7 @@ impl Transaction {
     }
 
     async fn trim_epochs(&mut self, observer: &str) -> Result<(), StoreError> {
-        let operation = "forgetting epochs that an observer has too many of";
+        let operation = "failed to delete a host's oldest agent epochs";
         let text = "SELECT epoch FROM ha_seen WHERE observer = ? AND retired_seq < ? \
              ORDER BY epoch DESC LIMIT 1 OFFSET ?";
         let values = values![observer, RETIRED, MAX_EPOCHS];
@@ -331,7 +331,7 @@ pub(crate) fn seen_of(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
         tracing::warn!(
             observer,
             epoch,
-            "ha_seen: {error}, as after a restore that changed its bytes; copies of what is stored already may be stored again"
+            "resetting a row of ha_seen: {error} (possibly from a restore that altered binary data); duplicate samples may be stored"
         );
         SeqSet::default()
     })

@@ -110,7 +110,10 @@ impl Writer {
     ) -> Result<T, StoreError> {
         let result = match result {
             Ok(value) => {
-                let committed = transaction.session.commit("committing").await;
+                let committed = transaction
+                    .session
+                    .commit("failed to commit the transaction")
+                    .await;
                 committed.map(|()| value)
             }
             Err(error) => Err(error),
@@ -127,7 +130,10 @@ impl Writer {
         mut transaction: Transaction,
         result: Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let undone = transaction.session.rollback("undoing what was tried").await;
+        let undone = transaction
+            .session
+            .rollback("failed to roll back the dry run")
+            .await;
         let result = result.and_then(|value| undone.map(|()| value));
         self.link.put_back(transaction.session, result).await
     }
@@ -144,7 +150,9 @@ async fn begin(
     session: &mut DbSession,
     is_taken_over: Option<bool>,
 ) -> Result<(bool, i64, bool), StoreError> {
-    let others_wrote = session.begin_write("beginning to write").await?;
+    let others_wrote = session
+        .begin_write("failed to start a write transaction")
+        .await?;
     let is_taken_over = match is_taken_over {
         Some(known) => known,
         None => schema::is_taken_over(session).await?,

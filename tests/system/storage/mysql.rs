@@ -77,7 +77,7 @@ async fn who_is_not_let_in_learns_why_and_what_to_do() {
     ] {
         let said = said(&error);
         assert!(
-            said.contains(&format!("connecting to 127.0.0.1:{port} as {USER}")),
+            said.contains(&format!("database at 127.0.0.1:{port} as {USER}")),
             "{said}"
         );
         assert!(said.contains("Access denied"), "{said}");
@@ -232,11 +232,7 @@ async fn a_server_that_hangs_holds_nobody_for_ever_and_costs_nothing() {
     assert!(took < Duration::from_secs(20), "{took:?}");
     for error in [stored.unwrap_err(), read.unwrap_err(), opened.unwrap_err()] {
         assert_eq!(error.kind(), StoreErrorKind::Passing, "{}", said(&error));
-        assert!(
-            said(&error).contains("no answer within"),
-            "{}",
-            said(&error)
-        );
+        assert!(said(&error).contains("timed out after"), "{}", said(&error));
     }
     // What the server made of the batch that nobody waited for is unknown, and doesn't matter.
     db.store(&batch).await.unwrap();
@@ -690,7 +686,12 @@ async fn widening_says_what_it_does_and_keeps_what_is_there() {
     db.store(&[reading(1)]).await.unwrap();
     server.sql("UPDATE sample SET id = 2147483647; ALTER TABLE sample AUTO_INCREMENT = 2147483647");
     let error = db.store(&[reading(2)]).await.unwrap_err();
-    assert!(said(&error).contains("'id'"), "{}", said(&error));
+    let cause = if server.is_mysql() {
+        "'sample.PRIMARY'"
+    } else {
+        "'id'"
+    };
+    assert!(said(&error).contains(cause), "{}", said(&error));
     assert_eq!(
         server.number("SELECT count(*) FROM ha_quarantine"),
         0,

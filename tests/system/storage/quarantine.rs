@@ -155,7 +155,7 @@ on_each_engine! {
             .unwrap()
             .detail;
         assert!(
-            words.contains("storing samples") && words.contains("no beasts here"),
+            words.contains("failed to store samples") && words.contains("no beasts here"),
             "{words}"
         );
 

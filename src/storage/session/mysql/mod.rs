@@ -300,7 +300,7 @@ async fn within<T>(
         Ok(result) => result,
         Err(_) => Err(sqlx::Error::Io(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no answer within {} s", limit.as_secs()),
+            format!("timed out after {} s", limit.as_secs()),
         ))),
     }
 }
