@@ -154,6 +154,8 @@ mod golden {
             return number;
         }
         let number: f64 = number?.parse().unwrap();
+        // MySQL keeps the sign of a zero; MariaDB, which produced the golden rows, does not.
+        let number = if number == 0.0 { 0.0 } else { number };
         Some(format!("{number:.14e}"))
     }
 
@@ -343,7 +345,8 @@ mod dbsync {
             "SELECT table_name, constraint_name, column_name, referenced_table_name, \
              referenced_column_name FROM information_schema.key_column_usage",
             "SELECT table_name, constraint_name, check_clause \
-             FROM information_schema.check_constraints",
+             FROM information_schema.check_constraints \
+             NATURAL JOIN information_schema.table_constraints",
         ] {
             let schema = if query.contains("constraint") {
                 "constraint_schema"
@@ -457,7 +460,7 @@ mod dbsync {
             if !scratch.is_sqlite() {
                 // The one deliberate difference.
                 let id = theirs.iter_mut().find(|line| line.starts_with("sample|id|1|")).unwrap();
-                *id = id.replace("int(11)", "bigint(20)");
+                *id = id.replace("int(11)", "bigint(20)").replace("|int|", "|bigint|");
             }
             assert_eq!(ours, theirs);
         }
