@@ -22,12 +22,16 @@ use crate::storage::session::{Existing, SqlColumn, SqlTable, table, values};
 /// The newest reading of each observer, meter and resource, with the paths by which it was heard.
 pub(super) const STATES: SqlTable = table(
     "ha_state",
-    "moving states",
+    "failed to update current states",
     Existing::ChangesIf(">=", &["observer", "meter", "resource_id"]),
 );
 
 /// Instances that a complete round saw.
-const CONFIRMED: SqlTable = table("ha_state", "confirming instances", Existing::Never);
+const CONFIRMED: SqlTable = table(
+    "ha_state",
+    "failed to refresh unchanged instance states",
+    Existing::Never,
+);
 
 /// What becomes of their rows, and which these are. The unary plus keeps SQLite from the index of meters, where it would go
 /// through the instances of all hosts.
@@ -38,7 +42,11 @@ pub(crate) const CONFIRM: (&str, &str) = (
 );
 
 /// States of which history got a reading that changes nothing else: they had been stored ahead of it.
-const SAMPLED: SqlTable = table("ha_state", "noting what history has", Existing::Never);
+const SAMPLED: SqlTable = table(
+    "ha_state",
+    "failed to record the latest sample of each state",
+    Existing::Never,
+);
 
 /// What becomes of their rows, and which these are.
 pub(crate) const SAMPLE: (&str, &str) = (
@@ -50,24 +58,28 @@ pub(crate) const SAMPLE: (&str, &str) = (
 /// When states that come together were last seen.
 pub(super) const SHARED_ROUNDS: SqlTable = table(
     "ha_round",
-    "moving rounds",
+    "failed to update polling rounds",
     Existing::Changes(&["observer", "round"]),
 );
 
 /// What states held before, and since when they hold something else.
-const CHANGES: SqlTable = table("ha_change", "noting changes", Existing::Never);
+const CHANGES: SqlTable = table(
+    "ha_change",
+    "failed to record state changes",
+    Existing::Never,
+);
 
 /// The newest life and the newest reading of each observer, and earlier lives that go on beside it.
 const OBSERVERS: SqlTable = table(
     "ha_observer",
-    "moving observers",
+    "failed to update agent records",
     Existing::ChangesIf(">", &["observer"]),
 );
 
 /// The newest reading that each path brought.
 const PATHS: SqlTable = table(
     "ha_path",
-    "remembering paths",
+    "failed to record the hosts' network paths",
     Existing::ChangesIf(">", &["observer", "path"]),
 );
 
@@ -75,12 +87,16 @@ const PATHS: SqlTable = table(
 /// host has an agent of ours.
 const KEY_USES: SqlTable = table(
     "ha_host_key",
-    "writing down which keys were used",
+    "failed to record host key usage",
     Existing::Changes(&["observer", "number", "first_used_at"]),
 );
 
 /// The rounds of instances that are kept.
-const INSTANCE_ROUNDS: SqlTable = table("ha_instance_round", "replacing rounds", Existing::Never);
+const INSTANCE_ROUNDS: SqlTable = table(
+    "ha_instance_round",
+    "failed to update instance polling rounds",
+    Existing::Never,
+);
 
 /// How many rows of states are made before they are written. All those of a fleet that is new would take tens of megabytes.
 const STATES_AT_ONCE: usize = 512;
@@ -282,7 +298,7 @@ impl Transaction {
             meter,
             resource_id
         ];
-        let operation = "settling a state";
+        let operation = "failed to update a current state";
         self.session.run(operation, text, values).await.map(drop)
     }
 
@@ -336,7 +352,9 @@ impl Transaction {
             let text = "UPDATE ha_observer SET rival_epoch = ?, rival_at = ? \
                  WHERE observer = ? AND coalesce(rival_at, 0) < ?";
             let values = values![rival_epoch, at, observer, at];
-            self.session.run("noting a rival", text, values).await?;
+            self.session
+                .run("failed to record a duplicate host name", text, values)
+                .await?;
             report.conflicts.push(IdentityConflict {
                 observer: observer.to_owned(),
                 epoch,
@@ -382,7 +400,7 @@ impl Transaction {
     }
 
     async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
-        let operation = "forgetting paths that an observer has too many of";
+        let operation = "failed to delete a host's oldest network paths";
         let text = "SELECT path FROM ha_path WHERE observer = ? \
              ORDER BY epoch DESC, seq DESC, path LIMIT 4096 OFFSET ?";
         let most = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);

@@ -287,7 +287,7 @@ fn a_database_that_runs_out_of_numbers_or_is_gone_is_named() {
     told.expect(
         ("database", ""),
         "fail",
-        "connecting to",
+        "failed to connect to the database",
         "check the database server",
     );
 }
