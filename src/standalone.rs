@@ -20,7 +20,9 @@ use crate::program::reload::{Part, Reader, Reloads};
 use crate::program::shown::table_options;
 use crate::program::signals::{End, Hangups};
 use crate::program::systemd::Service;
-use crate::program::{ConfigArgs, DaemonError, http, output, plan, process, secret, signals};
+use crate::program::{
+    ConfigArgs, DaemonError, defaults, http, output, plan, process, secret, signals,
+};
 use crate::status::render_table;
 
 const LOG: &str = "standalone.log";
@@ -85,7 +87,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         }
         tokio::select! {
             () = end.wait() => {}
-            never = show(&settings, dashboard, is_terminal) => match never {},
+            never = show(&settings, hints(args, &settings, dashboard), is_terminal) => match never {},
         }
         service.stopping();
         // The agent first, so that what it still has to say is stored.
@@ -123,8 +125,7 @@ fn choose_libvirt(settings: &mut LibvirtSettings, sockets: &Path) {
 
 /// Shows the table again and again. A node is watched whether or not anybody can see it: what goes
 /// wrong here is said, and never ends the program.
-async fn show(settings: &Settings, dashboard: Option<SocketAddr>, is_terminal: bool) -> Infallible {
-    let hints = hints(settings, dashboard);
+async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallible {
     let mut ticks = tokio::time::interval(if is_terminal { REFRESH } else { REFRESH_LOG });
     // The first look comes when there is something to see.
     ticks.reset();
@@ -153,12 +154,15 @@ async fn write(text: String) -> Result<(), DaemonError> {
 }
 
 /// Where else to look.
-fn hints(settings: &Settings, dashboard: Option<SocketAddr>) -> String {
+fn hints(args: &ConfigArgs, settings: &Settings, dashboard: Option<SocketAddr>) -> String {
     let mut hints = Vec::new();
     if let Some(address) = dashboard {
         hints.push(format!("dashboard http://{address}/"));
     }
-    hints.push(format!("database  {}", settings.state_path.display()));
+    if args.config_file == [Path::new(defaults::CONFIG_NAME)] {
+        hints.push("CLI       compute-ha status --standalone".to_owned());
+    }
+    hints.push(format!("state     {}", settings.state_path.display()));
     for (what, address) in [
         ("agent    ", settings.agent.http_listen),
         ("collector", settings.collector.http_listen),

@@ -6,19 +6,29 @@ use ceilometer_ha::program::{self, ConfigArgs};
 use ceilometer_ha::standalone;
 use clap::Parser;
 
-/// Runs the agent and the collector in one process, with the embedded database, and shows what is
-/// known live.
+/// Run the agent, collector and dashboard in one process and show live status.
 ///
-/// On a terminal the log goes to standalone.log in state_path. Exit codes: 0 done, 1 failed, 2 wrong
-/// use or configuration.
+/// Without a configuration file it uses built-in defaults: it listens on loopback only and keeps its state in
+/// $XDG_STATE_HOME/ceilometer-ha (default ~/.local/state/ceilometer-ha). Query it with
+/// `compute-ha status --standalone`.
+///
+/// On a terminal it logs to standalone.log in the state directory. Exit codes: 0 success, 1 failure, 2 usage or
+/// configuration error.
 #[derive(Parser)]
 #[command(name = "ceilometer-ha-standalone", version)]
 struct Args {
     #[command(flatten)]
     config: ConfigArgs,
+
+    /// Use the built-in defaults even if /etc/ceilometer/ceilometer_ha.conf exists
+    #[arg(long)]
+    defaults: bool,
 }
 
 fn main() -> ExitCode {
-    let args: Args = program::arguments();
+    let mut args: Args = program::arguments();
+    if args.defaults || ConfigArgs::is_unconfigured::<Args>() {
+        args.config.use_defaults::<Args>();
+    }
     program::exit(standalone::run(&args.config))
 }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use ceilometer_ha::commands::{
-    events, forget, history, key, listen, migrate_from_original, quarantine, reset_identity,
+    events, forget, history, init, key, listen, migrate_from_original, quarantine, reset_identity,
     send_sample, simulate_fleet, status,
 };
 use ceilometer_ha::dashboard;
@@ -20,12 +20,19 @@ struct Args {
     #[command(flatten)]
     config: ConfigArgs,
 
+    /// Use the built-in defaults and per-user database of ceilometer-ha-standalone
+    #[arg(long, global = true)]
+    standalone: bool,
+
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Subcommand)]
 enum Command {
+    /// Write starter ceilometer_ha.conf and pipeline_ha.yaml files with a new secret; never overwrites
+    Init(init::InitArgs),
+
     /// Show what is wrong and since when, and then every host: its storage, each gateway, and what could not be
     /// found out and why
     Status(status::StatusArgs),
@@ -88,8 +95,16 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let Args { config, command } = program::arguments();
+    let Args {
+        mut config,
+        standalone,
+        command,
+    } = program::arguments();
+    if standalone {
+        config.use_defaults::<Args>();
+    }
     program::exit(match command {
+        Command::Init(args) => init::run(&config, &args),
         Command::Status(args) => status::run(&config, &args),
         Command::Events(args) => events::run(&config, &args),
         Command::Serve => dashboard::run(&config),

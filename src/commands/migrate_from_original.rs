@@ -1,22 +1,17 @@
 //! `compute-ha migrate-from-original`: from the files of the original, a patched Ceilometer, to files of ours that mean
 //! the same.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::config_files::{self, CONFIGURATION, PIPELINE};
 use crate::config::{
     self, ConfigText, DatabaseSettings, Loaded, Problem, Purpose, SetOption, Settings,
 };
 use crate::log::Chain;
 use crate::pipeline::{self, Against};
-use crate::program::{ConfigArgs, DaemonError, files, key_files, output, signals};
+use crate::program::{ConfigArgs, DaemonError, files, output, signals};
 use crate::storage::{Database, StoreError};
-
-/// What is written.
-const CONFIGURATION: &str = "ceilometer_ha.conf";
-const PIPELINE: &str = "pipeline_ha.yaml";
 
 const AGENT: &str = "ceilometer-polling-ha";
 const COLLECTOR: &str = "ceilometer-collector-ha";
@@ -109,7 +104,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     tell("for you to decide", decide)?;
     match &args.output {
         Some(folder) if !config.check_config => {
-            write(folder, &written)?;
+            config_files::create(folder, &written)?;
             tell_next(folder, &daemons, args)
         }
         _ => output::say!("nothing was written: --output DIR does it, and says what comes next"),
@@ -261,21 +256,6 @@ fn tell(title: &str, lines: impl IntoIterator<Item = String>) -> Result<(), Daem
         true => Ok(()),
         false => output::write(&format!("{title}\n{lines}")),
     }
-}
-
-/// Writes all files, or none if one is there already.
-fn write(folder: &Path, files: &[(&str, String)]) -> Result<(), DaemonError> {
-    let failed = |path: &Path, why| DaemonError::failed(format!("writing {}", path.display()), why);
-    fs::create_dir_all(folder).map_err(|error| failed(folder, error))?;
-    let paths = files.iter().map(|(name, text)| (folder.join(name), text));
-    if let Some((path, _)) = paths.clone().find(|(path, _)| path.exists()) {
-        return Err(failed(&path, io::ErrorKind::AlreadyExists.into()));
-    }
-    for (path, text) in paths {
-        key_files::write_own(&path, text).map_err(|error| failed(&path, error))?;
-        output::say!("wrote {}", path.display())?;
-    }
-    Ok(())
 }
 
 /// Says what is left to do, by the commands.

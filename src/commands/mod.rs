@@ -1,8 +1,10 @@
 //! The operator's commands, one file each.
 
+mod config_files;
 pub mod events;
 pub mod forget;
 pub mod history;
+pub mod init;
 pub mod key;
 pub mod listen;
 pub mod migrate_from_original;

@@ -37,7 +37,7 @@ pub(crate) use daemon::{
 pub(crate) use loader::configuration::{self, Configuration};
 #[cfg(feature = "agent")]
 pub(crate) use loader::pipeline_file;
-pub(crate) use loader::{check_config as plan, files};
+pub(crate) use loader::{check_config as plan, defaults, files};
 pub(crate) use runtime::{signals, stop, workers};
 
 /// What SIGTERM leaves a daemon to send or store what it has; then it ends all the same.

@@ -1,6 +1,16 @@
 //! The command-line options that all programs share.
 
+use std::fs;
+use std::io::ErrorKind;
 use std::path::PathBuf;
+
+use clap::CommandFactory;
+use clap::parser::ValueSource;
+
+use crate::program::defaults;
+
+/// The file that is read when `--config-file` is not given.
+pub(crate) const SYSTEM_CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";
 
 /// The options that every program shares.
 #[derive(Debug, Clone, clap::Args)]
@@ -10,7 +20,7 @@ pub struct ConfigArgs {
         long = "config-file",
         value_name = "FILE",
         global = true,
-        default_value = "/etc/ceilometer/ceilometer_ha.conf"
+        default_value = SYSTEM_CONFIG
     )]
     pub config_file: Vec<PathBuf>,
 
@@ -25,4 +35,29 @@ pub struct ConfigArgs {
     /// Check the configuration, print what would be in force, and exit with 0 or 2
     #[arg(long, global = true)]
     pub check_config: bool,
+}
+
+impl ConfigArgs {
+    /// Uses the built-in defaults instead of the system-wide file. Files named on the command line override them.
+    /// `Program` is the parser that these options came from.
+    pub fn use_defaults<Program: CommandFactory>(&mut self) {
+        if !names_a_file::<Program>() {
+            self.config_file.clear();
+        }
+        self.config_file.insert(0, defaults::CONFIG_NAME.into());
+    }
+
+    /// Whether the command line names no file and the system-wide file does not exist. An unreadable file or a
+    /// dangling link is a broken configuration, not a missing one.
+    pub fn is_unconfigured<Program: CommandFactory>() -> bool {
+        let system = fs::symlink_metadata(SYSTEM_CONFIG);
+        system.is_err_and(|error| error.kind() == ErrorKind::NotFound) && !names_a_file::<Program>()
+    }
+}
+
+/// Parsed values don't show whether they were given or defaulted, so this parses the command line again.
+fn names_a_file<Program: CommandFactory>() -> bool {
+    let matches = Program::command().try_get_matches();
+    matches
+        .is_ok_and(|matches| matches.value_source("config_file") == Some(ValueSource::CommandLine))
 }

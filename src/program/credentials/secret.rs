@@ -50,7 +50,12 @@ pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     }
 }
 
-/// Bytes that nobody can guess.
+/// A new telemetry secret, in hexadecimal.
+pub(crate) fn generate() -> io::Result<String> {
+    Ok(base16ct::lower::encode_string(&random::<RANDOM_BYTES>()?))
+}
+
+/// Cryptographically secure random bytes.
 pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut random = [0; N];
     fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
@@ -66,7 +71,7 @@ fn make(path: &Path) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
-    let text = base16ct::lower::encode_string(&random::<RANDOM_BYTES>()?);
+    let text = generate()?;
     let draft = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = OpenOptions::new()
         .write(true)

@@ -6,10 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::defaults;
 use crate::config::{
     BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems, Purpose,
     SECRET_BYTES_MAX, SecretText, Settings, Severity,
 };
+use crate::program::cli::args::SYSTEM_CONFIG;
 use crate::program::{ConfigArgs, DaemonError, output};
 
 /// The variable by which systemd says where a unit's credentials are.
@@ -85,7 +87,12 @@ pub(crate) fn make_state_path(settings: &Settings) {
 }
 
 /// A file that can't be read.
-pub fn read_error(path: &Path, source: io::Error) -> DaemonError {
+pub fn read_error(path: &Path, mut source: io::Error) -> DaemonError {
+    if path == Path::new(SYSTEM_CONFIG) && source.kind() == io::ErrorKind::NotFound {
+        let hint = "create it with `compute-ha init` or pass --config-file; \
+                    to query ceilometer-ha-standalone on its defaults, use `compute-ha --standalone`";
+        source = io::Error::new(source.kind(), format!("{source}; {hint}"));
+    }
     DaemonError::Read {
         path: path.to_owned(),
         source,
@@ -94,6 +101,11 @@ pub fn read_error(path: &Path, source: io::Error) -> DaemonError {
 
 /// Reads a configuration file.
 pub(crate) fn read(path: &Path) -> Result<ConfigText, DaemonError> {
+    if let Some(text) = defaults::text(path) {
+        let text = text.map_err(|error| read_error(path, error))?;
+        let path = path.to_owned();
+        return Ok(ConfigText { path, text });
+    }
     let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| read_error(path, error))?;
     // A stray byte in a comment must not keep a node unwatched; in a value it is told.
     let text = decode_text(bytes);

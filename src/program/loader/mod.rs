@@ -2,6 +2,7 @@
 
 pub(crate) mod check_config;
 pub(crate) mod configuration;
+pub(crate) mod defaults;
 pub(crate) mod files;
 #[cfg(feature = "agent")]
 pub(crate) mod pipeline_file;

@@ -2,5 +2,6 @@
 
 mod dashboard;
 mod doctor;
+mod first_run;
 mod released_interfaces;
 mod tools;

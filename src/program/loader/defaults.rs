@@ -1,0 +1,56 @@
+//! The built-in configuration and pipeline, for running on one machine without any files.
+//!
+//! They are loaded like files, under reserved names, so overrides, reloads and `--check-config` need no special case.
+
+use std::env;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The name that stands for the built-in configuration in the list of files.
+pub(crate) const CONFIG_NAME: &str = "<built-in defaults>";
+const PIPELINE_NAME: &str = "<built-in pipeline>";
+
+/// The sample `pipeline_ha.yaml`.
+pub(crate) const PIPELINE: &str = include_str!("../../../pipeline_ha.yaml");
+
+/// The built-in text for a reserved name; `None` for any other path.
+pub(super) fn text(path: &Path) -> Option<io::Result<String>> {
+    match path.to_str()? {
+        CONFIG_NAME => Some(configuration()),
+        PIPELINE_NAME => Some(Ok(PIPELINE.to_owned())),
+        _ => None,
+    }
+}
+
+/// The per-user state directory of the XDG Base Directory Specification, escaped as an option value.
+pub(crate) fn user_state_path() -> io::Result<String> {
+    let xdg = env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+    let home = env::home_dir().map(|home| home.join(".local/state"));
+    let base = xdg.into_iter().chain(home).find(|base| base.is_absolute());
+    let base = base.ok_or_else(|| {
+        io::Error::other("no home directory; set XDG_STATE_HOME to an absolute path")
+    })?;
+    let path = base.join("ceilometer-ha");
+    // The path also becomes part of the database URL, where `?` starts the parameters.
+    let is_special = |c: char| c.is_control() || matches!(c, '?' | '\\');
+    match path.to_str() {
+        Some(text) if !text.contains(is_special) => Ok(text.replace('$', "$$")),
+        _ => Err(io::Error::other(format!(
+            "state directory {path:?} contains an unsupported character; set XDG_STATE_HOME to another path"
+        ))),
+    }
+}
+
+/// The HTTP endpoints and the publisher use loopback by default; the UDP socket has to be restricted to it.
+fn configuration() -> io::Result<String> {
+    Ok(format!(
+        "[DEFAULT]\n\
+         state_path = {}\n\
+         pipeline_cfg_file = {PIPELINE_NAME}\n\
+         [compute]\n\
+         storage_server_address = 127.0.0.1, 127.0.0.2\n\
+         [collector]\n\
+         udp_address = 127.0.0.1\n",
+        user_state_path()?
+    ))
+}
