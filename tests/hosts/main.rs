@@ -14,4 +14,5 @@ mod images;
 mod install;
 mod pacemaker;
 mod packages;
+mod rpm;
 mod watchdog;

@@ -139,3 +139,110 @@ fn resource_agents_ask_each_daemon_where_it_answers_by_default() {
         assert_eq!(url, Some(&*format!("http://{listens}/healthz")));
     }
 }
+
+#[test]
+fn the_rpm_spec_has_the_version_of_the_debian_packages() {
+    let spec = read("packaging/rpm/ceilometer-ha.spec");
+    let tag = |name: &str| {
+        spec.lines()
+            .find_map(|line| line.strip_prefix(name))
+            .unwrap()
+            .trim()
+    };
+    let release = tag("Release:").trim_end_matches("%{?dist}");
+    let entry = format!("ceilometer-ha ({}-{release})", tag("Version:"));
+    assert!(
+        read("packaging/debian/changelog").starts_with(&entry),
+        "{entry}"
+    );
+}
+
+#[test]
+fn the_crate_contains_every_file_that_the_build_embeds() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let output = Command::new(env!("CARGO"))
+        .args(["package", "--list", "--allow-dirty", "--offline"])
+        .current_dir(root)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let list = String::from_utf8(output.stdout).unwrap();
+    let packaged: Vec<_> = list
+        .lines()
+        .filter_map(|file| root.join(file).canonicalize().ok())
+        .collect();
+    let mut embedded = vec![root.join("Cargo.lock")];
+    for source in list
+        .lines()
+        .filter(|file| file.starts_with("src/") && file.ends_with(".rs"))
+    {
+        let text = read(source);
+        for call in ["include_str!(", "include_bytes!("] {
+            let paths = text
+                .split(call)
+                .skip(1)
+                .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
+            embedded.extend(paths.map(|path| root.join(source).with_file_name(path)));
+        }
+    }
+    assert!(
+        embedded
+            .iter()
+            .any(|file| file.ends_with("pipeline_ha.yaml"))
+    );
+    for file in embedded {
+        assert!(
+            packaged.contains(&file.canonicalize().unwrap()),
+            "{} is not packaged",
+            file.display()
+        );
+    }
+}
+
+#[test]
+fn other_distributions_get_their_own_package_names() {
+    let directory = tempfile::tempdir().unwrap();
+    let os_release = directory.path().join("os-release");
+    let script = read("scripts/install-build-parts");
+    let needed = script
+        .lines()
+        .find_map(|line| line.strip_prefix("\"$here/install-packages\" "))
+        .unwrap();
+    for (release, expected) in [
+        (
+            "ID=rocky\nID_LIKE='rhel centos fedora'",
+            "dnf install gcc glibc-devel libvirt-devel make pkgconf-pkg-config\nlibvirt-devel is in the CodeReady",
+        ),
+        (
+            "ID=opensuse-leap\nID_LIKE='suse opensuse'",
+            "zypper install gcc glibc-devel libvirt-devel make pkg-config\n",
+        ),
+        ("ID=arch", "pacman -S gcc glibc libvirt make pkgconf\n"),
+        (
+            "ID=alpine",
+            "apk add gcc musl-dev libvirt-dev make pkgconf\n",
+        ),
+        (
+            "ID=gentoo",
+            "Debian packages: gcc libc6-dev libvirt-dev make pkg-config\n",
+        ),
+    ] {
+        fs::write(&os_release, release).unwrap();
+        // Without a package manager on the PATH, every package counts as missing.
+        let output = Command::new("/bin/bash")
+            .env("PATH", directory.path())
+            .arg(concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/scripts/suggest-packages"
+            ))
+            .arg(&os_release)
+            .args(needed.split(' '))
+            .output()
+            .unwrap();
+        let advice = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.success() && advice.contains(expected),
+            "{output:?}"
+        );
+    }
+}

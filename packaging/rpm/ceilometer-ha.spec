@@ -1,0 +1,176 @@
+# Build with scripts/build-rpm, which compiles the programs and stages all files in the source directory.
+# The scriptlets call systemctl directly, so the spec also builds where systemd-rpm-macros isn't available.
+
+%global debug_package %{nil}
+%global _build_id_links none
+%global _binary_payload w7.zstdio
+# The manual pages are compressed below, because brp-compress fails with Debian's /bin/sh.
+%global __brp_compress %{nil}
+%global unitdir /usr/lib/systemd/system
+
+# Each macro below takes the name of a program, which is also the name of its package and its unit.
+
+# Applies the administrator's presets on first installation.
+%define service_post() \
+if [ "$1" -eq 1 ]; then \
+    systemctl --no-reload preset %1.service || : \
+fi
+
+# Stops the service and its template instances on removal.
+%define service_preun() \
+if [ "$1" -eq 0 ]; then \
+    systemctl --no-reload disable %1.service || : \
+    [ ! -d /run/systemd/system ] || systemctl stop %1.service '%1@*.service' || : \
+fi
+
+# Restarts running services after an upgrade. They keep running while the files are replaced.
+%define service_postun() \
+if [ -d /run/systemd/system ]; then \
+    systemctl daemon-reload || : \
+    [ "$1" -eq 0 ] || systemctl try-restart %1.service '%1@*.service' || : \
+fi
+
+%define program_files() \
+%{_bindir}/%1 \
+%{unitdir}/%{1}*.service \
+%{_mandir}/man8/%{1}*.8* \
+%{_datadir}/bash-completion/completions/%1 \
+%{_datadir}/zsh/site-functions/_%1 \
+%{_datadir}/fish/vendor_completions.d/%1.fish \
+%%license %{_datadir}/licenses/%1
+
+Name:           ceilometer-ha
+Version:        0.1.0
+Release:        2%{?dist}
+Summary:        Compute-node health monitoring for OpenStack/KVM high availability
+# Each program's package lists its statically linked crates and their licenses.
+License:        Apache-2.0
+
+%description
+ceilometer-ha detects within seconds that a compute node of an OpenStack/KVM
+cloud has lost its storage.
+
+%package common
+Summary:        Compute-node high availability: configuration and documentation
+BuildArch:      noarch
+# The units load optional credentials from /etc/credstore.
+Requires:       systemd >= 252
+Requires(pre):  systemd
+Provides:       user(ceilometer-ha) group(ceilometer-ha)
+Suggests:       curl logrotate pacemaker
+
+%description common
+The files that all ceilometer-ha programs share: the configuration, the service
+user, sysctl settings, Pacemaker resource agents and the manual.
+
+%package -n ceilometer-polling-ha
+Summary:        Compute-node high availability: agent
+Requires:       %{name}-common = %{version}-%{release}
+Recommends:     cyrus-sasl-md5 cyrus-sasl-scram
+Suggests:       ipmitool
+
+%description -n ceilometer-polling-ha
+Runs on each compute node. It probes the storage gateways, monitors instances
+through libvirt, and sends signed readings to the collectors.
+
+%package -n ceilometer-collector-ha
+Summary:        Compute-node high availability: collector
+Requires:       %{name}-common = %{version}-%{release}
+# From EPEL. Without it the loader logs a warning and the collector uses glibc's allocator.
+Recommends:     jemalloc
+
+%description -n ceilometer-collector-ha
+Runs on a controller. It receives signed readings over UDP and RabbitMQ, and
+stores each node's history and current state in MySQL, MariaDB or SQLite.
+
+%package -n compute-ha
+Summary:        Compute-node high availability: dashboard and command-line tool
+Requires:       %{name}-common = %{version}-%{release}
+
+%description -n compute-ha
+Shows the storage connectivity of each compute node in a terminal or a browser,
+queries history, diagnoses controllers, and manages host keys.
+
+%install
+cd "%{_sourcedir}"
+root="%{buildroot}"
+install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" ceilometer_ha.conf pipeline_ha.yaml
+install -D -m 644 %{name}-common.logrotate "$root%{_sysconfdir}/logrotate.d/%{name}"
+install -D -m 644 %{name}-common.sysusers "$root/usr/lib/sysusers.d/%{name}.conf"
+install -D -m 644 -t "$root/usr/lib/sysctl.d" 20-%{name}.conf
+install -D -m 755 -t "$root/usr/lib/ocf/resource.d/%{name}" ocf/*
+install -D -m 644 -t "$root%{unitdir}" systemd/*.service
+install -D -m 644 -t "$root%{_mandir}/man5" manuals/*.5
+install -D -m 644 -t "$root%{_mandir}/man8" manuals/*.8
+gzip -9nr "$root%{_mandir}"
+install -D -m 644 -t "$root%{_datadir}/licenses/%{name}-common" LICENSE
+find ./*.md docs -type f -exec install -D -m 644 {} "$root%{_datadir}/doc/%{name}-common/{}" ';'
+for program in ceilometer-polling-ha ceilometer-collector-ha compute-ha; do
+    install -D -m 755 --strip -t "$root%{_bindir}" programs/$program
+    install -D -m 644 manuals/$program.bash "$root%{_datadir}/bash-completion/completions/$program"
+    install -D -m 644 -t "$root%{_datadir}/zsh/site-functions" manuals/_$program
+    install -D -m 644 -t "$root%{_datadir}/fish/vendor_completions.d" manuals/$program.fish
+    install -D -m 644 -t "$root%{_datadir}/licenses/$program" bills/$program/*
+done
+
+%pre common
+# The group must exist before the configuration file is unpacked.
+systemd-sysusers --replace=/usr/lib/sysusers.d/%{name}.conf - <<'END'
+%(cat "%{_sourcedir}/%{name}-common.sysusers")
+END
+
+%post common
+if [ "$1" -eq 1 ] && [ -d /run/systemd/system ]; then
+    /usr/lib/systemd/systemd-sysctl --prefix=net.core.rmem_max --prefix=net.ipv4.ping_group_range || :
+fi
+
+%post -n ceilometer-polling-ha
+%service_post ceilometer-polling-ha
+
+%preun -n ceilometer-polling-ha
+%service_preun ceilometer-polling-ha
+
+%postun -n ceilometer-polling-ha
+%service_postun ceilometer-polling-ha
+
+%post -n ceilometer-collector-ha
+%service_post ceilometer-collector-ha
+
+%preun -n ceilometer-collector-ha
+%service_preun ceilometer-collector-ha
+
+%postun -n ceilometer-collector-ha
+%service_postun ceilometer-collector-ha
+
+%post -n compute-ha
+%service_post compute-ha
+
+%preun -n compute-ha
+%service_preun compute-ha
+
+%postun -n compute-ha
+%service_postun compute-ha
+
+%files common
+%config(noreplace) %attr(0640, root, ceilometer-ha) %{_sysconfdir}/ceilometer/ceilometer_ha.conf
+%config(noreplace) %{_sysconfdir}/ceilometer/pipeline_ha.yaml
+%config(noreplace) %{_sysconfdir}/logrotate.d/%{name}
+/usr/lib/sysusers.d/%{name}.conf
+/usr/lib/sysctl.d/20-%{name}.conf
+/usr/lib/ocf/resource.d/%{name}
+%{_mandir}/man5/ceilometer_ha.conf.5*
+%doc %{_datadir}/doc/%{name}-common
+%license %{_datadir}/licenses/%{name}-common
+
+%files -n ceilometer-polling-ha
+%program_files ceilometer-polling-ha
+
+%files -n ceilometer-collector-ha
+%program_files ceilometer-collector-ha
+
+%files -n compute-ha
+%program_files compute-ha
+
+%changelog
+* Fri Dec 25 2026 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.1.0-2
+- First RPM packages. See CHANGELOG.md for the changes in each release.
