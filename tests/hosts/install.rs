@@ -19,6 +19,8 @@ const COMMANDS: &str = "compute-ha";
 const CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";
 const DATABASE: &str = "/var/lib/ceilometer-ha/ceilometer_ha.sqlite";
 const RESOURCE_AGENTS: &str = "/usr/lib/ocf/resource.d/ceilometer-ha";
+/// The release that the upgrade starts from.
+const PREVIOUS_RELEASE: &str = "f54a2a6";
 /// The node's name.
 const NODE: &str = "compute-1";
 
@@ -140,7 +142,7 @@ fn from_a_bare_root_to_a_reading_and_on_through_a_hang_and_a_reboot() {
         let is_wrong = |finding: &&Value| {
             let found = finding["found"].as_str().unwrap();
             // A compute node has it; this one is bare.
-            finding["verdict"] == "fail" && !found.contains("libvirt isn't there")
+            finding["verdict"] == "fail" && !found.contains("libvirt not found")
         };
         let findings = report["findings"].as_array().unwrap();
         let wrong: Vec<_> = findings.iter().filter(is_wrong).collect();
@@ -286,7 +288,7 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
 
     let older = "/root/older";
     for host in [&deployment.node, &deployment.controller] {
-        host.bring_packages(older, "0.0.9-1");
+        host.copy_release(PREVIOUS_RELEASE, older);
     }
     deployment.install(older);
     for host in [&deployment.node, &deployment.controller] {
@@ -314,17 +316,27 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
     let config = deployment.node.run(&format!("cat {CONFIG}"));
     wait_for_accepted(&deployment.node, 20);
 
+    let daemons = [
+        (&deployment.node, AGENT),
+        (&deployment.controller, COLLECTOR),
+    ];
+    let old_builds = daemons.map(|(host, unit)| running_build(host, unit));
     deployment.install(host::PACKAGES);
     wait_for_accepted(&deployment.node, count(&deployment.node) + 20);
     assert_eq!(deployment.node.run(&format!("cat {CONFIG}")), config);
-    for (host, unit) in [
-        (&deployment.node, AGENT),
-        (&deployment.controller, COLLECTOR),
-    ] {
-        let version = host.run(&format!(
-            "dpkg-query --show --showformat '${{Version}}' {unit}"
+    for ((host, unit), old) in daemons.into_iter().zip(old_builds) {
+        let new = running_build(host, unit);
+        assert_ne!(
+            new.checksum, old.checksum,
+            "{unit} still runs the old program"
+        );
+        host.run(&format!(
+            "dpkg --compare-versions {} gt {}",
+            new.version, old.version
         ));
-        assert_ne!(version, "0.0.9-1");
+        let documentation = host.property(unit, "Documentation");
+        let (_, manual) = documentation.split_once("file://").unwrap();
+        assert!(host.file(manual).exists(), "{manual}");
         assert_eq!(host.property(unit, "NRestarts"), "0", "{unit} crashed");
     }
     let [collector, agent] = [COLLECTOR, AGENT].map(|unit| {
@@ -350,6 +362,22 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
             missing => Err(format!("missing or twice: {missing:?}")),
         }
     });
+}
+
+/// A unit's package version and the checksum of the program that it is running.
+struct Build {
+    version: String,
+    checksum: String,
+}
+
+fn running_build(host: &Host, unit: &str) -> Build {
+    let pid = host.property(unit, "MainPID");
+    Build {
+        version: host.run(&format!(
+            "dpkg-query --show --showformat '${{Version}}' {unit}"
+        )),
+        checksum: host.run(&format!("cksum </proc/{pid}/exe")),
+    }
 }
 
 /// What the agent has logged since the host's start.

@@ -140,13 +140,19 @@ impl Host {
             .iter()
             .map(|package| format!("{folder}/{package}_*.deb"))
             .collect();
-        self.apt(&format!("install {}", files.join(" ")));
+        // dpkg would otherwise ask about an edited configuration file whose packaged version changed.
+        let keep = "--option=Dpkg::Options::=--force-confold";
+        self.apt(&format!("install {keep} {}", files.join(" ")));
     }
 
-    /// The same as [`reversion`], into a folder of the host's.
+    /// Copies the packages of a released commit into a folder on the host.
     #[track_caller]
-    pub fn bring_packages(&self, folder: &str, version: &str) {
-        reversion(&self.file(folder), version);
+    pub fn copy_release(&self, commit: &str, folder: &str) {
+        let packages = built(&format!("target/releases/{commit}/packages"));
+        run(Command::new("cp")
+            .arg("-r")
+            .arg(packages)
+            .arg(self.file(folder)));
     }
 
     /// Every file and folder that outlives a reboot.
