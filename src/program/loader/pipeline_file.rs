@@ -4,6 +4,7 @@
 
 use super::files;
 use crate::config::{Namespace, Problem, Settings, Severity, settle};
+use crate::model::meters;
 use crate::pipeline::{self, Against, Pipeline, Publisher, Source};
 use crate::pollsters::hosts::NAME;
 use crate::pollsters::hosts::list::{HostAddress, List};
@@ -32,6 +33,14 @@ pub(super) fn load(
     }
     let gateways = settings.compute.storage_server_address.len();
     let (of, option) = ("(gateways", "[compute] storage_server_address");
+    let probes_storage = |source| {
+        pollsters_of(source, settings).any(|it| it.name() == meters::STORAGE_CONNECTIVITY.name)
+    };
+    if gateways == 0 && pipeline.sources.iter().any(probes_storage) {
+        let message = "no storage gateways are configured, so this node cannot detect a storage outage; \
+                       list their addresses here";
+        problems.push(Problem::new(Severity::Warning, message).about(option));
+    }
     problems.extend(too_many_probes(settings, gateways, of, option));
     let (pipeline, odd) = settle(pipeline, problems).map_err(DaemonError::Config)?;
     warnings.extend(odd);
