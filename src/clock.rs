@@ -1,4 +1,4 @@
-//! The only place that reads time. Everything else gets `now` as an argument, or asks here.
+//! Reads the wall and monotonic clocks. Other modules call this one or take `now` as an argument.
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -1,5 +1,4 @@
-//! What log lines have in common: an error with its causes, and lines that come now and then although their
-//! reason comes at any rate.
+//! Logging helpers: rate limiting for repeated messages, and one-line error chains.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

@@ -1,8 +1,7 @@
-//! Metrics. Each is declared in the file that measures it, by one entry of [`metrics!`]; a daemon serves those
-//! of the lists that it names.
+//! Declares and renders Prometheus metrics.
 //!
-//! Labels hold members of closed lists or names of the configuration. Only those of the fleet hold what the
-//! network said.
+//! Each metric is declared with [`metrics!`] in the file that measures it, and each daemon lists those it serves.
+//! Label values come from enums or the configuration; only the fleet metrics use values received from the network.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
@@ -386,7 +385,7 @@ pub fn render(lists: &[Metrics], now: Instant, measure: impl FnOnce()) -> String
     let registry = Registry::new();
     for metric in lists.iter().copied().flatten() {
         if let Err(error) = registry.register(metric.collector(now)) {
-            tracing::error!(%error, "two metrics have one name");
+            tracing::error!(%error, "failed to register metric: duplicate name");
         }
     }
     let text = TextEncoder::new().encode_to_string(&registry.gather());

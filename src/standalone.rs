@@ -1,5 +1,4 @@
-//! Agent and collector in one process, with the embedded database, and the fleet of one on the
-//! screen: the demo, and the smallest installation.
+//! Runs the agent, collector and dashboard in one process and prints live status, for demos and single machines.
 
 use std::convert::Infallible;
 use std::io::{self, IsTerminal};
@@ -108,7 +107,7 @@ async fn serve_dashboard(settings: &Settings) -> Option<SocketAddr> {
             Some(address)
         }
         Err(error) => {
-            tracing::error!("no dashboard: {}", Chain(&error));
+            tracing::error!("continuing without the dashboard: {}", Chain(&error));
             None
         }
     }
@@ -140,7 +139,7 @@ async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallib
             text = status::on_clear_screen(&text);
         }
         if let Err(error) = write(text).await {
-            tracing::warn!("no more tables: {}", Chain(&error));
+            tracing::warn!("status display stopped: {}", Chain(&error));
             return std::future::pending().await;
         }
     }
@@ -173,7 +172,7 @@ fn hints(args: &ConfigArgs, settings: &Settings, dashboard: Option<SocketAddr>) 
             ));
         }
     }
-    hints.push("Ctrl-C ends it".to_owned());
+    hints.push("Press Ctrl-C to stop".to_owned());
     hints.join("\n")
 }
 

@@ -1,8 +1,8 @@
-# From bare Debian hosts to a fleet that reports. docs/install.md says how to run it, "Many hosts".
+# Deploys ceilometer-ha to Debian hosts. See docs/guide/install.md.
 ---
-- name: Collectors first
+- name: Deploy the controllers
   hosts: controllers
-  # One after the other, so that the others store meanwhile. After a failure no other host is touched.
+  # One at a time, so that the other collectors keep storing. A failure stops the run.
   serial: 1
   any_errors_fatal: true
   become: true
@@ -10,7 +10,7 @@
   roles:
     - ceilometer_ha
 
-- name: Then the nodes
+- name: Deploy the compute nodes
   hosts: computes
   serial: "{{ ceilometer_ha_serial | default(1) }}"
   any_errors_fatal: true

@@ -1,4 +1,4 @@
-# An example: put in your hosts, addresses and options.
+# Example inventory: replace the hosts, addresses and options.
 ---
 controllers:
   hosts:

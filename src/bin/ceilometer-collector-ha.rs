@@ -1,4 +1,4 @@
-//! The collector: receives signed readings and stores them in a database of its own.
+//! The collector program: receives signed readings and stores them in its database.
 
 use std::process::ExitCode;
 
@@ -6,10 +6,10 @@ use ceilometer_ha::collector::{self, expire};
 use ceilometer_ha::program::{self, ConfigArgs};
 use clap::{Parser, Subcommand};
 
-/// Receives signed readings over UDP and stores them.
+/// Receive signed readings over UDP and RabbitMQ and store them.
 ///
-/// Without a subcommand it runs until SIGTERM, stores what it has and ends; on SIGHUP it reads its
-/// configuration again. Exit codes: 0 done, 1 failed, 2 wrong use or configuration.
+/// Without a subcommand it runs until SIGTERM, then stores queued readings and exits. SIGHUP reloads the
+/// configuration. Exit codes: 0 success, 1 failure, 2 usage or configuration error.
 #[derive(Parser)]
 #[command(name = "ceilometer-collector-ha", version)]
 struct Args {
@@ -22,18 +22,17 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create the database's tables, or bring those of an earlier version or of a Ceilometer up to
-    /// date
+    /// Create the database schema, or migrate that of an earlier release or of Ceilometer
     Dbsync {
-        /// Give the numbers of samples 64 bits in a database that was taken over from Ceilometer; it
-        /// copies that table, which may take hours
+        /// Widen sample IDs to 64 bits in a database taken over from Ceilometer; this copies the sample table and can
+        /// take hours
         #[arg(long)]
         widen: bool,
     },
-    /// Delete samples that are older than [database] metering_time_to_live, and what belongs to none
-    /// any more, as the collector itself does while it runs
+    /// Delete samples older than [database] metering_time_to_live, and rows that no sample refers to; a running
+    /// collector also does this
     Expire {
-        /// Only say how much would be deleted
+        /// Report how much would be deleted, without deleting
         #[arg(long)]
         dry_run: bool,
     },

@@ -1,4 +1,4 @@
-//! Agent and collector in one process: the demo, and the smallest installation.
+//! The standalone program: agent, collector and dashboard in one process.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! The agent: probes the storage gateways of this node and publishes what it finds, signed.
+//! The agent program: probes this node's storage gateways and publishes signed readings.
 
 use std::process::ExitCode;
 
@@ -7,34 +7,31 @@ use ceilometer_ha::doctor::node;
 use ceilometer_ha::program::{self, ConfigArgs, Format};
 use clap::Parser;
 
-/// Probes this node's storage gateways and publishes signed readings.
+/// Probe this node's storage gateways and publish signed readings.
 ///
-/// Needs either CAP_NET_RAW or a group within the sysctl net.ipv4.ping_group_range. Reads its
-/// configuration again on SIGHUP. Ends on SIGTERM after sending what is queued. Exit codes: 0 done,
-/// 1 failed, 2 wrong use or configuration.
+/// Requires CAP_NET_RAW or a group in the sysctl net.ipv4.ping_group_range. SIGHUP reloads the configuration.
+/// On SIGTERM it sends queued readings and exits. Exit codes: 0 success, 1 failure, 2 usage or configuration error.
 #[derive(Parser)]
 #[command(name = "ceilometer-polling-ha", version)]
 struct Args {
     #[command(flatten)]
     config: ConfigArgs,
 
-    /// One round of every pollster: show what it yields and end; 0 if all could look, 1 otherwise. Nothing
-    /// is published or written
-    #[arg(long, group = "look")]
+    /// Run each pollster once and print its samples, without publishing or writing anything; exit 1 if a pollster fails
+    #[arg(long, group = "one_shot")]
     once: bool,
 
-    /// Look for what is wrong with this node: gateways, paths, MTU, libvirt, publishers, clock, keys, disk. Show
-    /// each with what to do about it and end; 0 if nothing failed, 1 otherwise. It disturbs no agent that runs,
-    /// and writes nothing
-    #[arg(long, group = "look")]
+    /// Check this node's gateways, routes, MTU, libvirt, publishers, clock, keys and disk, and suggest fixes; exit 1
+    /// if a check fails. Read-only, and safe while the agent is running
+    #[arg(long, group = "one_shot")]
     check: bool,
 
-    /// With --once: publish it as well. That is a life of the agent of its own, so that none may run beside it
+    /// With --once: also publish the samples. This counts as a new agent run, so the agent must be stopped
     #[arg(long, requires = "once")]
     publish: bool,
 
-    /// With --once or --check: a table for people or JSON for programs
-    #[arg(long, value_enum, default_value_t = Format::Table, requires = "look")]
+    /// Output format for --once and --check
+    #[arg(long, value_enum, default_value_t = Format::Table, requires = "one_shot")]
     format: Format,
 }
 

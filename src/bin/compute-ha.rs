@@ -1,4 +1,4 @@
-//! The operator's commands.
+//! The `compute-ha` program: parses and dispatches the operator commands.
 
 use std::process::ExitCode;
 
@@ -11,9 +11,9 @@ use ceilometer_ha::doctor::controller;
 use ceilometer_ha::program::{self, ConfigArgs, Format};
 use clap::{Parser, Subcommand};
 
-/// Shows what is known about the compute nodes, and what was.
+/// Inspect and manage compute-node health monitoring.
 ///
-/// Exit codes: 0 done, 1 failed, 2 wrong use or configuration; of `status --problems`, 3 if something urgent is wrong.
+/// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 urgent problem found by `status --problems`.
 #[derive(Parser)]
 #[command(name = "compute-ha", version)]
 struct Args {
@@ -33,64 +33,61 @@ enum Command {
     /// Write starter ceilometer_ha.conf and pipeline_ha.yaml files with a new secret; never overwrites
     Init(init::InitArgs),
 
-    /// Show what is wrong and since when, and then every host: its storage, each gateway, and what could not be
-    /// found out and why
+    /// Show current problems, and each host's storage and gateway status
     Status(status::StatusArgs),
 
-    /// Show what happened: which hosts lost their storage or were not heard, when and for how long
+    /// Show past events, such as storage outages and silent hosts, with times and durations
     Events(events::EventsArgs),
 
-    /// Show the same in a browser, and to programs as JSON, at [dashboard] http_listen, until SIGTERM
+    /// Serve the web dashboard and JSON API on [dashboard] http_listen
     Serve,
 
-    /// Look for what is wrong with this controller and with the fleet that its database knows: database, schema,
-    /// collector, message broker, clocks, keys, silent hosts and ways. Show each with what to do about it; 0 if
-    /// nothing failed, 1 otherwise. It only reads
+    /// Check the database, schema, collector, message broker, clocks, keys, hosts and delivery paths, and suggest
+    /// fixes; exit 1 if a check fails. Read-only
     Doctor {
-        /// A table for people or JSON for programs
+        /// Output format
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
     },
 
-    /// Remove what is said about the present of a host that is no more; its history stays
+    /// Remove a decommissioned host's current state; its history is kept
     Forget(forget::ForgetArgs),
 
-    /// Let the life of a host that was heard last be its present, where it lost its state directory while
-    /// its clock was behind; without --yes, say what that would change
+    /// Accept a host's latest agent run as current although its epoch (start time) is lower, as happens when it
+    /// loses its state directory while its clock is behind; a dry run without --yes
     ResetIdentity(reset_identity::ResetArgs),
 
-    /// Make, hand out, retire or list the keys by which hosts prove what they say
+    /// Manage the per-host keys that authenticate readings
     #[command(subcommand)]
     Key(key::Command),
 
-    /// List, show or drop the messages that could not be stored
+    /// List, show or delete messages that could not be stored
     #[command(subcommand)]
     Quarantine(quarantine::Command),
 
-    /// Show samples, the newest first
+    /// List samples, newest first
     Samples(history::SamplesArgs),
 
-    /// Show which meters each resource has
+    /// List the meters of each resource
     Meters(history::ListArgs),
 
-    /// Show resources as their newest samples describe them
+    /// List resources with their latest metadata
     Resources(history::ListArgs),
 
-    /// Send test readings over one path, as the observer send-sample@HOST, which no node can be
+    /// Send test readings through one publisher, under the reserved name send-sample@HOST
     SendSample(send_sample::SendArgs),
 
-    /// Send what a fleet of made-up hosts would say, and check that the database then shows it: how many hosts does this
-    /// controller carry?
+    /// Load-test a collector with simulated hosts and verify what it stored
     SimulateFleet(simulate_fleet::FleetArgs),
 
-    /// Show what arrives by one way, and whether a collector would take it
+    /// Print messages from a UDP port or broker topic, and whether a collector would accept them
     Listen(listen::ListenArgs),
 
-    /// Show count, least, greatest, mean and sum of a meter's volumes
+    /// Show the count, minimum, maximum, mean and sum of a meter's samples
     Statistics(history::StatisticsArgs),
 
-    /// Say what becomes of the original's configuration, pipeline and database, and write files that mean the same. The
-    /// original is the patched Ceilometer in whose place this program comes; its files are only read
+    /// Convert the configuration and pipeline of the patched Ceilometer that this project replaces, and check its
+    /// database; the original files are not modified
     MigrateFromOriginal(migrate_from_original::MigrateArgs),
 }
 

@@ -1,4 +1,4 @@
-//! `compute-ha events`: what happened, in words.
+//! `compute-ha events`: lists state changes and Nova notifications in a time range.
 
 use super::ask;
 use crate::clock;
@@ -11,19 +11,19 @@ use crate::storage::{Database, StoreError};
 /// What is asked for.
 #[derive(Debug, clap::Args)]
 pub struct EventsArgs {
-    /// From when on: a time in UTC such as "2026-03-01 02:00", or how long ago, such as 30min, 2h or 7d
+    /// Start of the range: a UTC time such as "2026-03-01 02:00", or an age such as 30min, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = time)]
     since: String,
 
-    /// Until when, in the same way
+    /// End of the range, in the same format as --since
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = time)]
     until: String,
 
-    /// Only what happened to this host, or as it saw it
+    /// Show only events about this host or reported by it
     #[arg(long)]
     host: Option<String>,
 
-    /// A list for people or JSON for programs
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
 }
@@ -36,7 +36,7 @@ fn time(text: &str) -> Result<String, String> {
 
 /// Shows them, the newest first.
 pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
-    let doing = "reading what happened";
+    let doing = "reading events";
     status::stretch(&args.since, &args.until, clock::utc())
         .map_err(|why| DaemonError::failed(doing, why))?;
     super::run(config, async |settings| {
@@ -48,10 +48,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
             .as_ref()
             .filter(|_| !is_known && events.is_empty())
         {
-            return Err(DaemonError::failed(
-                doing,
-                format!("no host {host} is known"),
-            ));
+            return Err(DaemonError::failed(doing, format!("unknown host {host}")));
         }
         output::write(&shown::text(args.format, &events, |options| {
             status::render_events(&events, options)

@@ -1,4 +1,4 @@
-//! `compute-ha forget`: removes the present of a host that is no more.
+//! `compute-ha forget`: removes a decommissioned host's current state.
 
 use super::{ask, log, unknown_host};
 use crate::program::{ConfigArgs, DaemonError, output};
@@ -8,14 +8,14 @@ use crate::storage::{Database, ForgetOptions, Forgetting};
 /// Whom to forget, and how.
 #[derive(Debug, clap::Args)]
 pub struct ForgetArgs {
-    /// The host's name, as status shows it
+    /// Host name, as shown by `compute-ha status`
     host: String,
 
-    /// Even if it was heard within the last minute, and so will be back with its next reading
+    /// Remove the host even if it was seen in the last minute; it reappears with its next reading
     #[arg(long)]
     force: bool,
 
-    /// Say what would be removed, and remove nothing
+    /// Report what would be removed, without removing it
     #[arg(long)]
     dry_run: bool,
 }
@@ -27,7 +27,7 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
         force: args.force,
         dry_run: args.dry_run,
     };
-    let what = format!("forgetting {shown}");
+    let what = format!("removing host {shown}");
     super::run(config, async |settings| {
         let database = Database::open(&settings.database.connection);
         let outcome = ask(&what, database, async |database| {
@@ -45,8 +45,8 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
             Forgetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
         };
         let words = format!(
-            "{} states of its own, {} of others about it, {} paths, {} rounds; last heard of {} ago. \
-             History stays",
+            "{} states reported by it, {} reported by other hosts, {} delivery paths, {} polling rounds; \
+             last seen {} ago. History is kept",
             forgotten.states,
             forgotten.states_of_others,
             forgotten.paths,
@@ -54,12 +54,12 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
             age(forgotten.last_heard_seconds)
         );
         if args.dry_run {
-            return output::say!("would forget {shown}: {words}");
+            return output::say!("would remove {shown}: {words}");
         }
         log(settings, || {
-            tracing::warn!(host, "a host was forgotten: {words}");
+            tracing::warn!(host, "host removed: {words}");
         })?;
-        output::say!("forgot {shown}: {words}")
+        output::say!("removed {shown}: {words}")
     })
 }
 
@@ -67,13 +67,13 @@ fn heard_lately(host: &str, observer: &str, age_seconds: f64) -> String {
     let age = age(age_seconds);
     if observer == host {
         return format!(
-            "it was heard {age} ago and would be back with its next reading: stop its agent first, \
+            "it was last seen {age} ago and would reappear with its next reading; stop its agent first, \
              or use --force"
         );
     }
     let observer = printable(observer);
     format!(
-        "{observer} told of it {age} ago and would bring it back: take it out of what {observer} \
-         looks at first, or use --force"
+        "{observer} reported on it {age} ago and would add it again; remove it from the hosts that \
+         {observer} probes first, or use --force"
     )
 }

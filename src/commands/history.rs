@@ -1,5 +1,4 @@
-//! `compute-ha samples`, `meters`, `resources` and `statistics`: what Ceilometer's client showed of
-//! history.
+//! `compute-ha samples`, `meters`, `resources` and `statistics`: history queries in the style of the Ceilometer client.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -12,14 +11,14 @@ use crate::storage::{Database, Resources, Samples, StoreError};
 /// What every question has.
 #[derive(Debug, clap::Args)]
 pub struct Question {
-    /// Which samples are meant: FIELD OP VALUE, several with semicolons between them, all of which must
-    /// hold. Fields: resource_id, user_id, project_id, source, message_id, meter (= and !=), timestamp
-    /// (<, <=, >, >=), metadata.KEY (all of them for numbers). A value may have its type before it, as
-    /// in metadata.vcpus=integer::8; without, it is taken for what Python would take it for
+    /// Filter of the form FIELD OP VALUE; separate conditions with semicolons, and all must match. Fields:
+    /// resource_id, user_id, project_id, source, message_id, meter (= and !=), timestamp (<, <=, >, >=) and
+    /// metadata.KEY (any operator for numbers). A value may have a type prefix, as in metadata.vcpus=integer::8;
+    /// otherwise its type is inferred as for a Python literal
     #[arg(short, long, default_value = "", hide_default_value = true)]
     query: Filter,
 
-    /// A table for people, JSON or CSV for programs
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
 }
@@ -30,11 +29,11 @@ pub struct SamplesArgs {
     #[command(flatten)]
     question: Question,
 
-    /// Only samples of this meter
+    /// Show only samples of this meter
     #[arg(short, long)]
     meter: Option<String>,
 
-    /// How many samples at most, the newest first
+    /// Maximum number of samples, newest first
     #[arg(short, long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
 }
@@ -45,7 +44,7 @@ pub struct ListArgs {
     #[command(flatten)]
     question: Question,
 
-    /// How many at most [default: all]
+    /// Maximum number of rows [default: all]
     #[arg(short, long, value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
 }
@@ -56,15 +55,15 @@ pub struct StatisticsArgs {
     #[command(flatten)]
     question: Question,
 
-    /// The meter
+    /// Meter name
     #[arg(short, long)]
     meter: String,
 
-    /// Statistics of every so many seconds; 0 for all samples together
+    /// Length of each aggregation period; 0 aggregates all samples together
     #[arg(short, long, value_name = "SECONDS", default_value_t = 0)]
     period: u32,
 
-    /// Statistics of each resource_id, user_id, project_id or source; may be given several times
+    /// Group by resource_id, user_id, project_id or source; repeatable
     #[arg(short, long, value_name = "FIELD", value_parser = query::group)]
     groupby: Vec<Field>,
 }

@@ -1,4 +1,4 @@
-//! `compute-ha key`: makes, hands out and retires the keys by which hosts prove what they say.
+//! `compute-ha key`: issues, rotates, retires and lists the keys that authenticate hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,30 +18,30 @@ use crate::wire::keys::{KeyRing, master_line, retired_line};
 /// What is done with keys.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Print the key of a host, for its [publisher] host_key_file
+    /// Print a host's key, to be stored in its [publisher] host_key_file
     Issue {
-        /// The host's name, as its [DEFAULT] host has it
+        /// Host name, as set in its [DEFAULT] host option
         host: String,
 
-        /// Write it to this file, which must not be there yet, for its owner alone
+        /// Write the key to this new file, with mode 0600
         #[arg(long, value_name = "FILE")]
         output: Option<PathBuf>,
     },
-    /// Add a new master to the keys file, from which the next keys are made; older ones still hold
+    /// Add a master key from which new host keys are derived; older keys stay valid
     Rotate,
-    /// Believe the keys of a number no longer
+    /// Stop accepting the keys with the given number
     Retire {
-        /// The number
+        /// Key number, as shown by `compute-ha key list`
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         number: u32,
 
-        /// Of this host alone
+        /// Retire only this host's key
         #[arg(long, value_name = "HOST")]
         host: Option<String>,
     },
-    /// List the numbers, and which hosts used which and when last
+    /// List key numbers and when each host last used them
     List {
-        /// A table for people or JSON for programs
+        /// Output format
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
     },
@@ -51,8 +51,8 @@ pub enum Command {
 pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let Some(path) = settings.collector.trust.host_keys_file.as_deref() else {
-            let why = "[collector] host_keys_file names no file: set it where the collector runs";
-            return Err(DaemonError::failed("looking for the keys", why));
+            let why = "[collector] host_keys_file is not set; set it on the collector host";
+            return Err(DaemonError::failed("locating the host keys file", why));
         };
         match command {
             Command::Issue { host, output } => issue(path, host, output.as_deref()),
@@ -68,7 +68,7 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                 }
                 let users = users.join(", ");
                 output::say!(
-                    "issue new keys before that, or nothing is heard any more from {users}"
+                    "issue new keys before reloading, or the collectors will reject readings from {users}"
                 )
             }
             Command::List { format } => {
@@ -84,25 +84,24 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
 async fn uses(settings: &Settings) -> Result<Vec<HostKeyUse>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     let read = async |database: &Database| database.host_key_uses().await;
-    ask("reading which keys were used", database, read).await
+    ask("reading key usage", database, read).await
 }
 
 fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> {
     let failed = |why| DaemonError::failed(format!("issuing a key for {}", printable(host)), why);
     // A keys file has blanks between its words.
     if host.starts_with('#') || host.contains(' ') || !is_host_name(host) {
-        return Err(failed("that is no name of one host"));
+        return Err(failed("invalid host name"));
     }
     let ring = keys::ring(path)?;
-    let none =
-        "no master in the keys file is left to make it from: `compute-ha key rotate` adds one";
+    let none = "the keys file has no active master key; add one with `compute-ha key rotate`";
     let key = ring.newest(host).ok_or_else(|| failed(none))?;
     let Some(file) = to else {
         return output::write(&key.issued());
     };
     key_files::write_host_key(file, &key).map_err(|error| not_written(file, error))?;
     let (number, host, file) = (key.number(), printable(host), file.display());
-    output::say!("wrote key {number} of {host} to {file}")
+    output::say!("wrote key {number} for {host} to {file}")
 }
 
 fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
@@ -110,17 +109,17 @@ fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
         true => keys::ring(path)?,
         false => KeyRing::default(),
     };
-    let none_left = || DaemonError::failed("adding a master", "there is no number left");
+    let none_left = || DaemonError::failed("adding a master key", "key numbers are exhausted");
     let number = ring.next_number().ok_or_else(none_left)?;
     let secret =
         secret::random().map_err(|error| DaemonError::failed("reading random bytes", error))?;
     key_files::append(path, &master_line(number, &secret))
         .map_err(|error| not_written(path, error))?;
     log(settings, || {
-        tracing::warn!("the keys of hosts were changed: master {number} added");
+        tracing::warn!("host keys changed: master key {number} added");
     })?;
     output::say!(
-        "added master {number}: let every collector reload, then issue each host its new key"
+        "added master key {number}; reload every collector, then issue a new key to each host"
     )
 }
 
@@ -137,25 +136,25 @@ fn retire(
     let is_known = ring.masters().any(|(known, _)| known == number)
         || ring.keys().any(|(of, known)| is_it(of, known));
     if !is_known {
-        return Err(failed("the keys file has no key of that number"));
+        return Err(failed("the keys file has no key with that number"));
     }
     if ring.is_retired(host.unwrap_or_default(), number) {
-        return Err(failed("it is retired already"));
+        return Err(failed("it is already retired"));
     }
     let mut others = ring
         .masters()
         .filter(|(other, is_retired)| *other != number && !is_retired);
     if host.is_none() && ring.masters().next().is_some() && others.next().is_none() {
         return Err(failed(
-            "it is the only master that is left: add the next one first, with `compute-ha key rotate`",
+            "it is the only active master key; first add another with `compute-ha key rotate`",
         ));
     }
     key_files::append(path, &retired_line(number, host))
         .map_err(|error| not_written(path, error))?;
     log(settings, || {
-        tracing::warn!("the keys of hosts were changed: key {number}{of} retired");
+        tracing::warn!("host keys changed: key {number}{of} retired");
     })?;
-    output::say!("retired key {number}{of}: it holds until every collector has reloaded")
+    output::say!("retired key {number}{of}; it stays valid until every collector has reloaded")
 }
 
 fn not_written(path: &Path, error: io::Error) -> DaemonError {
@@ -226,18 +225,18 @@ impl Listed {
             let kind = if key.is_master {
                 "master"
             } else {
-                "single keys"
+                "individual keys"
             };
             let retired = if key.is_retired { ", retired" } else { "" };
             text += &format!("{:>4}  {kind}{retired}", key.number);
             if !key.hosts.is_empty() {
                 let hosts = key.hosts.iter().map(|host| printable(host));
-                text += &format!("  own line: {}", Vec::from_iter(hosts).join(", "));
+                text += &format!("  hosts: {}", Vec::from_iter(hosts).join(", "));
             }
             text += "\n";
         }
         if self.hosts.is_empty() {
-            text += "no host has proven anything yet\n";
+            text += "no host has authenticated with a key yet\n";
         }
         for used in &self.hosts {
             let (host, number) = (printable(&used.host), used.number);

@@ -1,5 +1,4 @@
-//! `compute-ha migrate-from-original`: from the files of the original, a patched Ceilometer, to files of ours that mean
-//! the same.
+//! `compute-ha migrate-from-original`: converts the files of the patched Ceilometer that this project replaces.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,11 +26,11 @@ const WEAK: &str = "[publisher]\nallow_weak_secret = true\n";
 const ADDED: &[(&str, &str)] = &[
     (
         "ping_ratio_meaning",
-        "The original compared ping_loss_ratio with the share of ANSWERED probes, whatever its name says.",
+        "The original compared ping_loss_ratio with the fraction of ANSWERED probes, despite its name.",
     ),
     (
         "allow_weak_secret",
-        "Everybody may know this telemetry_secret. Remove this line when all hosts have a new one.",
+        "This telemetry_secret is empty or publicly known. Remove this line when all hosts have a new one.",
     ),
 ];
 
@@ -39,25 +38,25 @@ const ADDED: &[(&str, &str)] = &[
 const SHIPPED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What somebody has to know who decides.
-const SOONER: &str = "With `interval: 1` a lost storage is known within three seconds; then set [database] \
-     history_interval = 30 on the collectors, for deciders that count samples";
-const EVERY_READING: &str = "[database] history_interval isn't set: a database that was taken over keeps every reading. \
-     30 keeps one of each meter every 30 s";
-const NO_USER_METADATA: &str = "[DEFAULT] reserved_metadata_keys finds nothing, because libvirt knows no metadata of \
-     users. Where a decider asks for a node's cluster, set [compute] cluster";
+const SOONER: &str = "With `interval: 1`, storage loss is detected within three seconds; then set [database] \
+     history_interval = 30 on the collectors, for HA tools that count samples";
+const EVERY_READING: &str = "[database] history_interval is not set, so a database taken over from Ceilometer \
+     keeps every reading. Set it to 30 to keep one sample per meter every 30 s";
+const NO_USER_METADATA: &str = "[DEFAULT] reserved_metadata_keys has no effect, because libvirt has no user \
+     metadata. If your HA tooling needs a node's cluster, set [compute] cluster";
 
 /// What to read beside the configuration, and where to write.
 #[derive(Debug, clap::Args)]
 pub struct MigrateArgs {
-    /// The original's pipeline. Default: the one that its configuration names
+    /// Original pipeline file. Default: pipeline_cfg_file of the original configuration
     #[arg(long, value_name = "FILE")]
     pipeline: Option<PathBuf>,
 
-    /// The original's upstart job. The configuration files that it names are read instead of --config-file
+    /// Original upstart job. The configuration files that it names are read instead of --config-file
     #[arg(long, value_name = "FILE")]
     upstart_job: Option<PathBuf>,
 
-    /// Write ceilometer_ha.conf and pipeline_ha.yaml into this directory, but never over a file. Default: write nothing
+    /// Write ceilometer_ha.conf and pipeline_ha.yaml to this directory; never overwrites. Default: dry run
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
 }
@@ -92,7 +91,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         daemons.push(AGENT);
         let (file, interval) = read_pipeline(&old.settings, args)?;
         let (path, every) = (file.path.display(), interval.as_secs_f64());
-        tell("pipeline", [format!("{path} stays as it is")])?;
+        tell("pipeline", [format!("{path} needs no changes")])?;
         written.push((PIPELINE, file.text));
         if interval > SHIPPED_INTERVAL {
             decide.push(format!("{PIPELINE} polls every {every} s. {SOONER}"));
@@ -101,13 +100,15 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
             decide.push(NO_USER_METADATA.to_owned());
         }
     }
-    tell("for you to decide", decide)?;
+    tell("to review", decide)?;
     match &args.output {
         Some(folder) if !config.check_config => {
             config_files::create(folder, &written)?;
             tell_next(folder, &daemons, args)
         }
-        _ => output::say!("nothing was written: --output DIR does it, and says what comes next"),
+        _ => output::say!(
+            "nothing was written; use --output DIR to write the files and list the next steps"
+        ),
     }
 }
 
@@ -119,10 +120,10 @@ fn tell_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), D
     let explained = |option| format!("{}. {}", shown(option), why(option).unwrap_or_default());
     let is_left = |old: &&Problem| !new.warnings.iter().any(|new| new.message == old.message);
     let corrected = old.warnings.iter().filter(is_left);
-    let title = "stays as it is, beside what has its default";
+    let title = "unchanged (defaults not shown)";
     tell(title, same.into_iter().map(shown))?;
     tell("added", added.into_iter().map(explained))?;
-    tell("corrected or left out", corrected.map(Problem::to_string))
+    tell("corrected or removed", corrected.map(Problem::to_string))
 }
 
 /// The configuration's files, which an upstart job may name.
@@ -190,7 +191,7 @@ fn why(option: &SetOption) -> Option<&'static str> {
 
 /// The text of the new file.
 fn configuration(options: &[&SetOption]) -> String {
-    let mut text = "# What isn't here has its default.\n".to_owned();
+    let mut text = "# Options not listed here use their defaults.\n".to_owned();
     let mut group = "";
     for option in options {
         if option.spec.group != group {
@@ -237,9 +238,9 @@ fn ask_database(settings: &DatabaseSettings) -> Result<String, DaemonError> {
         Ok(())
     });
     let found = match opened {
-        Ok(()) => "has our tables already".to_owned(),
+        Ok(()) => "already has the ceilometer-ha schema".to_owned(),
         Err(StoreError::NoSchema(_)) => {
-            "answers; dbsync takes it over with its data, and adds our tables".to_owned()
+            "reachable; dbsync will keep its data and add the ceilometer-ha tables".to_owned()
         }
         Err(error) => Chain(&error).to_string(),
     };
@@ -265,7 +266,7 @@ fn tell_next(folder: &Path, daemons: &[&str], args: &MigrateArgs) -> Result<(), 
         let job = args.upstart_job.as_ref().unwrap_or(&job);
         let mut lines = vec![
             format!(
-                "stop the original, and keep it from starting: echo manual > {}",
+                "stop the original service and disable it: echo manual > {}",
                 job.with_extension("override").display()
             ),
             format!(
@@ -276,13 +277,13 @@ fn tell_next(folder: &Path, daemons: &[&str], args: &MigrateArgs) -> Result<(), 
         ];
         if *daemon == COLLECTOR {
             lines.push(format!("{daemon} dbsync"));
-            let why = "when there is time: it copies the samples, which may take hours";
+            let why = "in a maintenance window: it copies the sample table, which can take hours";
             lines.push(format!("{daemon} dbsync --widen, {why}"));
         }
         lines.push(format!(
             "systemctl enable {daemon} && systemctl restart {daemon}"
         ));
-        tell(&format!("next, where {daemon} is to run"), lines)?;
+        tell(&format!("next steps on each {daemon} host"), lines)?;
     }
     Ok(())
 }

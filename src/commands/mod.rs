@@ -1,4 +1,4 @@
-//! The operator's commands, one file each.
+//! The `compute-ha` subcommands, one module each.
 
 mod config_files;
 pub mod events;
@@ -73,7 +73,7 @@ fn send(
     let read = |url: &String| Publisher::read(url, &settings.publisher_notifier.metering_topic);
     let publishers: Result<Vec<Publisher>, _> = urls.iter().map(read).collect();
     let publishers =
-        publishers.map_err(|error| DaemonError::failed("reading --publisher", error))?;
+        publishers.map_err(|error| DaemonError::failed("parsing --publisher", error))?;
     if config.check_config {
         let paths = publishers.iter().map(Publisher::path);
         return output::say!("sends to {}", Vec::from_iter(paths).join(" and "));
@@ -89,7 +89,9 @@ fn send(
     match outcome.failed() {
         0 => Ok(()),
         failed => {
-            let why = outcome.trouble.unwrap_or("no answer in time".to_owned());
+            let why = outcome
+                .trouble
+                .unwrap_or("timed out waiting for confirmation".to_owned());
             let what = format!("sending {failed} of {} readings", outcome.given);
             Err(DaemonError::failed(what, why))
         }
@@ -105,7 +107,7 @@ fn log(settings: &Settings, event: impl FnOnce()) -> Result<(), DaemonError> {
 
 /// That something can't be done with a host that nobody knows.
 fn unknown_host(what: String, nearest: &[String]) -> DaemonError {
-    let mut why = "nobody of that name is known".to_owned();
+    let mut why = "unknown host".to_owned();
     if !nearest.is_empty() {
         let names = nearest.iter().map(|name| printable(name));
         why += &format!("; did you mean {}?", Vec::from_iter(names).join(" or "));

@@ -1,4 +1,4 @@
-//! `compute-ha quarantine`: what could not be stored, and why.
+//! `compute-ha quarantine`: lists, shows and deletes messages that could not be stored.
 
 use super::{ask, log};
 use crate::program::shown::{Format, answer};
@@ -8,33 +8,33 @@ use crate::status::text::counted;
 use crate::storage::Database;
 
 /// What fails if a command does.
-const WHAT: &str = "looking into the quarantine";
+const WHAT: &str = "accessing quarantined messages";
 
 /// What is asked of the quarantine.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// List what is in it, the newest first
+    /// List quarantined messages, newest first
     List {
-        /// A table for people or JSON for programs
+        /// Output format
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
     },
-    /// Show one message with all that is known about it
+    /// Show one message in full
     Show {
-        /// Its number
+        /// Message ID, as shown by `compute-ha quarantine list`
         id: i64,
 
-        /// Text for people or JSON for programs
+        /// Output format
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
     },
-    /// Drop messages for good
+    /// Delete messages permanently
     Purge {
-        /// Their numbers
+        /// Message IDs
         #[arg(required_unless_present = "all", conflicts_with = "all")]
         ids: Vec<i64>,
 
-        /// All of them
+        /// Delete all quarantined messages
         #[arg(long)]
         all: bool,
     },
@@ -68,10 +68,7 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                 let purged = purged.await?;
                 if !purged.is_empty() {
                     log(settings, || {
-                        tracing::warn!(
-                            messages = purged.len(),
-                            "messages were dropped from quarantine"
-                        );
+                        tracing::warn!(messages = purged.len(), "quarantined messages deleted");
                     })?;
                 }
                 output::say!("purged {}", counted(purged.len(), "message"))?;
@@ -88,5 +85,5 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
 
 fn not_there(ids: &[i64]) -> DaemonError {
     let ids = Vec::from_iter(ids.iter().map(i64::to_string)).join(", ");
-    DaemonError::failed(WHAT, format!("it has no message {ids}"))
+    DaemonError::failed(WHAT, format!("no message with ID {ids}"))
 }

@@ -1,4 +1,4 @@
-//! `compute-ha reset-identity`: lets a host that lost its state directory be known by its new, lower epoch.
+//! `compute-ha reset-identity`: accepts the new, lower epoch of a host that lost its state directory.
 
 use super::{ask, log, unknown_host};
 use crate::program::{ConfigArgs, DaemonError, output};
@@ -8,10 +8,10 @@ use crate::storage::{Database, Resetting};
 /// Whose identity, and whether to change it.
 #[derive(Debug, clap::Args)]
 pub struct ResetArgs {
-    /// The host's name, as status shows it
+    /// Host name, as shown by `compute-ha status`
     host: String,
 
-    /// Do it
+    /// Apply the change instead of only describing it
     #[arg(long)]
     yes: bool,
 }
@@ -30,15 +30,15 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             Resetting::Reset(reset) => reset,
             Resetting::NotNeeded { epoch, age_seconds } => {
                 return output::say!(
-                    "nothing to reset of {shown}: its newest epoch {epoch} is the one that was heard last, \
+                    "nothing to reset for {shown}: its highest epoch {epoch} is also the most recently seen, \
                      {} ago",
                     age(age_seconds)
                 );
             }
             Resetting::StillThere { epoch, age_seconds } => {
                 let why = format!(
-                    "its epoch {epoch} was heard {} ago, beside a lower one: two agents use its name. \
-                     Stop one of them, and wait a minute",
+                    "two agents use this host name: epoch {epoch} was seen {} ago alongside a lower one; \
+                     stop one of them and retry in a minute",
                     age(age_seconds)
                 );
                 return Err(DaemonError::failed(what, why));
@@ -46,8 +46,8 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             Resetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
         };
         let words = format!(
-            "epoch {}, heard {} ago, is its present instead of {}; nothing of its {} other epochs moves \
-             a state again; {} states removed, which come back with its next readings. History stays",
+            "epoch {} (last seen {} ago) replaces {} as the current agent run; {} other epochs retired; \
+             {} states cleared until its next readings. History is kept",
             reset.epoch,
             age(reset.age_seconds),
             reset.was_epoch,
@@ -55,10 +55,10 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             reset.states
         );
         if !yes {
-            return output::say!("would reset {shown}: {words}. --yes does it");
+            return output::say!("would reset {shown}: {words}. Use --yes to apply");
         }
         log(settings, || {
-            tracing::warn!(host, "a host's identity was reset: {words}");
+            tracing::warn!(host, "host identity reset: {words}");
         })?;
         output::say!("reset {shown}: {words}")
     })

@@ -1,4 +1,4 @@
-//! `compute-ha send-sample`: sends test readings over one path, as an observer that no node can be.
+//! `compute-ha send-sample`: publishes test readings under a name that no real host can have.
 
 use std::time::Duration;
 
@@ -23,32 +23,32 @@ const RATE_MAX: f64 = 1e6;
 /// What to send.
 #[derive(Debug, Clone, clap::Args)]
 pub struct SendArgs {
-    /// Where to, as in pipeline_ha.yaml: udp://HOST:PORT or notifier://[?topic=TOPIC]. Default: the
+    /// Publisher URL, as in pipeline_ha.yaml: udp://HOST:PORT or notifier://[?topic=TOPIC]. Default: the
     /// UDP port of [collector] on this machine
     #[arg(long, value_name = "URL")]
     publisher: Option<String>,
-    /// How many
+    /// Number of readings to send
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// How many a second, at most
+    /// Maximum readings per second
     #[arg(long, value_name = "N", default_value_t = 100.0, value_parser = rate)]
     rate: f64,
-    /// The meter's name
+    /// Meter name
     #[arg(long, value_name = "NAME", default_value = "test.sample")]
     meter: String,
-    /// Its type
+    /// Meter type
     #[arg(long = "type", value_enum, default_value_t = MeterType::Gauge)]
     kind: MeterType,
-    /// Its unit
+    /// Meter unit
     #[arg(long, default_value = "")]
     unit: String,
-    /// The value
+    /// Sample value
     #[arg(long, value_name = "NUMBER", default_value = "1", allow_hyphen_values = true, value_parser = volume)]
     volume: Volume,
-    /// The resource. Default: the observer, send-sample@HOST
+    /// Resource ID. Default: send-sample@HOST
     #[arg(long, value_name = "ID")]
     resource: Option<String>,
-    /// An entry of the metadata; may be given several times
+    /// Resource metadata entry; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = entry)]
     metadata: Vec<(String, String)>,
 }
@@ -101,12 +101,12 @@ fn send_all(
         ..
     } = outcome;
     let confirmed = match path.starts_with("udp") {
-        true => "sent, which UDP confirms to nobody",
+        true => "sent (UDP does not confirm delivery)",
         false => "confirmed by the broker",
     };
     let what = format!(
         "{sent} of {given} readings of {} by {observer}, epoch {}, to {path}: {confirmed}; {messages} \
-         messages, {bytes} bytes, {rate:.0} readings a second",
+         messages, {bytes} bytes, {rate:.0} readings per second",
         send.meter,
         emitter.epoch()
     );
@@ -149,7 +149,7 @@ fn at_rate(rate: f64, given: u64) -> Duration {
 fn rate(text: &str) -> Result<f64, String> {
     let rate: Option<f64> = text.parse().ok();
     rate.filter(|rate| (1e-3..=RATE_MAX).contains(rate))
-        .ok_or_else(|| format!("expected readings a second from 0.001 to {RATE_MAX}"))
+        .ok_or_else(|| format!("expected 0.001 to {RATE_MAX} readings per second"))
 }
 
 fn volume(text: &str) -> Result<Volume, String> {

@@ -1,4 +1,4 @@
-//! `compute-ha status`: reads the database and shows the fleet.
+//! `compute-ha status`: shows current problems and the state of every host.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -17,16 +17,15 @@ use crate::storage::Database;
 /// What is shown, and how.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Show what is wrong, and no table; end with 3 if something of it is urgent, with 0 if nothing is, and with 1
-    /// if nobody can tell
+    /// Show only problems; exit 3 if any is urgent, 0 if none is, and 1 if the status cannot be read
     #[arg(long)]
     problems: bool,
 
-    /// A table for people or JSON for programs
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
 
-    /// Show it again every so many seconds, until Ctrl-C
+    /// Refresh at this interval until Ctrl-C
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
     watch: Option<u32>,
 }
@@ -71,7 +70,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
 /// What the database knows of the fleet now.
 pub(crate) async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError> {
     let database = Database::open_read_only(connection);
-    let what = "reading the fleet's state";
+    let what = "reading host status";
     let fleet = ask(what, database, async |database| database.fleet().await);
     Ok(status::view(&fleet.await?))
 }

@@ -9,10 +9,10 @@ use crate::config::Problems;
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     /// The configuration can't be used: exit code 2.
-    #[error("the configuration can't be used:\n{0}")]
+    #[error("invalid configuration:\n{0}")]
     Config(Problems),
     /// A file that is needed can't be read: exit code 2.
-    #[error("reading {path} failed")]
+    #[error("failed to read {path}")]
     Read {
         /// The file.
         path: PathBuf,
@@ -20,10 +20,10 @@ pub enum DaemonError {
         source: std::io::Error,
     },
     /// Whoever read stdout has gone, as `head` does: nothing is left to do, and nobody to tell.
-    #[error("nobody reads stdout any more")]
+    #[error("stdout was closed")]
     Unread,
     /// What was asked for is told, and somebody should be woken: exit code 3, and nothing more to say.
-    #[error("something is wrong")]
+    #[error("urgent problems found")]
     Unwell,
     /// Anything else: exit code 1.
     #[error("{what} failed")]

@@ -1,4 +1,4 @@
-//! The small HTTP face of a daemon: `/healthz`, `/readyz` and `/metrics`, on loopback unless told otherwise.
+//! Answers a daemon's `/healthz`, `/readyz` and `/metrics` requests.
 
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};

@@ -1,5 +1,4 @@
-//! The images of packaging/Containerfile, built and run as it says: an agent, a collector and a command, none of them
-//! as root.
+//! Builds the images of packaging/Containerfile and runs the agent, the collector and a command in them, unprivileged.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

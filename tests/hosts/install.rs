@@ -1,5 +1,4 @@
-//! The packages on whole hosts, each with a systemd of its own: installed, run, stopped, rebooted, upgraded and
-//! removed as an administrator does it. `make test-long` runs these.
+//! Installs, runs, reboots, upgrades and removes the Debian packages on complete hosts, manually and with Ansible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! Whole hosts, each with a systemd of its own. `make test-long` runs these.
+//! Tests on complete hosts, each booted with its own systemd. `make test-long` runs them.
 // A test's helpers may fail as the test itself may.
 #![allow(
     clippy::unwrap_used,

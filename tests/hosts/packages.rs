@@ -1,5 +1,4 @@
-//! What the packages are made of: clean in the eyes of Debian's own checker, small, linked with nothing that
-//! isn't theirs, with manuals and completions that load.
+//! Checks the Debian packages: lintian, size, linked libraries, manual pages and shell completions.
 
 use std::fs;
 use std::path::{Path, PathBuf};

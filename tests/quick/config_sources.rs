@@ -567,7 +567,7 @@ fn an_agent_needs_a_message_broker_only_where_it_publishes_to_one() {
     );
     let (code, _, said) = site.check(AGENT, &[]);
     assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("which notifier:// needs"), "{said}");
+    assert!(said.contains("notifier:// requires"), "{said}");
 }
 
 #[test]
@@ -615,9 +615,9 @@ fn a_program_reads_directories_credentials_and_secrets() {
         options,
         "  [compute] ping_count = 7\n    default 4, set in variable OS_COMPUTE__PING_COUNT\n  \
          [compute] ping_interval = 0.3\n    default 0.1, set in credential compute.ping_interval\n  \
-         [compute] cluster = c\n    default nothing, set in ~/conf.d/20.conf:2\n  \
-         [publisher] telemetry_secret = set, not shown\n    default nothing, set in ~/secret\n  \
-         [publisher] telemetry_secret_file = ~/secret\n    default nothing, set in ~/more.conf:2\n"
+         [compute] cluster = c\n    default unset, set in ~/conf.d/20.conf:2\n  \
+         [publisher] telemetry_secret = set, not shown\n    default unset, set in ~/secret\n  \
+         [publisher] telemetry_secret_file = ~/secret\n    default unset, set in ~/more.conf:2\n"
     );
     assert_eq!(
         complaints,
@@ -635,7 +635,7 @@ fn a_pipe_for_a_secret_is_refused_and_never_waited_for() {
     let (code, _, complaints) = site.check(AGENT, &[]);
     assert_eq!(code, Some(2));
     assert!(
-        complaints.contains("failed to read ~/pipe: it is no regular file"),
+        complaints.contains("failed to read ~/pipe: not a regular file"),
         "{complaints}"
     );
 }

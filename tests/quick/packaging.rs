@@ -1,5 +1,4 @@
-//! What is packed, as far as it can be told without packing it: jobs for upstart, units, and versions. tests/hosts*.rs
-//! install the packages themselves.
+//! Checks the packaging files without building packages. The tests in tests/hosts install the real ones.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! A topic of the message broker, by a queue of our own beside the collector's: whatever is sent to both is
-//! copied by the broker, and ours goes when we go.
+//! Listens to a broker topic through a temporary queue, so the collector still receives every message.
 
 use futures_util::StreamExt;
 use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
@@ -22,7 +21,7 @@ pub(super) async fn listen(
     topic: &str,
     listener: &mut Listener<'_>,
 ) -> Result<(), DaemonError> {
-    let what = format!("listening to the topic {topic}");
+    let what = format!("listening to topic {topic}");
     let failed = |error: BrokerError| DaemonError::failed(what.clone(), error);
     let name = format!("listen on {}", settings.host);
     let broker = Broker::new(files::usable_broker(settings)?, name);
@@ -46,7 +45,12 @@ pub(super) async fn listen(
         let delivery = match next {
             Some(Ok(delivery)) => delivery,
             Some(Err(error)) => return Err(DaemonError::failed(what, error)),
-            None => return Err(DaemonError::failed(what, "the broker ended it")),
+            None => {
+                return Err(DaemonError::failed(
+                    what,
+                    "the broker cancelled the consumer",
+                ));
+            }
         };
         let via = Via::Topic(topic);
         match envelope::open(&delivery.data) {

@@ -1,4 +1,6 @@
-//! Pure. One message as somebody who listens sees it: what it says, and whether it may be believed.
+//! Verifies a received message and formats it for `compute-ha listen`.
+//!
+//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +13,7 @@ use crate::wire::{Refusal, Verifier, Via, accept, entry};
 
 /// A message, or what couldn't be read as one.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct HeardMessage {
+pub(super) struct InspectedMessage {
     /// When it came, by our clock.
     #[serde(serialize_with = "crate::model::as_text")]
     at: UtcTime,
@@ -54,7 +56,7 @@ pub(super) struct Tally(BTreeMap<&'static str, u64>);
 /// The verdict on a message that may be believed.
 const OK: &str = "ok";
 
-impl HeardMessage {
+impl InspectedMessage {
     /// Judges one message as the collector would.
     pub(super) fn judge<K: AsRef<str> + Clone>(
         message: Result<Vec<(K, Value)>, Refusal>,
@@ -66,7 +68,7 @@ impl HeardMessage {
         let says = says.ok();
         let outcome = message.and_then(|message| accept(message, verifier, via));
         let refusal = outcome.as_ref().err();
-        HeardMessage {
+        InspectedMessage {
             at: now,
             from: from.to_owned(),
             verdict: refusal.map_or(OK, |refusal| refusal.as_str()),
@@ -102,7 +104,7 @@ impl Claims {
     }
 }
 
-impl fmt::Display for HeardMessage {
+impl fmt::Display for InspectedMessage {
     /// One line for people; what comes from the network can't obey a terminal.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.at, self.verdict)?;
@@ -113,7 +115,7 @@ impl fmt::Display for HeardMessage {
             return write!(f, " from {}", self.from);
         };
         if self.evidence.is_none() {
-            f.write_str(" whoever wrote it says:")?;
+            f.write_str(" unverified content:")?;
         }
         write!(
             f,
@@ -131,7 +133,7 @@ impl fmt::Display for HeardMessage {
         if let Some(age) = says.age_seconds {
             write!(f, ", {age:.3} s old")?;
         }
-        write!(f, ", by {} from {}", shown(says.path.as_ref()), self.from)?;
+        write!(f, ", via {} from {}", shown(says.path.as_ref()), self.from)?;
         match self.evidence.map(|evidence| evidence.proof) {
             Some(Proof::SharedSecret) => f.write_str(", shared_secret"),
             Some(Proof::HostKey(number)) => write!(f, ", host_key {number}"),
@@ -146,7 +148,7 @@ fn shown(value: Option<impl ToString>) -> String {
 
 impl Tally {
     /// One more.
-    pub(super) fn add(&mut self, message: &HeardMessage) {
+    pub(super) fn add(&mut self, message: &InspectedMessage) {
         *self.0.entry(message.verdict).or_default() += 1;
     }
 
@@ -206,11 +208,11 @@ mod tests {
         )
     }
 
-    fn heard(datagram: &[u8]) -> HeardMessage {
+    fn heard(datagram: &[u8]) -> InspectedMessage {
         let message = msgpack::messages(datagram).remove(0);
         let verifier = Verifier::new(Secret::new("right"));
         let now = UtcTime::from_unix_micros(NOW);
-        HeardMessage::judge(message, (&verifier, Via::Anywhere), "192.0.2.1:5", now)
+        InspectedMessage::judge(message, (&verifier, Via::Anywhere), "192.0.2.1:5", now)
     }
 
     #[test]
@@ -218,7 +220,7 @@ mod tests {
         let good = heard(&datagram("n", "right"));
         assert_eq!(
             good.to_string(),
-            "2016-05-04T03:02:03.000000 ok n 7/9 m=0.5 W of r, 2.000 s old, by udp://h:1 from \
+            "2016-05-04T03:02:03.000000 ok n 7/9 m=0.5 W of r, 2.000 s old, via udp://h:1 from \
              192.0.2.1:5, shared_secret"
         );
         let json = serde_json::to_value(&good).unwrap();
@@ -227,7 +229,7 @@ mod tests {
         assert_eq!(json["evidence"]["standing"], "live");
         let forged = heard(&datagram("n\u{1b}[2J", "wrong"));
         let line = forged.to_string();
-        assert!(line.contains("bad_signature: the message's signature is wrong; whoever wrote it says: n\u{fffd}[2J 7/9"), "{line}");
+        assert!(line.contains("bad_signature: the message's signature is wrong; unverified content: n\u{fffd}[2J 7/9"), "{line}");
         assert!(forged.evidence.is_none());
         let noise = heard(&[0xc1]);
         assert!(noise.to_string().ends_with("from 192.0.2.1:5"), "{noise}");

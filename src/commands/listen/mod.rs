@@ -1,4 +1,4 @@
-//! `compute-ha listen`: shows what arrives by one way, and whether a collector would take it.
+//! `compute-ha listen`: prints incoming messages and whether a collector would accept them.
 
 mod amqp;
 mod message;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use self::message::{HeardMessage, Tally};
+use self::message::{InspectedMessage, Tally};
 use crate::clock;
 use crate::config::{Loaded, Purpose, Settings};
 use crate::model::Value;
@@ -24,13 +24,13 @@ const END_NOTICED: Duration = Duration::from_millis(100);
 pub struct ListenArgs {
     #[command(flatten)]
     source: Source,
-    /// End after so many messages
+    /// Exit after this many messages
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// End after so long
+    /// Exit after this many seconds
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
-    /// A line of text or a JSON object for each message
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     format: Format,
 }
@@ -39,10 +39,10 @@ pub struct ListenArgs {
 #[derive(Debug, Clone, clap::Args)]
 #[group(required = true, multiple = false)]
 struct Source {
-    /// Datagrams to this address of ours, where no collector may listen
+    /// Receive UDP on this local address, which must not be in use by a collector
     #[arg(long, value_name = "ADDRESS:PORT")]
     udp: Option<SocketAddr>,
-    /// A topic of the message broker, over a queue of its own that takes nothing from a collector
+    /// Subscribe to this broker topic through a temporary queue; collectors still receive every message
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
 }
@@ -50,9 +50,9 @@ struct Source {
 /// How to show it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// For people.
+    /// One line of text per message.
     Text,
-    /// For programs: one JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -68,7 +68,7 @@ struct Listener<'a> {
 pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     let Loaded { settings, .. } = files::load_settings(args, Purpose::Wire)?;
     if args.check_config {
-        return output::say!("the configuration can be used");
+        return output::say!("the configuration is valid");
     }
     let runtime = signals::runtime()?;
     let stop = signals::stop_at_end(&runtime)?;
@@ -122,7 +122,7 @@ impl Listener<'_> {
         via: Via<'_>,
         from: &str,
     ) -> Result<(), DaemonError> {
-        let heard = HeardMessage::judge(message, (&self.verifier, via), from, clock::utc());
+        let heard = InspectedMessage::judge(message, (&self.verifier, via), from, clock::utc());
         self.tally.add(&heard);
         match self.args.format {
             Format::Text => output::say!("{heard}"),
@@ -143,9 +143,9 @@ impl Listener<'_> {
     fn conclude(self) -> Result<(), DaemonError> {
         output::complain(format_args!("{}", self.tally));
         let why = match (self.tally.all(), self.tally.refused()) {
-            (0, _) => "nothing came".to_owned(),
+            (0, _) => "no messages received".to_owned(),
             (_, 0) => return Ok(()),
-            (all, refused) => format!("{refused} of {all} messages would be refused"),
+            (all, refused) => format!("{refused} of {all} messages would be rejected"),
         };
         Err(DaemonError::failed("listening", why))
     }

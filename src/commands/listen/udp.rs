@@ -1,4 +1,4 @@
-//! Datagrams to an address of ours.
+//! Listens for UDP datagrams on a local address.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
@@ -14,7 +14,9 @@ const DATAGRAM_MAX: usize = 65_536;
 pub(super) fn listen(address: SocketAddr, listener: &mut Listener<'_>) -> Result<(), DaemonError> {
     let failed = |error: io::Error| {
         let hint = match error.kind() {
-            ErrorKind::AddrInUse => "; is it a collector's? Then send to another port",
+            ErrorKind::AddrInUse => {
+                "; if a collector uses this port, send to and listen on another one"
+            }
             _ => "",
         };
         DaemonError::failed(format!("listening on {address}"), format!("{error}{hint}"))

@@ -1,4 +1,4 @@
-//! What simulated hosts said, and whether the database shows it.
+//! Records the final state of the simulated hosts and compares the database with it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,11 +21,11 @@ const LOOKS_AGAIN: usize = 2;
 const DOUBLE_SECONDS: f64 = 50.0;
 
 /// What the database has to show, by host.
-pub(super) type Manifest = BTreeMap<String, Told>;
+pub(super) type Manifest = BTreeMap<String, HostState>;
 
 /// What a host last said.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Told {
+pub(super) struct HostState {
     /// The epoch and the number of its last reading of the storage.
     pub(super) epoch: u64,
     pub(super) seq: u64,
@@ -64,10 +64,13 @@ pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), Daemo
         output::say!("{line}")?;
     }
     match wrong.len() {
-        0 => output::say!("the database shows what {} hosts said", manifest.len()),
+        0 => output::say!(
+            "the database matches the manifest for all {} hosts",
+            manifest.len()
+        ),
         count => {
-            let what = format!("finding what {} hosts said", manifest.len());
-            let why = format!("{count} are shown otherwise");
+            let what = format!("verifying {} hosts", manifest.len());
+            let why = format!("{count} differ from the manifest");
             Err(DaemonError::failed(what, why))
         }
     }
@@ -90,12 +93,12 @@ async fn differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<Str
 }
 
 /// What the states of a host show; None if they say nothing of its storage.
-fn shown(states: &[StateRow]) -> Option<Told> {
+fn shown(states: &[StateRow]) -> Option<HostState> {
     let is_of_storage = |state: &&StateRow| state.meter == meters::STORAGE_CONNECTIVITY.name;
     let storage = states.iter().find(is_of_storage)?;
     let there = states.iter().filter(|it| it.place == Some(Place::There));
     let is_double = storage.verdict.reason() == Some(UnknownReason::IdentityConflict);
-    Some(Told {
+    Some(HostState {
         epoch: storage.epoch,
         seq: storage.seq,
         storage: i64::from(storage.volume > 0.0),
@@ -106,47 +109,44 @@ fn shown(states: &[StateRow]) -> Option<Told> {
 }
 
 /// What the database shows otherwise than the host said it.
-fn difference(told: Told, shown: Option<&Told>) -> Option<String> {
+fn difference(told: HostState, shown: Option<&HostState>) -> Option<String> {
     let Some(shown) = shown else {
-        return Some("not there".to_owned());
+        return Some("not in the database".to_owned());
     };
     if shown.storage != told.storage {
         return Some(format!(
-            "its storage is {}, not {}",
+            "storage_connectivity is {}, expected {}",
             shown.storage, told.storage
         ));
     }
     if shown.epoch != told.epoch {
-        return Some(format!("its epoch is {}, not {}", shown.epoch, told.epoch));
+        return Some(format!("epoch is {}, expected {}", shown.epoch, told.epoch));
     }
     if shown.seq != told.seq {
         return Some(format!(
-            "its last reading is {}, not {}",
+            "last sequence number is {}, expected {}",
             shown.seq, told.seq
         ));
     }
     if let (Some(shown), Some(told)) = (shown.instances, told.instances)
         && shown != told
     {
-        return Some(format!("it has {shown} instances, not {told}"));
+        return Some(format!("found {shown} instances, expected {told}"));
     }
     match (shown.is_double, told.is_double) {
-        (Some(false), Some(true)) => return Some("it has one agent, not two".to_owned()),
-        (Some(true), Some(false)) => return Some("it has two agents, not one".to_owned()),
+        (Some(false), Some(true)) => return Some("found one agent, expected two".to_owned()),
+        (Some(true), Some(false)) => return Some("found two agents, expected one".to_owned()),
         _ => {}
     }
     let late =
         UtcTime::from_unix_micros(shown.since).seconds_since(UtcTime::from_unix_micros(told.since));
     // Who waits until a loss has lasted for a while would act too soon.
     if told.storage == 0 && -late > SEEN_WITHIN_SECONDS {
-        return Some(format!(
-            "its storage is shown as lost {:.1} s too early",
-            -late
-        ));
+        return Some(format!("storage loss recorded {:.1} s too early", -late));
     }
     // Where nobody heard of a host for a while, it may have had its storage for longer than is shown.
     (told.storage == 0 && late > SEEN_WITHIN_SECONDS)
-        .then(|| format!("its storage changed {late:.1} s before that was seen"))
+        .then(|| format!("storage loss recorded {late:.1} s late"))
 }
 
 #[cfg(test)]
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn what_the_database_shows_otherwise_is_said() {
-        let told = Told {
+        let told = HostState {
             epoch: 7,
             seq: 40,
             storage: 0,
@@ -163,49 +163,55 @@ mod tests {
             instances: Some(50),
             is_double: Some(true),
         };
-        let seen = Told {
+        let seen = HostState {
             since: 5_900_000,
             ..told
         };
         assert_eq!(difference(told, Some(&seen)), None);
-        let up = Told { storage: 1, ..told };
-        let heard_again = Told {
+        let up = HostState { storage: 1, ..told };
+        let heard_again = HostState {
             since: 90_000_000,
             ..up
         };
         assert_eq!(difference(up, Some(&heard_again)), None);
         for (shown, expected) in [
-            (None, "not there"),
-            (Some(Told { epoch: 8, ..told }), "its epoch is 8, not 7"),
+            (None, "not in the database"),
             (
-                Some(Told { since: 0, ..told }),
-                "its storage is shown as lost 5.0 s too early",
+                Some(HostState { epoch: 8, ..told }),
+                "epoch is 8, expected 7",
             ),
             (
-                Some(Told {
+                Some(HostState { since: 0, ..told }),
+                "storage loss recorded 5.0 s too early",
+            ),
+            (
+                Some(HostState {
                     instances: Some(49),
                     ..told
                 }),
-                "it has 49 instances, not 50",
+                "found 49 instances, expected 50",
             ),
             (
-                Some(Told {
+                Some(HostState {
                     is_double: Some(false),
                     ..told
                 }),
-                "it has one agent, not two",
-            ),
-            (Some(Told { storage: 1, ..told }), "its storage is 1, not 0"),
-            (
-                Some(Told { seq: 39, ..told }),
-                "its last reading is 39, not 40",
+                "found one agent, expected two",
             ),
             (
-                Some(Told {
+                Some(HostState { storage: 1, ..told }),
+                "storage_connectivity is 1, expected 0",
+            ),
+            (
+                Some(HostState { seq: 39, ..told }),
+                "last sequence number is 39, expected 40",
+            ),
+            (
+                Some(HostState {
                     since: 6_500_000,
                     ..told
                 }),
-                "its storage changed 1.5 s before that was seen",
+                "storage loss recorded 1.5 s late",
             ),
         ] {
             assert_eq!(difference(told, shown.as_ref()).as_deref(), Some(expected));

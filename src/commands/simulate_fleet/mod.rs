@@ -1,5 +1,4 @@
-//! `compute-ha simulate-fleet`: sends what a fleet of hosts would, real messages of made-up hosts, and checks that the
-//! database then shows what they said. It tells how many hosts a collector and its database can carry.
+//! `compute-ha simulate-fleet`: load-tests a collector and its database with signed readings from simulated hosts.
 
 mod manifest;
 
@@ -9,7 +8,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use self::manifest::Told;
+use self::manifest::HostState;
 use crate::clock;
 use crate::model::{
     GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
@@ -38,68 +37,68 @@ const DOUBLE_KNOWN_AFTER: Duration = Duration::from_millis(2500);
 /// A fleet, and what befalls it.
 #[derive(Debug, Clone, clap::Args)]
 pub struct FleetArgs {
-    /// How many hosts: simulated-00001 and so on
+    /// Number of hosts, named simulated-00001 and so on
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=HOSTS_MAX.into()))]
     hosts: u32,
-    /// How many instances each has; they are told of every 30 s
+    /// Instances per host, reported every 30 s
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(..=1000))]
     instances: u32,
-    /// How many gateways each pings
+    /// Storage gateways per host
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=16))]
     gateways: u32,
-    /// Seconds between two rounds of a host
+    /// Polling interval of each host
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
     interval: Duration,
-    /// Seconds until it ends
+    /// Duration of the simulation
     #[arg(long = "for", value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     length: Duration,
-    /// So many lose their storage after half of the time
+    /// Number of hosts that lose their storage halfway through; each host gets at most one fault
     #[arg(long, value_name = "N", default_value_t = 0)]
     cut: u32,
-    /// So many others fall silent then
+    /// Number of hosts that stop reporting halfway through
     #[arg(long, value_name = "N", default_value_t = 0)]
     silent: u32,
-    /// So many others restart their agent then
+    /// Number of hosts that restart their agent halfway through
     #[arg(long, value_name = "N", default_value_t = 0)]
     restart: u32,
-    /// So many others have a second agent of their name then
+    /// Number of hosts that get a second agent with the same name halfway through
     #[arg(long, value_name = "N", default_value_t = 0)]
     double: u32,
-    /// So many others lose every third round on its way from then on
+    /// Number of hosts that lose every third polling round in transit during the second half
     #[arg(long, value_name = "N", default_value_t = 0)]
     lossy: u32,
-    /// So many others have a clock that is two minutes ahead or behind, all the time
+    /// Number of hosts whose clock is two minutes ahead or behind throughout
     #[arg(long, value_name = "N", default_value_t = 0)]
     skewed: u32,
-    /// Where to, as in pipeline_ha.yaml; may be given several times, for a collector on each controller. Default: the UDP
+    /// Publisher URL, as in pipeline_ha.yaml; repeat it for several collectors. Default: the UDP
     /// port of [collector] on this machine
     #[arg(long, value_name = "URL")]
     publisher: Vec<String>,
-    /// Write down here what the database has to show in the end
+    /// Write the expected final state to this file, for --verify
     #[arg(long, value_name = "FILE")]
     manifest: Option<PathBuf>,
-    /// Send nothing: hold the database against what an earlier run wrote down
+    /// Compare the database with the manifest of an earlier run instead of sending
     #[arg(long, value_name = "FILE", conflicts_with_all = ["manifest", "publisher"])]
     verify: Option<PathBuf>,
 }
 
 impl FleetArgs {
-    /// How many hosts each fate befalls, in the order of their names.
-    fn fates(&self) -> [(u32, Fate); 6] {
+    /// How many hosts each fault befalls, in the order of their names.
+    fn faults(&self) -> [(u32, Fault); 6] {
         [
-            (self.cut, Fate::Cut),
-            (self.silent, Fate::Silent),
-            (self.restart, Fate::Restart),
-            (self.double, Fate::Double),
-            (self.lossy, Fate::Lossy),
-            (self.skewed, Fate::Skewed),
+            (self.cut, Fault::Cut),
+            (self.silent, Fault::Silent),
+            (self.restart, Fault::Restart),
+            (self.double, Fault::Double),
+            (self.lossy, Fault::Lossy),
+            (self.skewed, Fault::Skewed),
         ]
     }
 }
 
 /// What befalls a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Fault {
     None,
     Cut,
     Silent,
@@ -113,14 +112,14 @@ enum Fate {
 struct SimulatedHost {
     name: String,
     address: Ipv4Addr,
-    fate: Fate,
+    fault: Fault,
     /// How far its clock is ahead, in microseconds.
     skew: i64,
     emitter: Emitter,
     /// The second agent of its name.
     rival: Option<Emitter>,
     signing: Signing,
-    told: Told,
+    told: HostState,
 }
 
 /// The address before that of the first host: a collector gives each address its share.
@@ -137,14 +136,14 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
         });
     }
     let befallen: u64 = fleet
-        .fates()
+        .faults()
         .iter()
         .map(|(hosts, _)| u64::from(*hosts))
         .sum();
     if befallen > fleet.hosts.into() {
         let what = format!("simulating {} hosts", fleet.hosts);
         let why = format!(
-            "trouble is asked for {befallen}, and each has one kind at most: raise --hosts"
+            "{befallen} faults requested, but each host can have only one; increase --hosts"
         );
         return Err(DaemonError::failed(what, why));
     }
@@ -157,7 +156,7 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
             manifest::write(file, &told.collect())?;
         }
         let what = format!(
-            "{} readings of {} hosts in {} messages, {} bytes; the latest round began {:.1} s late",
+            "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
             sent.sent,
             hosts.len(),
             sent.messages,
@@ -172,14 +171,14 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
 /// all its rows in a few pages, and a database would seem faster than it is.
 fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
-    let fates = fleet.fates().into_iter();
-    let mut fates = fates.flat_map(|(hosts, fate)| (0..hosts).map(move |_| fate));
+    let faults = fleet.faults().into_iter();
+    let mut faults = faults.flat_map(|(hosts, fault)| (0..hosts).map(move |_| fault));
     let host = |number: u32| {
         let name = format!("simulated-{number:05}");
-        let fate = fates.next().unwrap_or(Fate::None);
-        let skew = match (fate, number % 2) {
-            (Fate::Skewed, 0) => SKEW_MICROS,
-            (Fate::Skewed, _) => -SKEW_MICROS,
+        let fault = faults.next().unwrap_or(Fault::None);
+        let skew = match (fault, number % 2) {
+            (Fault::Skewed, 0) => SKEW_MICROS,
+            (Fault::Skewed, _) => -SKEW_MICROS,
             _ => 0,
         };
         let cluster = format!("simulated-{}", number.div_ceil(CLUSTER_HOSTS));
@@ -188,12 +187,12 @@ fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
             signing: signing.clone().ready_for(&name),
             rival: None,
             address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
-            fate,
+            fault,
             skew,
             name,
-            told: Told {
+            told: HostState {
                 is_double: Some(false),
-                ..Told::default()
+                ..HostState::default()
             },
         }
     };
@@ -233,12 +232,12 @@ fn send_all(
             }
             late = late.max(now.saturating_duration_since(due));
             let has_failed = due >= middle;
-            if has_failed && host.fate == Fate::Silent {
+            if has_failed && host.fault == Fault::Silent {
                 continue;
             }
             // Instances of the fleet are spread over the rounds, as agents do that began at different times.
             let has_instances = (round + number) % instances_every == 0;
-            if has_failed && host.fate == Fate::Lossy && round % LOSS_EVERY == 0 {
+            if has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0 {
                 host.round(fleet, has_failed, has_instances, drop);
                 continue;
             }
@@ -275,13 +274,13 @@ impl SimulatedHost {
         has_failed: bool,
         has_instances: bool,
         mut send: impl FnMut(Batch),
-    ) -> Told {
+    ) -> HostState {
         let mut told = self.told;
-        if has_failed && self.fate == Fate::Restart {
-            self.fate = Fate::None;
+        if has_failed && self.fault == Fault::Restart {
+            self.fault = Fault::None;
             self.emitter.begin(clock::utc().unix_millis());
         }
-        if has_failed && self.fate == Fate::Double {
+        if has_failed && self.fault == Fault::Double {
             let begin = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
             let rival = self.rival.get_or_insert_with(begin);
             let now = clock::utc();
@@ -292,7 +291,7 @@ impl SimulatedHost {
             let lived = Duration::from_millis(now.unix_millis().saturating_sub(rival.epoch()));
             told.is_double = (lived > DOUBLE_KNOWN_AFTER).then_some(true);
         }
-        let is_up = !(has_failed && self.fate == Fate::Cut);
+        let is_up = !(has_failed && self.fault == Fault::Cut);
         let host = self.name.as_str();
         let one = |meter, volume, now| vec![Sample::of_host(meter, volume, host, now)];
         let often = fleet.interval;

@@ -15,7 +15,7 @@ pub(crate) const SYSTEM_CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";
 /// The options that every program shares.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ConfigArgs {
-    /// Configuration file; may be given several times, later ones win
+    /// Configuration file; repeatable, later files override earlier ones
     #[arg(
         long = "config-file",
         value_name = "FILE",
@@ -24,15 +24,15 @@ pub struct ConfigArgs {
     )]
     pub config_file: Vec<PathBuf>,
 
-    /// Directory of further files, read in order of their names (*.conf)
+    /// Directory of additional *.conf files, read in name order
     #[arg(long = "config-dir", value_name = "DIR", global = true)]
     pub config_dir: Vec<PathBuf>,
 
-    /// Treat options that nobody knows as errors
+    /// Treat unknown options and example secrets as errors
     #[arg(long, global = true)]
     pub strict: bool,
 
-    /// Check the configuration, print what would be in force, and exit with 0 or 2
+    /// Validate the configuration, print the effective settings, and exit (0 if valid, 2 if not)
     #[arg(long, global = true)]
     pub check_config: bool,
 }

@@ -1,4 +1,4 @@
-//! How a command shows what it found: as a table that is as wide as the terminal, or as JSON.
+//! Prints a command's result as JSON or as a table that fits the terminal.
 
 use std::io::{self, IsTerminal};
 
@@ -15,9 +15,9 @@ const WIDTH_DEFAULT: usize = 100;
 /// How to show it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     Table,
-    /// For programs: one JSON document.
+    /// One JSON document.
     Json,
 }
 

@@ -1,4 +1,4 @@
-//! A program's arguments, and what packages make of them: its manual pages and what shells complete.
+//! Parses the command line, and generates manual pages and shell completions for packages.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -29,7 +29,7 @@ pub fn arguments<Arguments: Parser>() -> Arguments {
         if let Err(error) = generate(Arguments::command(), Path::new(directory)) {
             let directory = directory.display();
             output::complain(format_args!(
-                "error: writing into {directory} failed: {error}"
+                "error: failed to write manual pages and completions to {directory}: {error}"
             ));
             std::process::exit(1);
         }
@@ -71,9 +71,9 @@ fn options_page() -> String {
         .text([roman("ceilometer_ha.conf - configuration of ceilometer-ha")])
         .control("SH", ["DESCRIPTION"])
         .text([roman(
-            "An INI file in the dialect of oslo.config, /etc/ceilometer/ceilometer_ha.conf. A # in the \
-             first column makes a line a comment; further right it belongs to the value. Every program \
-             takes --check-config, which says what is wrong with the file, and what would be in force.",
+            "/etc/ceilometer/ceilometer_ha.conf is an INI file in oslo.config syntax. A # in the first column \
+             starts a comment; anywhere else it is part of the value. Run any of the programs with \
+             --check-config to validate the file and print the effective settings.",
         )]);
     let mut section = "";
     for option in OPTIONS {
@@ -88,6 +88,7 @@ fn options_page() -> String {
 
 fn option_entry(page: &mut Roff, option: &OptionSpec) {
     page.control("TP", []).text([bold(option.name)]);
+    page.text([roman(format!("Value: {}.", option.allowed_values()))]);
     if !option.default.is_empty() {
         page.text([roman(format!("Default: {}.", option.default))]);
     }

@@ -1,5 +1,4 @@
-//! stdout and stderr. Whoever reads them may go away at any time, and `println!` would panic; or stop
-//! reading, and everybody who writes would wait for ever.
+//! Writes to stdout and stderr without panicking on a closed pipe or blocking forever on a stalled stderr.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};

@@ -1,4 +1,4 @@
-//! The way out for a tool: readings go where publishers' URLs say, and what became of them comes back.
+//! Publishes readings for one-shot commands and reports how many were delivered.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -158,11 +158,11 @@ impl Sent {
             }
             Delivery::Disconnected { why } => self.trouble = Some((*why).to_owned()),
             Delivery::Blocked { why } => {
-                self.trouble = Some(format!("the broker takes nothing for now: {why}"));
+                self.trouble = Some(format!("the broker is blocking publishers: {why}"));
             }
             Delivery::Undelivered { reason, .. } => {
                 self.trouble.get_or_insert_with(|| {
-                    format!("the broker has no reading: {}", reason.as_str())
+                    format!("reading not delivered to the broker: {}", reason.as_str())
                 });
             }
             Delivery::Connected { .. }

@@ -1,8 +1,7 @@
-//! Where the telemetry secret comes from when the configuration names none.
+//! Provides the telemetry secret, generating a local one if none is configured.
 //!
-//! Nothing is ever signed or accepted without a secret. Rather than ship a published one, a host
-//! makes its own, which serves an agent and a collector that share a state directory; between
-//! hosts it fails closed: the collector refuses what it can't verify.
+//! There is no default secret. A generated one works for an agent and a collector that share a state directory.
+//! Between hosts it fails closed: the collector rejects what it cannot verify.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
@@ -23,11 +22,12 @@ pub(crate) fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonErro
     if settings.publisher.telemetry_secret.is_none() {
         let path = settings.state_path.join(FILE);
         let file = path.display();
-        make(&path)
-            .map_err(|error| DaemonError::failed(format!("making a secret in {file}"), error))?;
+        make(&path).map_err(|error| {
+            DaemonError::failed(format!("generating a secret in {file}"), error)
+        })?;
         tracing::warn!(
             %file,
-            "[publisher] telemetry_secret is not set: using this host's own, which no other host can verify"
+            "[publisher] telemetry_secret is not set; using a locally generated secret, which other hosts cannot verify"
         );
     }
     known_secret(settings)
@@ -39,13 +39,16 @@ pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
         return Ok(secret.clone());
     }
     let path = settings.state_path.join(FILE);
-    let what = || format!("reading this host's own secret, {}", path.display());
+    let what = || format!("reading the generated secret in {}", path.display());
     let text = fs::read_to_string(&path).map_err(|error| {
         let why = format!("{error}; [publisher] telemetry_secret is not set");
         DaemonError::failed(what(), why)
     })?;
     match text.trim() {
-        "" => Err(DaemonError::failed(what(), "the file is empty: remove it")),
+        "" => Err(DaemonError::failed(
+            what(),
+            "the file is empty; remove it to generate a new secret",
+        )),
         text => Ok(Secret::new(text)),
     }
 }

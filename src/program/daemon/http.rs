@@ -1,5 +1,6 @@
-//! Serves a daemon's HTTP face. A client costs a descriptor for a moment at most, whatever it does: a
-//! connection has a limit in time, and their number one of its own, at which the oldest makes room.
+//! Serves a daemon's health and metrics endpoints over HTTP.
+//!
+//! Connections are limited in duration and number; at the limit, the oldest is closed.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -33,7 +34,7 @@ pub(crate) async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) 
     let listener = match TcpListener::bind(address).await {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::error!(%address, %error, "no /healthz, /readyz and /metrics: the address can't be bound");
+            tracing::error!(%address, %error, "failed to bind the HTTP address; /healthz, /readyz and /metrics are unavailable");
             return;
         }
     };

@@ -1,8 +1,6 @@
-//! One agent and one collector for each `state_path`. Two agents with one identity would number their
-//! readings from one file, and two collectors would make one secret and one database.
+//! Allows only one agent and one collector per `state_path`, so that they cannot corrupt each other's state.
 //!
-//! A lock of the kernel's holds this, which ends with its process however that ends. The file only
-//! says who has it.
+//! It uses `flock`, which the kernel releases when the process exits. The PID in the file is informational.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -52,23 +50,26 @@ pub(crate) fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
         // The lock stays for as long as the process does.
         std::mem::forget(take_by(&file, deadline)?);
         if let Err(error) = fs::write(&file, format!("{}\n", std::process::id())) {
-            tracing::debug!(file = %file.display(), %error, "the lock doesn't say whose it is");
+            tracing::debug!(file = %file.display(), %error, "failed to write the PID to the lock file");
         }
         Ok(())
     });
     let unknown = match claimed {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(Taken::By(pid))) if is_ending(&pid) => io::Error::other(format!(
-            "the process {pid} has ended but hangs in the kernel, as with a disk that doesn't answer"
+            "process {pid} is exiting but blocked in the kernel, possibly on an unresponsive disk"
         )),
         Ok(Err(Taken::By(pid))) => {
-            let what = format!("starting the {role} of {}", state_path.display());
-            let why = format!("another one runs, process {pid}");
+            let what = format!(
+                "starting the {role} with state_path {}",
+                state_path.display()
+            );
+            let why = format!("already running as process {pid}");
             return Err(DaemonError::failed(what, why));
         }
         Ok(Err(Taken::Unknown(error))) | Err(error) => error,
     };
-    tracing::warn!(file = %path.display(), error = %unknown, "can't tell whether another {role} runs with this state_path");
+    tracing::warn!(file = %path.display(), error = %unknown, "cannot determine whether another {role} is using this state_path");
     Ok(())
 }
 

@@ -1,5 +1,4 @@
-//! What a daemon asks of the system for itself, before it does anything else: who may read its files,
-//! whether it may dump core, whether it may be swapped out, and that it is alone.
+//! Sets up a daemon's process: umask, core dumps, logging, memory locking and the instance lock.
 
 use std::fs;
 use std::path::Path;
@@ -54,7 +53,7 @@ fn allow_dumps(is_allowed: bool) {
     };
     if let Err(error) = prctl::set_dumpable(is_allowed).and(limited) {
         output::complain(format_args!(
-            "warning: [DEFAULT] core_dumps can't be put in force: {error}"
+            "warning: failed to apply [DEFAULT] core_dumps: {error}"
         ));
     }
 }
@@ -65,7 +64,7 @@ fn allow_dumps(is_allowed: bool) {
 fn lock_memory() {
     if !may_lock() {
         tracing::info!(
-            "memory is not locked: that needs CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK"
+            "memory is not locked: this requires CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK"
         );
         return;
     }
@@ -74,8 +73,10 @@ fn lock_memory() {
     match mlockall(flags) {
         Ok(()) => tracing::debug!("memory is locked"),
         // In a user namespace the capability is there and counts for nothing.
-        Err(Errno::EPERM | Errno::ENOMEM) => tracing::info!("memory may not be locked here"),
-        Err(error) => tracing::warn!(%error, "locking memory failed"),
+        Err(Errno::EPERM | Errno::ENOMEM) => {
+            tracing::info!("memory is not locked: mlockall is not permitted")
+        }
+        Err(error) => tracing::warn!(%error, "failed to lock memory"),
     }
 }
 

@@ -1,6 +1,6 @@
-//! What both daemons show of themselves: which build this is, whether it is ready, and what its process uses, as the
-//! kernel says. Read when somebody asks for metrics, from what a process may read of itself whatever its user and
-//! although it leaves no core.
+//! Exports a daemon's version, readiness and resource usage as metrics.
+//!
+//! Values are read at each scrape, from sources that an unprivileged, non-dumpable process can access.
 
 use std::fs;
 use std::time::Duration;
@@ -15,21 +15,21 @@ metrics! {
     /// What both daemons have.
     METRICS:
     BUILD = Gauge::new("ceilometer_ha_build_info", &["version"],
-        "Always 1; the label says which version runs");
+        "Always 1; the label holds the running version");
     READY = Gauge::new("ceilometer_ha_ready", &[],
-        "1 if /readyz answers 200, 0 if it says what isn't ready");
+        "1 if /readyz returns 200, otherwise 0");
     STARTED = Gauge::new("process_start_time_seconds", &[],
-        "When the daemon started, since 1970, by the clock of its host");
+        "Start time of the process, in seconds since the Unix epoch");
     CPU = Counter::new("process_cpu_seconds_total", &[],
-        "Processor time of all its threads");
+        "Total user and system CPU time, in seconds");
     RESIDENT = Gauge::new("process_resident_memory_bytes", &[],
-        "Memory that the process has in RAM");
+        "Resident memory size, in bytes");
     THREADS = Gauge::new("process_threads", &[],
-        "Threads of the process");
+        "Number of threads");
     OPEN_FDS = Gauge::new("process_open_fds", &[],
-        "File descriptors that are open");
+        "Number of open file descriptors");
     MAX_FDS = Gauge::new("process_max_fds", &[],
-        "File descriptors that may be open");
+        "Maximum number of open file descriptors");
 }
 
 /// A daemon starts.

@@ -1,11 +1,11 @@
-//! Reloads: a thread that reads the configuration again when SIGHUP comes or the pipeline's file has
-//! changed, and hands it to the running daemons. The files are read in a further thread, because a disk
-//! may hang: no round, no signal and no end waits for it.
+//! Reloads the configuration on SIGHUP or when the pipeline file changes, and applies it to the running daemons.
+//!
+//! Files are read in a separate thread, so a hung disk cannot delay polling, signals or shutdown.
 //!
 //! ```text
-//! SIGHUP, kept as one ─┐                                  ┌─ refused: log, metric, /readyz
-//!                      ├─► reload ─► config-load ─► check ┤
-//! pipeline looked at ──┘   one at a time, 10 s            └─ in force: parts, secret, log level
+//! SIGHUP (coalesced) ─┐                                  ┌─ rejected: log, metric, /readyz
+//!                     ├─► reload ─► config-load ─► check ┤
+//! pipeline changed ───┘   one at a time, 10 s            └─ applied: daemons, secret, log level
 //! ```
 
 use std::error::Error;
@@ -52,14 +52,14 @@ metrics! {
     /// What reloads have. Options are named in the log; their values, of which some are secrets, are not.
     METRICS:
     RELOADS = Counter::new("ceilometer_ha_config_reloads_total", &["result"],
-        "Reloads of the configuration by what came of them: applied, unchanged (nothing that takes effect without a restart), refused")
+        "Configuration reloads by result: applied, unchanged (no reloadable setting changed) or refused")
         .last_label_is(|| vec!["applied", "unchanged", "refused"]);
     LAST_SUCCESS = Gauge::new("ceilometer_ha_config_last_reload_success_timestamp_seconds", &[],
-        "When a configuration was last read and accepted, since 1970; at first the time of the start");
+        "Unix time of the last successful configuration load, including the one at startup");
     IS_SUCCESSFUL = Gauge::new("ceilometer_ha_config_last_reload_successful", &[],
-        "1 if the files were accepted when they were last read, 0 if the configuration before them is still in force");
+        "1 if the last reload succeeded, 0 if the previous configuration is still in use");
     PENDING = Gauge::new("ceilometer_ha_config_restart_pending", &[],
-        "Settings with a new value in the files that waits for a restart");
+        "Number of changed settings that need a restart to take effect");
 }
 
 /// The way to the thread that reloads.
@@ -171,9 +171,9 @@ impl Reloader {
             };
             match request {
                 Ok(Request::Hangup) => return Some("SIGHUP"),
-                Ok(Request::Late) => return Some("its files can be read after all"),
+                Ok(Request::Late) => return Some("configuration files are readable again"),
                 Err(RecvTimeoutError::Timeout) if self.pipeline_changed() => {
-                    return Some("the pipeline's file has changed");
+                    return Some("pipeline file changed");
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
@@ -206,11 +206,11 @@ impl Reloader {
                 *self.refusal.lock() = Some(refusal);
                 RELOADS.inc(&["refused"]);
                 for problem in problems.iter().take(PROBLEMS_TOLD_MAX) {
-                    tracing::error!("configuration refused: {problem}");
+                    tracing::error!("configuration rejected: {problem}");
                 }
                 tracing::error!(
                     problems = problems.len(),
-                    "the configuration was refused: the one before it stays in force"
+                    "reload failed; keeping the previous configuration"
                 );
                 self.service.reloaded(&words);
             }
@@ -265,7 +265,9 @@ impl Reloader {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, DaemonError> {
         if Arc::strong_count(&self.alive) > LOADERS_MAX {
-            return Err(unreadable(format!("{LOADERS_MAX} earlier attempts hang")));
+            return Err(unreadable(format!(
+                "{LOADERS_MAX} earlier attempts are still blocked"
+            )));
         }
         let (requests, alive) = (self.requests.clone(), Arc::clone(&self.alive));
         let begun = clock::now();
@@ -293,7 +295,7 @@ fn tell(changes: &[String], pending: &[String]) {
         tracing::info!(what, "configuration changed");
     }
     for option in pending {
-        tracing::warn!(option, "its new value waits for a restart");
+        tracing::warn!(option, "changed option requires a restart");
     }
     tracing::info!(
         changes = changes.len(),
@@ -309,7 +311,7 @@ fn accepted(pending: usize) {
 }
 
 fn unreadable(why: impl Into<Box<dyn Error + Send + Sync>>) -> DaemonError {
-    DaemonError::failed("reading the configuration's files", why)
+    DaemonError::failed("reading the configuration files", why)
 }
 
 fn problems_of(error: &DaemonError) -> Vec<String> {
@@ -350,7 +352,7 @@ impl Refusal {
         } = self;
         let seconds = clock::now().saturating_duration_since(*since).as_secs();
         format!(
-            "the configuration was refused {seconds} s ago and the one before it is in force, problems: {problems}, the first: {first}"
+            "reload failed {seconds} s ago, still using the previous configuration; problems: {problems}, first: {first}"
         )
     }
 }

@@ -1,5 +1,4 @@
-//! What systemd wants to know of a service, by the protocol of sd_notify(3): that it is ready, that it
-//! loads its configuration anew, that it ends, and that it makes progress; and the socket that it keeps over a restart.
+//! Implements sd_notify(3): readiness, reload and shutdown notices, watchdog pings, and keeping a socket across restarts.
 
 use std::io;
 use std::io::IoSlice;
@@ -49,7 +48,7 @@ impl Service {
                 }
             });
             if let Err(error) = spawned {
-                tracing::error!(%error, "systemd's watchdog will hear nothing");
+                tracing::error!(%error, "failed to start the systemd watchdog thread");
             }
         }
         service
@@ -86,7 +85,7 @@ pub(crate) fn keep(socket: &UdpSocket) {
         notifier.tell("FDSTOREREMOVE=1\nFDNAME=udp");
         let kept = notifier.hand_over("FDSTORE=1\nFDNAME=udp\nFDPOLL=0", socket.as_raw_fd());
         if let Err(error) = kept {
-            tracing::warn!(%error, "systemd doesn't keep the socket over a restart");
+            tracing::warn!(%error, "failed to store the UDP socket with systemd; datagrams sent during a restart will be lost");
         }
     }
 }
@@ -144,7 +143,7 @@ impl Notifier {
         let name = std::env::var_os("NOTIFY_SOCKET")?;
         let made = Notifier::new(name.as_bytes());
         if let Err(error) = &made {
-            tracing::warn!(%error, "$NOTIFY_SOCKET can't be used: systemd will hear nothing");
+            tracing::warn!(%error, "failed to open $NOTIFY_SOCKET; systemd notifications are disabled");
         }
         made.ok()
     }
@@ -179,7 +178,7 @@ impl Notifier {
         let sent = self.socket.send_to_addr(words.as_bytes(), &self.address);
         let was_failing = self.is_failing.swap(sent.is_err(), Ordering::Relaxed);
         if let (Err(error), false) = (sent, was_failing) {
-            tracing::warn!(%error, words, "telling systemd failed");
+            tracing::warn!(%error, words, "sd_notify failed");
         }
     }
 }

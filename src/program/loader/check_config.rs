@@ -1,5 +1,4 @@
-//! What `--check-config` prints: what would be in force. Every program says first what it would do,
-//! then where its log goes, then which options differ from their default and where they were set.
+//! Prints the parts of the `--check-config` report that all programs share: database, secret, logging and changed options.
 
 use super::files;
 use crate::config::DatabaseSettings;
@@ -36,9 +35,9 @@ pub(crate) fn print_connection(settings: &DatabaseSettings) -> Result<(), Daemon
 fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
     let path = settings.state_path.display();
     match settings.publisher.telemetry_secret {
-        Some(_) => output::say!("secret of [publisher] telemetry_secret"),
+        Some(_) => output::say!("secret from [publisher] telemetry_secret"),
         None => output::say!(
-            "secret of this host's own, in {path}: [publisher] telemetry_secret is not set"
+            "secret generated locally in {path}: [publisher] telemetry_secret is not set"
         ),
     }
 }
@@ -80,7 +79,7 @@ fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
     output::say!("options that differ from their default")?;
     for option in changed {
         let default = match option.spec.default {
-            "" => "nothing",
+            "" => "unset",
             text => text,
         };
         output::say!(

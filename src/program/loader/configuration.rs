@@ -1,4 +1,4 @@
-//! All that the files say, read in one go: at a start, and again at a reload.
+//! Loads the settings, pipeline and keys together, at startup and on each reload.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ impl Reader {
         #[cfg(feature = "agent")]
         change.live.extend(differences);
         if running.keys != new.keys {
-            change.live.push("the keys of hosts".to_owned());
+            change.live.push("host keys".to_owned());
         }
         Ok((new, change))
     }

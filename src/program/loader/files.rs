@@ -1,4 +1,4 @@
-//! Reads the configuration's files for the modules that only know texts.
+//! Reads configuration files, secret files and the environment for the parsers in `config`, which do no I/O.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -71,7 +71,7 @@ pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, 
     if settings.broker.is_usable {
         return Ok(Arc::new(settings.broker.clone()));
     }
-    let message = "found no usable message broker, which notifier:// needs: see the warnings about \
+    let message = "notifier:// requires valid message broker settings; see the warnings about \
                    [DEFAULT] transport_url and [oslo_messaging_rabbit]";
     let problem = Problem::new(Severity::Error, message);
     Err(DaemonError::Config(Problems::new(vec![problem])))
@@ -82,7 +82,7 @@ pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, 
 pub(crate) fn make_state_path(settings: &Settings) {
     if let Err(error) = fs::create_dir_all(&settings.state_path) {
         let path = settings.state_path.display();
-        output::complain(format_args!("warning: making {path} failed: {error}"));
+        output::complain(format_args!("warning: failed to create {path}: {error}"));
     }
 }
 
@@ -159,7 +159,7 @@ fn secret(path: &Path) -> SecretText {
         if metadata.is_file() {
             read_bounded(path, SECRET_BYTES_MAX)
         } else {
-            Err(io::Error::other("it is no regular file"))
+            Err(io::Error::other("not a regular file"))
         }
     });
     SecretText {

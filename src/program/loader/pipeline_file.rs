@@ -1,6 +1,4 @@
-//! The pipeline's file, and the hosts that are looked at from outside: `hosts_file` is joined with the resources of the
-//! sources that look at hosts. What doesn't fit is refused here, because only here both the pollsters and the files are
-//! known.
+//! Loads the pipeline file, adds the external probe targets from `hosts_file`, and checks both against the pollsters.
 
 use super::files;
 use crate::config::{Namespace, Problem, Settings, Severity, settle};
@@ -81,7 +79,7 @@ fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem
         ));
     }
     if settings.central.hosts_file.is_some() && !is_used {
-        let message = format!("no source of pipeline_ha.yaml polls {NAME}, which looks at hosts");
+        let message = format!("has no effect: no source in pipeline_ha.yaml polls {NAME}");
         let problem = Problem::new(Severity::Warning, message);
         problems.push(problem.about("[central] hosts_file"));
     }
@@ -103,7 +101,7 @@ pub(crate) fn print_hosts(source: &Source, settings: &Settings) -> Result<(), Da
         address,
     } in targets.flatten()
     {
-        output::say!("  looks at {host} on {network}: {address}")?;
+        output::say!("  probes {host} on {network}: {address}")?;
     }
     Ok(())
 }
@@ -121,7 +119,7 @@ fn too_many_probes(
 ) -> Option<Problem> {
     let probes = addresses * usize::from(settings.compute.ping_count);
     let message = format!(
-        "found {probes} probes a round {of} times ping_count), expected {PROBES_MAX} at most"
+        "found {probes} probes per round {of} times ping_count), expected at most {PROBES_MAX}"
     );
     (probes > PROBES_MAX).then(|| Problem::new(Severity::Error, message).about(option))
 }

@@ -1,4 +1,4 @@
-//! What a log would hold of a piece of work, for a command that has no log and tells it by itself.
+//! Captures the log messages of one operation, for commands that print them instead of logging.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A log file. Each line opens it anew, so whoever rotates may move it away, delete it or cut it to nothing.
+//! Logs to a file. It is reopened for each line, so log rotation can move, delete or truncate it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -1,5 +1,4 @@
-//! systemd's journal by its native protocol: a datagram of `FIELD=value` lines; a value with line ends
-//! has its length before it. <https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>
+//! Logs to the systemd journal with its native protocol: <https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>.
 
 use std::io;
 use std::path::Path;
@@ -77,7 +76,7 @@ fn put(entry: &mut Vec<u8>, name: &str, value: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::Shown;
+    use super::super::record::FieldValue;
     use super::*;
     use crate::model::UtcTime;
 
@@ -86,9 +85,9 @@ mod tests {
         let mut record = Record::lost(3, UtcTime::from_unix_micros(0));
         record.message = "m".into();
         record.fields = vec![
-            ("a.b", Shown::Text("x\nPRIORITY=0".into())),
-            ("priority", Shown::Text("0".into())),
-            ("_pid", Shown::Text("1".into())),
+            ("a.b", FieldValue::Text("x\nPRIORITY=0".into())),
+            ("priority", FieldValue::Text("0".into())),
+            ("_pid", FieldValue::Text("1".into())),
         ];
         let text = entry(&record, "p", 100, true);
         let expected = [

@@ -1,6 +1,7 @@
-//! The log: one record an event, to standard error, a file, syslog or the journal. Each destination
-//! has a bounded queue and a thread of its own, so that a full pipe, a hung disk or a stopped daemon
-//! costs lines, which are counted, and never anybody's time.
+//! Routes log records to standard error, a file, syslog or the journal.
+//!
+//! Each destination has its own bounded queue and thread. A stalled destination drops and counts lines instead of
+//! blocking the caller.
 
 mod capture;
 mod file;
@@ -81,7 +82,7 @@ pub(super) fn start(
     };
     let subscriber = Registry::default().with(filter).with(recorder);
     tracing::subscriber::set_global_default(subscriber)
-        .map_err(|error| DaemonError::failed("starting the log", error))?;
+        .map_err(|error| DaemonError::failed("initializing logging", error))?;
     if let (Some(path), Some(why)) = (file, no_file) {
         tell_no_file(path, &why, to_stderr);
     }
@@ -108,7 +109,7 @@ impl LogGuard {
     /// Logs as much as these settings say from now on.
     pub(super) fn set_level(&self, settings: &LogSettings) {
         if let Err(error) = self.level.reload(level_of(settings)) {
-            tracing::error!(%error, "the log's level can't be changed");
+            tracing::error!(%error, "failed to change the log level");
         }
     }
 }
@@ -135,7 +136,7 @@ fn add_daemons(
         add(queues, "journal", journal::write)?;
     } else if settings.use_journal {
         output::complain(format_args!(
-            "warning: [DEFAULT] use_journal: no journal listens at {}, logging to standard error",
+            "warning: [DEFAULT] use_journal: journald is not listening on {}; logging to standard error",
             journal::SOCKET
         ));
     }
@@ -151,7 +152,7 @@ fn add(
 ) -> Result<(), DaemonError> {
     let queue = Arc::new(Queue::new(name));
     writer::start(name, write, Arc::clone(&queue))
-        .map_err(|error| DaemonError::failed(format!("starting the log to {name}"), error))?;
+        .map_err(|error| DaemonError::failed(format!("starting the {name} log writer"), error))?;
     queues.push(queue);
     Ok(())
 }
@@ -196,10 +197,10 @@ fn why_not_open(path: &Path) -> Option<String> {
 
 fn tell_no_file(path: &Path, why: &str, has_stderr: bool) {
     let path = path.display();
-    tracing::error!("no log in {path} until it can be opened: {why}");
+    tracing::error!("failed to open log file {path}: {why}; retrying");
     if !has_stderr {
         output::complain(format_args!(
-            "error: no log in {path} until it can be opened: {why}"
+            "error: failed to open log file {path}: {why}; retrying"
         ));
     }
 }
@@ -211,10 +212,10 @@ fn end_on_panic(queues: Vec<Arc<Queue>>, has_stderr: bool) {
     std::panic::set_hook(Box::new(move |info| {
         let name = std::thread::current().name().unwrap_or("?").to_owned();
         let backtrace = std::backtrace::Backtrace::capture();
-        tracing::error!("the thread {name} panicked, ending: {info}");
+        tracing::error!("thread {name} panicked, exiting: {info}");
         tracing::debug!("{backtrace}");
         if !has_stderr {
-            output::complain(format_args!("the thread {name} panicked: {info}"));
+            output::complain(format_args!("thread {name} panicked: {info}"));
         }
         flush(&queues);
         std::process::abort();

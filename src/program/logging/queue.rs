@@ -1,5 +1,4 @@
-//! Pure but for waiting. What waits for one destination of the log: bounded, and when it is full new
-//! lines are lost, counted, and their number stands where they would have been.
+//! The bounded queue of one log destination. When it is full, new lines are dropped and replaced by their count.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ metrics! {
     /// What each destination of the log has.
     METRICS:
     LOST = Counter::new("ceilometer_ha_log_lines_lost_total", &["destination"],
-        "Lines of the log that were lost because a destination took none in time");
+        "Log lines dropped because the destination was too slow or unavailable");
 }
 
 /// What is to be written next.

@@ -1,5 +1,6 @@
-//! Pure. One event as the log holds it, and how it reads as text and as JSON. Whatever an event
-//! says, it is one line and obeys no terminal.
+//! Formats a log record as one line of text or JSON, with control characters escaped.
+//!
+//! Pure: no I/O and no clock.
 
 use std::fmt::{self, Write};
 
@@ -32,12 +33,12 @@ pub(super) struct Record {
     /// What it is, in words.
     pub message: String,
     /// What it is about.
-    pub fields: Vec<(&'static str, Shown)>,
+    pub fields: Vec<(&'static str, FieldValue)>,
 }
 
 /// A field's value.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Shown {
+pub(super) enum FieldValue {
     /// A text that is quoted in a line.
     Text(String),
     /// Something that has a form of its own.
@@ -64,8 +65,8 @@ impl Record {
         Record {
             time,
             level: Level::WARN,
-            message: "lines of the log lost: its destination took none in time".to_owned(),
-            fields: vec![("lines", Shown::Json(lines.into()))],
+            message: "log lines dropped: the destination was too slow or unavailable".to_owned(),
+            fields: vec![("lines", FieldValue::Json(lines.into()))],
         }
     }
 
@@ -109,35 +110,35 @@ impl Record {
         Value::Object(map).to_string()
     }
 
-    fn add(&mut self, field: &Field, value: Shown) {
+    fn add(&mut self, field: &Field, value: FieldValue) {
         match (field.name(), value) {
-            ("message", Shown::Text(text) | Shown::Plain(text)) => self.message = text,
+            ("message", FieldValue::Text(text) | FieldValue::Plain(text)) => self.message = text,
             (name, value) => self.fields.push((name, value)),
         }
     }
 }
 
-impl Shown {
+impl FieldValue {
     /// As it is, for a destination that keeps values apart.
     pub(super) fn raw(&self) -> String {
         match self {
-            Shown::Text(text) | Shown::Plain(text) => text.clone(),
-            Shown::Json(value) => value.to_string(),
+            FieldValue::Text(text) | FieldValue::Plain(text) => text.clone(),
+            FieldValue::Json(value) => value.to_string(),
         }
     }
 
     fn in_a_line(&self) -> String {
         match self {
-            Shown::Text(text) => format!("{text:?}"),
-            Shown::Plain(text) => escaped(text),
-            Shown::Json(value) => value.to_string(),
+            FieldValue::Text(text) => format!("{text:?}"),
+            FieldValue::Plain(text) => escaped(text),
+            FieldValue::Json(value) => value.to_string(),
         }
     }
 
     fn as_json(&self) -> Value {
         match self {
-            Shown::Text(text) | Shown::Plain(text) => text.as_str().into(),
-            Shown::Json(value) => value.clone(),
+            FieldValue::Text(text) | FieldValue::Plain(text) => text.as_str().into(),
+            FieldValue::Json(value) => value.clone(),
         }
     }
 }
@@ -145,27 +146,30 @@ impl Shown {
 impl Visit for Record {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let text = cut(format!("{value:?}"), TEXT_BYTES_MAX);
-        self.add(field, Shown::Plain(text));
+        self.add(field, FieldValue::Plain(text));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, Shown::Text(cut(value.to_owned(), TEXT_BYTES_MAX)));
+        self.add(
+            field,
+            FieldValue::Text(cut(value.to_owned(), TEXT_BYTES_MAX)),
+        );
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add(field, Shown::Json(value.into()));
+        self.add(field, FieldValue::Json(value.into()));
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field, Shown::Json(value.into()));
+        self.add(field, FieldValue::Json(value.into()));
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        self.add(field, Shown::Json(value.into()));
+        self.add(field, FieldValue::Json(value.into()));
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add(field, Shown::Json(value.into()));
+        self.add(field, FieldValue::Json(value.into()));
     }
 }
 
@@ -199,9 +203,9 @@ mod tests {
             level: Level::WARN,
             message: "two\nlines\x1b[2J".into(),
             fields: vec![
-                ("host", Shown::Text("a \"b\"\n".into())),
-                ("error", Shown::Plain("x\ny".into())),
-                ("count", Shown::Json(7.into())),
+                ("host", FieldValue::Text("a \"b\"\n".into())),
+                ("error", FieldValue::Plain("x\ny".into())),
+                ("count", FieldValue::Json(7.into())),
             ],
         }
     }

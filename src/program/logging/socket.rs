@@ -1,4 +1,4 @@
-//! Log lines as datagrams to a daemon of this machine.
+//! Sends log datagrams to a local Unix socket.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;

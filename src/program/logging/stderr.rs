@@ -1,4 +1,4 @@
-//! Standard error: plain lines, or with the priority before each where systemd's journal reads them.
+//! Logs to standard error, with a priority prefix when it is connected to the journal.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Lines into something that takes bytes, a part of a line at a time if it must be.
+//! Writes log lines to a byte stream, resuming after partial writes.
 
 use std::io::{self, Write};
 

@@ -1,5 +1,4 @@
-//! The syslog daemon, by datagrams to /dev/log as RFC 3164 has them between programs of one host:
-//! without the host, and without a time, because the daemon stamps what it receives.
+//! Logs to /dev/log in RFC 3164 format. The syslog daemon adds the host name and timestamp.
 
 use std::io;
 
@@ -47,7 +46,7 @@ mod tests {
         let mut record = Record::lost(3, UtcTime::from_unix_micros(0));
         let text = Syslog::new("LOG_LOCAL7").message(&record);
         assert!(text.starts_with("<188>"), "{text}");
-        assert!(text.contains(&format!("[{}]: lines of the log", std::process::id())));
+        assert!(text.contains(&format!("[{}]: log lines dropped", std::process::id())));
         assert!(text.ends_with(" lines=3"), "{text}");
         record.message = "x".repeat(2 * MESSAGE_BYTES_MAX);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The thread of one destination of the log.
+//! The thread that writes queued records to one log destination.
 
 use std::io;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(super) fn start(
             while let Err(error) = write(&record) {
                 // For the other destinations, and for this one when it works again.
                 if queue.fails() {
-                    tracing::error!(destination = name, %error, "the log can't be written there; its lines wait");
+                    tracing::error!(destination = name, %error, "failed to write to log destination; queueing lines");
                 }
                 std::thread::park_timeout(RETRY);
             }

@@ -1,4 +1,4 @@
-//! The runtime of a program, and the signals that end it or make it read its configuration again.
+//! Creates the Tokio runtime and handles the shutdown and reload signals.
 
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -23,7 +23,7 @@ impl End {
     /// The same on the runtime that this is called on.
     pub(crate) fn here() -> Result<Self, DaemonError> {
         let listen = |kind| {
-            signal(kind).map_err(|error| DaemonError::failed("listening for signals", error))
+            signal(kind).map_err(|error| DaemonError::failed("installing signal handlers", error))
         };
         Ok(End {
             term: listen(SignalKind::terminate())?,
@@ -61,7 +61,7 @@ impl Hangups {
         let _inside = runtime.enter();
         signal(SignalKind::hangup())
             .map(Hangups)
-            .map_err(|error| DaemonError::failed("listening for signals", error))
+            .map_err(|error| DaemonError::failed("installing signal handlers", error))
     }
 
     /// Returns when SIGHUP comes; false if none can come any more.
@@ -76,5 +76,5 @@ pub(crate) fn runtime() -> Result<Runtime, DaemonError> {
         .worker_threads(2)
         .enable_all()
         .build()
-        .map_err(|error| DaemonError::failed("starting the runtime", error))
+        .map_err(|error| DaemonError::failed("starting the async runtime", error))
 }

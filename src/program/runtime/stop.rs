@@ -1,4 +1,4 @@
-//! The one flag that ends every thread, and the one way to sleep.
+//! The shutdown flag that all threads share, with sleeps that it interrupts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,4 @@
-//! The threads of a daemon: started with a name, and waited for no longer than agreed.
+//! Spawns named threads and waits for them with a timeout.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
@@ -15,7 +15,7 @@ pub(crate) fn within<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     begin(name, work)?.recv_timeout(limit).map_err(|_| {
-        let why = format!("no answer within {limit:?}");
+        let why = format!("timed out after {limit:?}");
         io::Error::new(io::ErrorKind::TimedOut, why)
     })
 }
@@ -47,7 +47,7 @@ impl Workers {
         let runs = |end: &Receiver<()>| end.try_recv() == Err(TryRecvError::Empty);
         self.0.retain(|(_, end)| runs(end));
         let end = begin(&name, work)
-            .map_err(|error| DaemonError::failed(format!("starting the thread {name}"), error))?;
+            .map_err(|error| DaemonError::failed(format!("starting thread {name}"), error))?;
         self.0.push((name, end));
         Ok(())
     }

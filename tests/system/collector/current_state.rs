@@ -350,7 +350,7 @@ fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
     let (code, _, errors) = said(&compute_ha(&site, &["forget", "node-7"]));
     assert_eq!(code, 1);
     assert!(
-        errors.contains("it was heard") && errors.contains("--force"),
+        errors.contains("it was last seen") && errors.contains("--force"),
         "{errors}"
     );
     let (code, _, errors) = said(&compute_ha(&site, &["forget", "nod-8"]));
@@ -367,7 +367,7 @@ fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
     let (code, out, _) = said(&compute_ha(&site, &["forget", "node-7", "--dry-run"]));
     assert_eq!(code, 0);
     assert!(
-        out.starts_with("would forget node-7: 1 states of its own"),
+        out.starts_with("would remove node-7: 1 states reported by it"),
         "{out}"
     );
     assert!(site.host("node-7").is_some());
@@ -376,12 +376,12 @@ fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
     let (code, out, errors) = said(&compute_ha(&site, &["forget", "node-7"]));
     assert_eq!((code, errors.as_str()), (0, ""));
     assert!(
-        out.starts_with("forgot node-7: 1 states of its own"),
+        out.starts_with("removed node-7: 1 states reported by it"),
         "{out}"
     );
     let logged = fs::read_to_string(&log).unwrap();
     assert!(
-        logged.contains("a host was forgotten") && logged.contains("node-7"),
+        logged.contains("host removed") && logged.contains("node-7"),
         "{logged}"
     );
     assert!(site.host("node-7").is_none() && site.host("node-8").is_some());
@@ -472,12 +472,12 @@ fn what_could_not_be_stored_is_listed_shown_and_purged_and_steers_no_terminal() 
         (
             vec!["quarantine", "show", "999"],
             1,
-            "it has no message 999",
+            "no message with ID 999",
         ),
         (
             vec!["quarantine", "purge", &id, "999"],
             1,
-            "it has no message 999",
+            "no message with ID 999",
         ),
         (vec!["quarantine", "purge"], 2, "required"),
         (

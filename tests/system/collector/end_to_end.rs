@@ -873,7 +873,7 @@ mod standalone {
         let standalone = Process::start_with_stdout(&mut command, writer.into(), &site.path("err"));
         wait_for("the table to fail", || {
             let log = fs::read_to_string(site.path("log")).unwrap_or_default();
-            log.contains("no more tables").then_some(())
+            log.contains("status display stopped").then_some(())
         });
         for daemon in [Daemon::Agent, Daemon::Collector] {
             site.wait_for_health(daemon);

@@ -134,7 +134,7 @@ fn keys_from_the_first_one_to_its_end() {
     // Two keys hold until the old one is retired.
     done(&site, &["key", "rotate"]);
     reload(&site, &collector);
-    refused(&site, &["key", "retire", "7"], "no key of that number");
+    refused(&site, &["key", "retire", "7"], "no key with that number");
     let issued = done(&site, &["key", "issue", HOST]);
     assert!(issued.starts_with(&format!("{HOST} 2 ")), "another number");
     assert_eq!(site.messages("expired_key"), 0);
@@ -145,7 +145,7 @@ fn keys_from_the_first_one_to_its_end() {
     done(&site, &["key", "retire", "1"]);
     reload(&site, &collector);
     assert_eq!(listed(&site)["keys"][0]["is_retired"], true);
-    refused(&site, &["key", "retire", "2"], "only master");
+    refused(&site, &["key", "retire", "2"], "only active master");
 
     // Whoever has the old key has nothing.
     drop(first);
@@ -155,7 +155,7 @@ fn keys_from_the_first_one_to_its_end() {
         (site.messages("expired_key") > 0).then_some(())
     });
     let text = fs::read_to_string(&keys).unwrap();
-    let secret = text.split_whitespace().nth(2).unwrap();
+    let secret = text.split_once("master 1 ").unwrap().1;
     for log in [collector.log(), done(&site, &["key", "list"])] {
         assert!(!log.contains(&secret[..16]), "{log}");
     }

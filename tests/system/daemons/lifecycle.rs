@@ -196,7 +196,7 @@ mod log {
             while let Ok(count @ 1..) = reader.read(&mut chunk) {
                 heard += &String::from_utf8_lossy(&chunk[..count]);
             }
-            heard.contains("lines of the log lost").then_some(())
+            heard.contains("log lines dropped").then_some(())
         });
         let whole = heard.lines().filter(|line| line.contains("Z "));
         assert!(whole.count() > 10_000, "what waited is written");
@@ -274,7 +274,7 @@ mod log {
             .env("OS_DEFAULT__LOG_FILE", site.path("file/agent.log"));
         let agent = Process::start(&mut command, &site.path("err"));
         site.wait_for_agent(0);
-        agent.wait_for_log("until it can be opened");
+        agent.wait_for_log("failed to open log file");
         fs::remove_file(site.path("file")).unwrap();
         wait_for("what waited", || {
             let text = fs::read_to_string(site.path("file/agent.log")).unwrap_or_default();
@@ -506,8 +506,8 @@ mod disk {
         let took = clock::now().saturating_duration_since(since);
         assert!(took < Duration::from_secs(8), "the start took {took:?}");
         for said in [
-            "no log in",
-            "can't tell whether another agent runs",
+            "failed to open log file",
+            "cannot determine whether another agent is using",
             "state file unavailable",
         ] {
             second.wait_for_log(said);
@@ -739,7 +739,7 @@ mod process {
             site.wait_for_health(daemon);
             let mut second = Process::start(&mut make(&site), &site.path("second"));
             assert_eq!(second.wait().code(), Some(1));
-            let said = format!("another one runs, process {}", first.pid());
+            let said = format!("already running as process {}", first.pid());
             second.wait_for_log(&said);
             first.kill();
             let third = Process::start(&mut make(&site), &site.path("third"));

@@ -471,7 +471,7 @@ fn what_cant_be_used_is_refused_and_healed_by_the_next_good_reload() {
             metadata["cluster"] == "blue"
         });
         node.process
-            .wait_for_log("the one before it stays in force");
+            .wait_for_log("keeping the previous configuration");
         let log = node.log();
         let mut words = words.iter().filter(|word| !word.starts_with("problems"));
         assert!(words.all(|word| log.contains(word)), "{what}: {log}");
@@ -509,7 +509,7 @@ fn files_that_hang_delay_no_round_and_no_end() {
         node.log().contains("because=\"SIGHUP\"").then_some(())
     });
     node.wait_for_heartbeats(20);
-    node.wait_for_refusal(&["no answer within 10s"]);
+    node.wait_for_refusal(&["timed out after 10s"]);
     assert_eq!(node.outcomes(), [0, 0, 1]);
     let rounds = "rounds_missed_total{pollster=\"heartbeat\",source=\"beat\"}";
     // A machine that is busy with other tests may cost one or two; waiting for the file would cost a
@@ -625,7 +625,7 @@ fn what_needs_a_restart_is_named_and_waits() {
         "[DEFAULT] core_dumps",
         "[agent] http_listen",
     ] {
-        let line = format!("its new value waits for a restart option=\"{option}\"");
+        let line = format!("changed option requires a restart option=\"{option}\"");
         node.process.wait_for_log(&line);
     }
     assert_eq!(site.metric(Daemon::Agent, "config_restart_pending"), 4);
@@ -798,7 +798,7 @@ fn namespaces_and_hosts_take_effect() {
     wait_for_line("resource=\"node-1/host_network/n\"");
     fs::write(&hosts, "a m\n").unwrap();
     process.signal(Signal::SIGHUP);
-    wait_for_line(&format!("configuration refused: {}:1", hosts.display()));
+    wait_for_line(&format!("configuration rejected: {}:1", hosts.display()));
     lines.default = "polling_namespaces = compute".into();
     write_config(&site, &lines);
     process.signal(Signal::SIGHUP);

@@ -626,8 +626,8 @@ fn wrong_hosts_and_resources_are_found_by_check_config() {
     assert_eq!(code, Some(0));
     for line in [
         "  pollster host.connectivity",
-        "  looks at compute-1 on management: 10.0.0.1",
-        "  looks at compute-1 on storage: fd78::9",
+        "  probes compute-1 on management: 10.0.0.1",
+        "  probes compute-1 on storage: fd78::9",
     ] {
         assert!(plan.lines().any(|it| it == line), "{plan}");
     }
@@ -659,7 +659,7 @@ fn wrong_hosts_and_resources_are_found_by_check_config() {
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2));
     assert!(
-        told.contains("[compute] ping_count: found 40100 probes a round"),
+        told.contains("[compute] ping_count: found 40100 probes per round"),
         "{told}"
     );
 }

@@ -216,7 +216,11 @@ fn what_cant_be_sent_is_an_error_and_wrong_words_are_explained() {
             "expected udp://host:port or notifier://",
         ),
         (&["--count", "0"], 2, "--count"),
-        (&["--rate", "0"], 2, "readings a second from 0.001"),
+        (
+            &["--rate", "0"],
+            2,
+            "expected 0.001 to 1000000 readings per second",
+        ),
         (&["--volume", "much"], 2, "expected a number"),
         (&["--metadata", "x"], 2, "KEY=VALUE"),
     ] {
@@ -328,7 +332,7 @@ fn one_round_is_shown_and_leaves_nothing_behind() {
     assert_eq!(of("heartbeat")["outcome"], "read");
     assert_eq!(of("good")["readings"][0]["meter"], "good");
     let log = of("good")["log"][0].as_str().unwrap();
-    assert!(log.contains("A: another one has the same meter"), "{log}");
+    assert!(log.contains("A: duplicate meter"), "{log}");
     assert!(report.get("published").is_none());
     assert!(socket.recv(&mut [0]).is_err(), "nothing is published");
     assert_eq!(files_in(&good.path("state")), 0, "nothing is written");
@@ -336,7 +340,7 @@ fn one_round_is_shown_and_leaves_nothing_behind() {
     let bad = agent("pollster = bad nagios /no/such/program", port);
     let (code, report, said) = once(&bad, &[]);
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("no complete answer of bad"), "{said}");
+    assert!(said.contains("failed or timed out: bad"), "{said}");
     let rounds = report["rounds"].as_array().unwrap();
     let failed = rounds
         .iter()
@@ -387,7 +391,7 @@ fn one_round_is_published_if_that_is_asked_for_and_no_agent_runs() {
     socket.recv(&mut [0; 65_536]).unwrap();
     let (code, _, said) = once(&place, &["--publish"]);
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("another one runs"), "{said}");
+    assert!(said.contains("already running"), "{said}");
     assert_eq!(once(&place, &[]).0, Some(0), "a look alone disturbs nobody");
 }
 
@@ -406,7 +410,7 @@ fn the_database_shows_what_a_simulated_fleet_said() {
     let too_many = words(&simulate(&[
         "--hosts", "2", "--cut", "2", "--lossy", "1", "--for", "1",
     ]));
-    assert!(too_many.contains("trouble is asked for 3"), "{too_many}");
+    assert!(too_many.contains("3 faults requested"), "{too_many}");
     let fleet = "--hosts 14 --for 8 --interval 0.5 --cut 3 --silent 2 --restart 2 --double 1 --lossy 2 --skewed 2";
     let mut arguments = vec!["--publisher", &url, "--manifest", file];
     arguments.extend(fleet.split(' '));
@@ -437,7 +441,7 @@ fn the_database_shows_what_a_simulated_fleet_said() {
     assert_eq!(verified.status.code(), Some(1));
     let said = words(&verified);
     assert!(
-        said.contains("simulated-00002: its storage is 1, not 0"),
+        said.contains("simulated-00002: storage_connectivity is 1, expected 0"),
         "{said}"
     );
 }

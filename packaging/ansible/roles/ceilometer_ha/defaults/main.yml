@@ -1,19 +1,19 @@
 ---
-# Where the packages of one version are, on the machine that runs Ansible. Those of another version upgrade, or go back.
+# Directory on the Ansible control node with the packages of one version. Change it to upgrade or downgrade.
 ceilometer_ha_packages: "{{ playbook_dir }}/../../target/packages"
 
-# Which of our programs a host has. Each has a package and a unit of its name.
+# Programs to install on a host. Each has a package and a systemd unit of the same name.
 ceilometer_ha_programs: [ceilometer-polling-ha]
 
-# What stands in ceilometer_ha.conf, by section.
+# Options for ceilometer_ha.conf, by section.
 ceilometer_ha_options: {}
 
-# What agents poll and how often: a pipeline_ha.yaml of your own, instead of the package's.
+# Optional pipeline_ha.yaml that replaces the packaged one.
 # ceilometer_ha_pipeline: "{{ inventory_dir }}/pipeline_ha.yaml"
 
-# Signs every reading. Made once for all hosts, into a file beside the inventory; a vault may have it instead.
+# Secret that signs readings. Generated once into a file next to the inventory; you can supply it from a vault instead.
 ceilometer_ha_secret: "{{ lookup('ansible.builtin.password', inventory_dir ~ '/telemetry_secret', length=48, chars=['hexdigits']) }}"
 
-# absent removes our packages from the hosts; with ceilometer_ha_purge also their configuration, their state and the embedded database.
+# "absent" removes the packages. With ceilometer_ha_purge it also deletes configuration, state and the SQLite database.
 ceilometer_ha_state: present
 ceilometer_ha_purge: false

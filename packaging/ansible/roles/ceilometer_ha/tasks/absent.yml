@@ -5,7 +5,7 @@
     state: absent
     purge: "{{ ceilometer_ha_purge }}"
 
-- name: Remove the files that they came from
+- name: Remove the cached package files
   ansible.builtin.file:
     path: /var/cache/ceilometer-ha
     state: absent

@@ -1,16 +1,16 @@
 ---
-- name: Know what Debian has
+- name: Update the APT cache
   ansible.builtin.apt:
     update_cache: true
     cache_valid_time: 86400
 
-- name: Make a folder for the packages
+- name: Create the package directory
   ansible.builtin.file:
     path: /var/cache/ceilometer-ha
     state: directory
     mode: "0755"
 
-- name: Bring the packages
+- name: Copy the packages
   ansible.builtin.copy:
     src: "{{ query('ansible.builtin.fileglob', pattern) | first | default(pattern) }}"
     dest: /var/cache/ceilometer-ha/{{ item }}.deb
@@ -20,7 +20,7 @@
   loop: "{{ ['ceilometer-ha-common'] + ceilometer_ha_programs }}"
 
 # Ansible's own module takes a file only if what it depends on is installed, and these depend on each other in one version.
-- name: Install them # noqa: command-instead-of-module
+- name: Install the packages # noqa: command-instead-of-module
   ansible.builtin.command:
     argv: "{{ command + files }}"
   vars:
@@ -42,7 +42,7 @@
   diff: false
   register: ceilometer_ha_configured
 
-- name: Write what is polled
+- name: Write the pipeline file
   ansible.builtin.copy:
     src: "{{ ceilometer_ha_pipeline }}"
     dest: /etc/ceilometer/pipeline_ha.yaml
@@ -50,26 +50,26 @@
   register: ceilometer_ha_piped
   when: ceilometer_ha_pipeline is defined and 'ceilometer-polling-ha' in ceilometer_ha_programs
 
-- name: Make the tables
+- name: Create or migrate the database schema
   ansible.builtin.command: runuser --user=ceilometer-ha -- ceilometer-collector-ha dbsync
   register: ceilometer_ha_tables
   changed_when: "'nothing to do' not in ceilometer_ha_tables.stdout"
   when: "'ceilometer-collector-ha' in ceilometer_ha_programs"
 
-- name: Run them, now and after each boot
+- name: Enable and start the services
   ansible.builtin.systemd:
     name: "{{ item }}"
     enabled: true
     state: "{{ (ceilometer_ha_configured.changed or ceilometer_ha_piped.changed) | ternary('restarted', 'started') }}"
   loop: "{{ ceilometer_ha_programs }}"
 
-- name: Ask the collector whether it stores
+- name: Check that the collector is ready
   ansible.builtin.uri:
     url: http://127.0.0.1:9181/readyz
     return_content: true
   when: "'ceilometer-collector-ha' in ceilometer_ha_programs"
 
-- name: Look for what is wrong with the node
+- name: Run the node checks
   ansible.builtin.command: ceilometer-polling-ha --check
   changed_when: false
   when: "'ceilometer-polling-ha' in ceilometer_ha_programs"
