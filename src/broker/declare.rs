@@ -1,7 +1,8 @@
 //! Declares queues and binds them to an exchange.
 //!
 //! A queue that already exists with different properties is used unchanged, so programs of different versions and
-//! configurations can share it. If the broker refuses transient queues, quorum queues replace them.
+//! configurations can share it. Quorum queues replace transient ones if the broker refuses those, or if
+//! `rabbit_quorum_queue` is set.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -147,17 +148,24 @@ impl Link {
         let (options, arguments) = queue.own.clone().unwrap_or_else(|| usual(declared));
         let is_transient = !options.durable && !options.exclusive;
         let is_refused = is_transient && self.refuses_transient_queues.load(Ordering::Relaxed);
-        if !is_refused
-            && self
-                .try_declare(queue, (options, arguments.clone()))
-                .await?
-        {
-            return Ok(Outcome::AsConfigured);
-        }
-        // An earlier run may have replaced one of our own queues already, which deserves no warning.
-        let may_replace = is_refused || (is_transient && queue.own.is_some());
-        if may_replace && self.try_declare(queue, as_quorum(arguments)).await? {
-            return Ok(Outcome::Replaced);
+        let configured = (Outcome::AsConfigured, (options, arguments.clone()));
+        let replaced = (Outcome::Replaced, as_quorum(arguments));
+        let candidates = if is_refused {
+            vec![replaced]
+        } else if !is_transient || queue.own.is_none() {
+            vec![configured]
+        } else if declared.quorum {
+            // The transient form matches an older collector's queue, and works before RabbitMQ 3.10, whose
+            // quorum queues have no message TTL.
+            vec![replaced, configured]
+        } else {
+            // An earlier run may have replaced the queue already, which deserves no warning.
+            vec![configured, replaced]
+        };
+        for (outcome, properties) in candidates {
+            if self.try_declare(queue, properties).await? {
+                return Ok(outcome);
+            }
         }
         let passive = QueueDeclareOptions {
             passive: true,
@@ -225,8 +233,8 @@ fn differing_queues(queues: &[Queue], outcomes: &[Outcome]) -> Vec<String> {
     differing.map(|(queue, _)| queue.name.clone()).collect()
 }
 
-/// The replacement for a transient queue. A durable classic queue would be unavailable while its node is down,
-/// whereas a transient one can be declared again on another node.
+/// The replacement for a transient queue. A durable classic queue cannot be used or declared again while its node is
+/// down, and since RabbitMQ 4.2 neither can a transient one.
 fn as_quorum(mut arguments: FieldTable) -> Properties {
     arguments.insert("x-queue-type".into(), quorum());
     let options = QueueDeclareOptions {
