@@ -9,7 +9,7 @@ use super::layout::iso;
 use crate::model::UtcTime;
 
 /// Minimum width of a period, in percent, so that a short outage stays visible in a long range.
-const PERIOD_WIDTH_MIN: f64 = 0.6;
+const PERIOD_WIDTH_MIN: f64 = 1.0;
 
 /// How far back the charts reach: the `span` query parameter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]

@@ -103,7 +103,8 @@ impl GatewayCharts<'_> {
                     (scale.ticks())
                     (self.axis.ticks())
                     @if let Some((_, value)) = threshold { (scale.rule("threshold", value)) }
-                    @for segment in line { (self.line(segment, scale)) (self.markers(segment, scale)) }
+                    @for adjacent in line.chunk_by(|a, b| a.period.1 == b.period.0) { (self.line(adjacent, scale)) }
+                    @for segment in line { (self.markers(segment, scale)) }
                     @if line.is_empty() { text .empty x="50%" y="40%" { (language.text("chart-empty")) } }
                 }
                 ul .legend {
@@ -128,13 +129,15 @@ impl GatewayCharts<'_> {
         }
     }
 
-    fn line(&self, segment: &Segment, scale: &Scale) -> Markup {
-        let Segment { period, points } = segment;
-        let start = points.first().map(|(_, value)| (period.0, *value));
-        let end = points.last().map(|(_, value)| (period.1, *value));
-        let corners = start.iter().chain(points).chain(&end);
+    /// One line through adjacent segments, with a vertical step from each to the next.
+    fn line(&self, adjacent: &[Segment], scale: &Scale) -> Markup {
+        let corners = adjacent.iter().flat_map(|Segment { period, points }| {
+            let start = points.first().map(|(_, value)| (period.0, *value));
+            let end = points.last().map(|(_, value)| (period.1, *value));
+            start.into_iter().chain(points.iter().copied()).chain(end)
+        });
         let corners =
-            corners.map(|(at, value)| format!("{:.2},{:.2}", self.axis.x(*at), scale.y(*value)));
+            corners.map(|(at, value)| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value)));
         // A polyline takes no percentages, hence the nested coordinate system.
         html! { svg viewBox="0 0 100 100" preserveAspectRatio="none" { polyline points=(Vec::from_iter(corners).join(" ")) {} } }
     }

@@ -39,7 +39,7 @@ pub(super) struct GatewaySeries {
     pub(super) loss: Vec<Point>,
     /// Round-trip times in microseconds, oldest first.
     pub(super) rtt: Vec<Point>,
-    /// When the gateway was down, with the status code, oldest first.
+    /// When the gateway was down, with the initial status code, oldest first.
     pub(super) outages: Vec<(Period, f64)>,
     /// The loss ratio above which the agent considers the gateway down.
     pub(super) threshold: Option<f64>,
@@ -152,8 +152,15 @@ impl GatewaySeries {
         }
     }
 
-    /// Drops what is out of range and sorts the rest.
+    /// Merges outages that differ only in status, drops what is out of range and sorts the rest.
     fn finish(&mut self, axis: TimeAxis) {
+        self.outages.dedup_by(|(next, _), (kept, _)| {
+            let is_adjacent = next.0 == kept.1;
+            if is_adjacent {
+                kept.1 = next.1;
+            }
+            is_adjacent
+        });
         self.outages
             .retain(|((_, until), _)| *until >= axis.start());
         let down = self.down_periods();
@@ -168,12 +175,8 @@ impl GatewaySeries {
         }
     }
 
-    /// The outages, merged where only the status differs.
     pub(super) fn down_periods(&self) -> Vec<Period> {
-        let adjacent = self.outages.chunk_by(|(a, _), (b, _)| a.1 == b.0);
-        adjacent
-            .filter_map(|run| Some((run.first()?.0.0, run.last()?.0.1)))
-            .collect()
+        self.outages.iter().map(|(period, _)| *period).collect()
     }
 }
 
@@ -281,7 +284,7 @@ mod tests {
         }
     }
 
-    fn down_since_290(meter: Meter) -> StateRow {
+    fn down_since_290(meter: &Meter) -> StateRow {
         StateRow {
             observer: "n".into(),
             meter: meter.name.to_string(),
@@ -340,7 +343,7 @@ mod tests {
     #[test]
     fn a_fresh_outage_is_drawn_before_history_has_a_sample_of_it() {
         let mut data = data(&[(250.0, 0.0), (280.0, 0.0)], &[change(290.0, 1.0, 289.0)]);
-        data.states = [meters::GATEWAY_STATUS, meters::GATEWAY_LOSS_RATIO]
+        data.states = [&meters::GATEWAY_STATUS, &meters::GATEWAY_LOSS_RATIO]
             .map(down_since_290)
             .into();
         assert_eq!(
@@ -387,6 +390,23 @@ mod tests {
                 (70.0, 70.0, vec![0.0])
             ]
         );
+    }
+
+    #[test]
+    fn a_change_of_status_does_not_split_an_outage() {
+        let unreachable = ChangeRow {
+            volume: 2.0,
+            ..change(45.0, 0.0, 44.0)
+        };
+        let data = data(
+            &[],
+            &[
+                change(40.0, 1.0, 39.0),
+                unreachable,
+                change(50.0, 0.0, 49.0),
+            ],
+        );
+        assert_eq!(series(&data).outages, [((at(40.0), at(50.0)), 1.0)]);
     }
 
     #[test]

@@ -353,9 +353,11 @@ fn singles(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
     for row in changes {
         let key = (&*row.observer, &*row.meter, &*row.resource_id);
         let begun = lasting.remove(&key);
-        let goes_on = row.before.is_some_and(|(before, _)| before == row.volume);
+        let goes_on = row
+            .before
+            .is_some_and(|(before, _)| what_began(row, before) == what_began(row, row.volume));
         if let Some(index) = begun.filter(|_| goes_on) {
-            // Nobody knew it for a while, as when the collector was restarted; before and after it was the same.
+            // The same failure continues, after a gap in the readings or with another gateway status.
             lasting.insert(key, index);
             continue;
         }
@@ -688,6 +690,24 @@ mod tests {
                 "200 a lost connectivity to gateway 10.0.0.1 (ongoing)",
                 "200 a lost connectivity to gateway 10.0.0.9 (duration unknown)",
             ]
+        );
+    }
+
+    /// Once its ARP entry has expired, a disconnected gateway alternates between `silent` and `unreachable`.
+    #[test]
+    fn a_gateway_outage_with_changing_status_is_one_event() {
+        let status = ("storage_gateway.status", "a/10.0.0.1");
+        let steps = [
+            (200.0, 0.0, 1.0),
+            (222.0, 1.0, 2.0),
+            (223.0, 2.0, 1.0),
+            (240.0, 1.0, 0.0),
+        ];
+        let changes =
+            steps.map(|(at, old, new)| change(at, "a", status, new, Some((old, at - 1.0))));
+        assert_eq!(
+            told(&changes, 1),
+            ["200 a lost connectivity to gateway 10.0.0.1 for 40 s"]
         );
     }
 
