@@ -229,7 +229,7 @@ mod tests {
         assert_eq!(json["evidence"]["standing"], "live");
         let forged = heard(&datagram("n\u{1b}[2J", "wrong"));
         let line = forged.to_string();
-        assert!(line.contains("bad_signature: the message's signature is wrong; unverified content: n\u{fffd}[2J 7/9"), "{line}");
+        assert!(line.contains("bad_signature: the message's signature is invalid: check that sender and collector have the same telemetry_secret; unverified content: n\u{fffd}[2J 7/9"), "{line}");
         assert!(forged.evidence.is_none());
         let noise = heard(&[0xc1]);
         assert!(noise.to_string().ends_with("from 192.0.2.1:5"), "{noise}");

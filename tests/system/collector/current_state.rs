@@ -60,9 +60,14 @@ fn two_agents_of_one_name_are_unknown_until_one_has_another() {
     wait_for("the metric", || (conflicts() == 1).then_some(()));
     let log = wait_for("a line of the log", || {
         let log = collector.log();
-        log.contains("two agents use one name").then_some(log)
+        log.contains("two agents use the same host name")
+            .then_some(log)
     });
-    assert_eq!(log.matches("two agents use one name").count(), 1, "{log}");
+    assert_eq!(
+        log.matches("two agents use the same host name").count(),
+        1,
+        "{log}"
+    );
     let (code, table, _) = said(&compute_ha(&site, &["status"]));
     assert_eq!(code, 0);
     let words: String = table.split_whitespace().collect::<Vec<_>>().join(" ");

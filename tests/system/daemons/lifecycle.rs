@@ -538,7 +538,7 @@ mod disk {
         let (before, _) = site.datagrams();
         wait_until("the trouble to be told", || {
             match site.get(Daemon::Collector, "/readyz") {
-                Some((503, text)) if text.contains("batches can't be stored") => Ok(()),
+                Some((503, text)) if text.contains("database writes failing") => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         });
@@ -638,7 +638,7 @@ mod systemd {
         // Another program holds the database's lock: a restart would lose what waits for it.
         let lock = Lock::hold(&site.database());
         site.send(&signed(&reading("n", 2)));
-        site.wait_for_unready(Daemon::Collector, "batches can't be stored");
+        site.wait_for_unready(Daemon::Collector, "database writes failing");
         while !manager.is_silent_for(Duration::from_millis(1)) {}
         manager.wait_for("WATCHDOG=1");
         lock.release();

@@ -481,7 +481,7 @@ fn a_collector_says_that_it_cannot_store_or_hears_nothing() {
     site.store_one(&reading(HOST, 1));
     let lock = Lock::hold(&site.database());
     site.send(&signed(&reading(HOST, 2)));
-    let line = site.wait_for_unready(Daemon::Collector, "batches can't be stored");
+    let line = site.wait_for_unready(Daemon::Collector, "database writes failing");
     assert!(line.contains("database is locked"), "{line}");
     site.send(&signed(&reading(HOST, 3)));
     wait_for("what waits to be shown although nothing is stored", || {
