@@ -108,7 +108,7 @@ impl Pollster for Ipmi {
                 tracing::info!(
                     errors,
                     "no BMC found on this node; IPMI meters are not reported"
-                )
+                );
             });
             return samples;
         }
