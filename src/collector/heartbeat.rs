@@ -24,7 +24,7 @@ use crate::model::{Identity, Metadata, Meter, MeterType, Reading, Sample, Secret
 use crate::program::{Configuration, Stop, secret};
 use crate::receiver::intake::Inlet;
 use crate::receiver::verdicts::refused_so_far;
-use crate::storage::{Database, Listened, ListeningCollector, SignOfLife};
+use crate::storage::{CollectorHeartbeat, Database, Listened, ListeningCollector};
 use crate::wire::keys::{HostKey, KeyRing};
 use crate::wire::{self, Signing};
 
@@ -149,7 +149,7 @@ impl Heartbeat {
     ) {
         let mut through = self.through.subscribe();
         // Nobody was listened to before.
-        let mut sign = SignOfLife {
+        let mut sign = CollectorHeartbeat {
             age: Duration::ZERO,
             lost: Some(Duration::ZERO),
             clocks_off: Vec::new(),
@@ -177,7 +177,7 @@ impl Heartbeat {
             let sent = self.began + Duration::from_micros(*through.borrow_and_update());
             let now = clock::now();
             health.readiness().sign_came_back(now);
-            sign = SignOfLife {
+            sign = CollectorHeartbeat {
                 age: now.saturating_duration_since(sent),
                 lost: health.lost_ago(now),
                 clocks_off: health.receivers.clocks_off(now),

@@ -16,7 +16,9 @@ use crate::log::Chain;
 use crate::model::{ChangeRow, FigureRow, Fleet, Secret, StateRow, UtcTime};
 use crate::status::i18n::Language;
 use crate::status::{self, Event, FleetView, HostView, Incident, Problem};
-use crate::storage::{Database, News, NewsMark, SIGN_MICROS_MAX, StoreError, key_users};
+use crate::storage::{
+    ChangeCursor, Database, FleetChanges, SIGN_MICROS_MAX, StoreError, key_users,
+};
 
 /// The pause between two snapshots.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -57,7 +59,7 @@ pub(super) struct FleetSnapshot {
     /// Differs too if an instance is otherwise, or elsewhere.
     pub(super) mark_of_all: u64,
     /// From where on news are.
-    news: NewsMark,
+    news: ChangeCursor,
     /// When the whole fleet was looked at, and how long that took.
     whole_at: Instant,
     cost: Duration,
@@ -198,7 +200,8 @@ impl SnapshotCache {
             return None;
         }
         let database = self.open(&self.news).await.ok()?;
-        let News { fleet, mark: news } = database.news(snapshot.news, NEWS_MAX).await.ok()?;
+        let FleetChanges { fleet, mark: news } =
+            database.news(snapshot.news, NEWS_MAX).await.ok()?;
         // Then all that it hears is unknown.
         let is_silent = |age_seconds: f64| age_seconds * 1e6 > SIGN_MICROS_MAX as f64;
         let were_silent = snapshot.view.collectors.iter();
@@ -354,7 +357,7 @@ impl SnapshotCache {
 
 /// Makes a snapshot of what was read from a moment on. Ten thousand hosts take a while, in which others go on.
 async fn made(
-    read: Result<(Fleet, NewsMark), StoreError>,
+    read: Result<(Fleet, ChangeCursor), StoreError>,
     began: Instant,
 ) -> Result<FleetSnapshot, Arc<str>> {
     let (fleet, news) = read.map_err(|error| Chain(&error).to_string())?;
@@ -365,7 +368,7 @@ async fn made(
 
 impl FleetSnapshot {
     /// A snapshot that began then.
-    fn new(view: FleetView, news: NewsMark, began: Instant) -> Self {
+    fn new(view: FleetView, news: ChangeCursor, began: Instant) -> Self {
         let now = clock::now();
         let mut hasher = DefaultHasher::new();
         mark(&view, &mut hasher);

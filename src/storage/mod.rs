@@ -31,11 +31,23 @@ pub use self::plan::identity::IdentityConflict;
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::queries::CHANGES_MAX;
 pub use self::queries::export::StoredSample;
-pub use self::queries::fleet::{News, NewsMark};
+pub use self::queries::fleet::{ChangeCursor, FleetChanges};
 pub use self::queries::host_keys::{HostKeyUse, users as key_users};
 pub use self::queries::search::{Resources, Samples};
 pub use self::schema::DatabaseInfo;
 #[cfg(feature = "decider")]
 pub(crate) use self::schema::view::SIGN_MICROS_MAX;
-pub use self::write::heartbeat::{Listened, ListeningCollector, SignOfLife};
+pub use self::write::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 pub use self::write::report::StoreReport;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `CollectorHeartbeat`")]
+pub type SignOfLife = CollectorHeartbeat;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `FleetChanges`")]
+pub type News = FleetChanges;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ChangeCursor`")]
+pub type NewsMark = ChangeCursor;

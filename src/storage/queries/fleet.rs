@@ -63,22 +63,22 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
     Ok(fleet)
 }
 
-/// How far a look at the fleet has come: who has news since then can be asked.
+/// The position of a fleet snapshot, from which later changes can be read.
 #[derive(Debug, Clone, Copy)]
-pub struct NewsMark {
+pub struct ChangeCursor {
     /// The newest change that it has seen.
     change: i64,
     /// When it was, by the database's clock.
     at: UtcTime,
 }
 
-/// What is new since a look at the fleet.
+/// The changes since a fleet snapshot.
 #[derive(Debug)]
-pub struct News {
+pub struct FleetChanges {
     /// All that those say who have news, and every collector.
     pub fleet: Fleet,
     /// Where the next question begins.
-    pub mark: NewsMark,
+    pub mark: ChangeCursor,
 }
 
 /// How long after it is overdue a host may still turn out to be silent, in microseconds: first its collector has to have
@@ -89,9 +89,9 @@ const SILENT_WITHIN: i64 = 3_000_000;
 const NEWS_ROWS_MAX: i64 = 4096;
 
 /// Where a look that begins now is.
-pub(crate) async fn news_mark(session: &mut DbSession) -> Result<NewsMark, StoreError> {
+pub(crate) async fn news_mark(session: &mut DbSession) -> Result<ChangeCursor, StoreError> {
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
-    Ok(NewsMark {
+    Ok(ChangeCursor {
         change: session
             .ask_one("failed to read the latest state change", text, vec![])
             .await?,
@@ -103,13 +103,13 @@ pub(crate) async fn news_mark(session: &mut DbSession) -> Result<NewsMark, Store
 /// further changes the next question learns; further silent hosts are left to the next look at the whole fleet.
 pub(crate) async fn news(
     session: &mut DbSession,
-    since: NewsMark,
+    since: ChangeCursor,
     most: usize,
-) -> Result<News, StoreError> {
+) -> Result<FleetChanges, StoreError> {
     session
         .begin_read("failed to start a transaction to read state changes")
         .await?;
-    let mut mark = NewsMark {
+    let mut mark = ChangeCursor {
         at: UtcTime::from_unix_micros(session.now().await?),
         ..since
     };
@@ -139,7 +139,7 @@ pub(crate) async fn news(
     session
         .commit("failed to end the transaction after reading state changes")
         .await?;
-    Ok(News { fleet, mark })
+    Ok(FleetChanges { fleet, mark })
 }
 
 async fn read_some(

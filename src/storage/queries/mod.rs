@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::export::StoredSample;
-use self::fleet::{Extent, News, NewsMark};
+use self::fleet::{ChangeCursor, Extent, FleetChanges};
 use self::host_keys::HostKeyUse;
 use self::search::{Resources, Samples};
 pub use self::timeline::CHANGES_MAX;
@@ -33,13 +33,17 @@ impl Database {
     }
 
     /// The cursor from which [`Database::news`] reports later changes.
-    pub async fn news_mark(&self) -> Result<NewsMark, StoreError> {
+    pub async fn news_mark(&self) -> Result<ChangeCursor, StoreError> {
         with_reader!(self, |session| fleet::news_mark(session))
     }
 
     /// The state of up to `limit` hosts that changed since the cursor. On a large fleet this is far
     /// cheaper than a new snapshot.
-    pub async fn news(&self, since: NewsMark, limit: usize) -> Result<News, StoreError> {
+    pub async fn news(
+        &self,
+        since: ChangeCursor,
+        limit: usize,
+    ) -> Result<FleetChanges, StoreError> {
         with_reader!(self, |session| fleet::news(session, since, limit))
     }
 

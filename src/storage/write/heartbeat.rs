@@ -41,9 +41,9 @@ pub struct ListeningCollector {
     strangers: u32,
 }
 
-/// A sign of life that came back through socket and queue.
+/// A heartbeat that a collector sent to itself and received through its socket and queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SignOfLife {
+pub struct CollectorHeartbeat {
     /// How long ago it was sent.
     pub age: Duration,
     /// How long ago something was lost that had arrived; None if nothing ever was.
@@ -170,7 +170,7 @@ impl Transaction {
         &mut self,
         listener: &mut ListeningCollector,
         hearing: Reception,
-        sign: SignOfLife,
+        sign: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
         let Reception {
             before,

@@ -19,7 +19,7 @@ pub(super) mod writer;
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use self::heartbeat::{Listened, ListeningCollector, SignOfLife};
+use self::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 use self::report::StoreReport;
 use super::connection::ManagedConnection;
 use super::database::{Database, with_writer};
@@ -55,7 +55,7 @@ impl Database {
     pub async fn prove_listening(
         &self,
         listener: &mut ListeningCollector,
-        sign: SignOfLife,
+        sign: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
         let mut fresh = ManagedConnection::new(self.target.clone(), Access::Read);
         let (mut session, _) = fresh.take().await?;
