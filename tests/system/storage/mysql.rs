@@ -714,10 +714,10 @@ async fn widening_says_what_it_does_and_keeps_what_is_there() {
     };
     let told = widen();
     for words in [
-        "has 0.0 % of its numbers left",
+        "has 0.0 % of its range left",
         "widening sample.id to BIGINT",
         "sample.id is BIGINT now",
-        "it took",
+        "finished in",
     ] {
         assert!(told.contains(words), "{words}: {told}");
     }

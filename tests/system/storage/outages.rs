@@ -165,7 +165,7 @@ mod sqlite {
         feed.send(5_000);
         wait_for_failures(site);
         let said = site.wait_for_unready(Daemon::Collector, "full");
-        assert!(said.contains("batches can't be stored"), "{said}");
+        assert!(said.contains("database writes failing"), "{said}");
         feed.send(2_000);
         fs::remove_file(&ballast).unwrap();
         feed.assert_all_stored();
@@ -307,7 +307,7 @@ mod mariadb {
         feed.send(1_000);
         assert!(server.borrow_mut().stop().success());
         send_until_it_fails(&mut feed);
-        site.wait_for_unready(Daemon::Collector, "batches can't be stored");
+        site.wait_for_unready(Daemon::Collector, "database writes failing");
         server.borrow_mut().start_again();
         feed.assert_all_stored();
     }
@@ -354,8 +354,8 @@ mod mariadb {
         let number = |sql: &str| server.borrow().number(sql);
         let mut feed = Feed::new(&site, &number);
         send_until_it_fails(&mut feed);
-        collector.wait_for_log("the database is away");
-        site.wait_for_unready(Daemon::Collector, "batches can't be stored");
+        collector.wait_for_log("the database is unavailable");
+        site.wait_for_unready(Daemon::Collector, "database writes failing");
         server.borrow_mut().start_again();
         feed.assert_all_stored();
     }
