@@ -9,11 +9,12 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use super::process::Process;
-use super::{run, run_unchecked, wait_until};
+use super::{run, run_unchecked, wait_until, wait_within};
 
 /// The database in it that is ours.
 pub const DATABASE: &str = "ceilometer";
@@ -22,6 +23,9 @@ pub const USER: &str = "ceilometer";
 /// The user's password, with characters that a URL has to hide.
 pub const PASSWORD: &str = "p@ss:w/rd";
 const PASSWORD_IN_URL: &str = "p%40ss%3Aw%2Frd";
+
+/// How long a server may take to start, including crash recovery on a busy machine.
+const START_LIMIT: Duration = Duration::from_secs(120);
 
 /// A server, running or not. Its processes and files go when the test ends.
 pub struct Server {
@@ -113,7 +117,7 @@ impl Server {
         let mut command = self.command();
         command.args(once);
         self.process = Some(Process::start(&mut command, &self.folder.join("log")));
-        wait_until("the database server to answer", || {
+        wait_within(START_LIMIT, "the database server to answer", || {
             let answer = run_unchecked(self.client().args(["-e", "SELECT 1"]));
             if answer.status.success() {
                 Ok(())
