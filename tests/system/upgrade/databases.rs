@@ -141,6 +141,7 @@ async fn assert_up_to_date(scratch: &Scratch) {
 
 /// Lets the server stop `dbsync` after 1, 2, 3, … statements until it finishes. With `isolated`, each
 /// interruption starts from the dump and is resumed to the end; otherwise they accumulate.
+/// The limit appears not to count prepared statements, so no interruption falls just before one.
 pub(super) async fn interrupt_migration(release: &str, isolated: bool) {
     let mut scratch = Scratch::mariadb();
     let fresh = fresh_schema(&scratch).await;
