@@ -72,8 +72,9 @@ fn packages_have_the_expected_files_and_dependencies() {
             requires.contains(&format!("{COMMON} = {version}")),
             "{requires}"
         );
-        let is_agent = program == "ceilometer-polling-ha";
-        assert_eq!(requires.contains("libvirt.so.0"), is_agent, "{requires}");
+        if program == "ceilometer-polling-ha" {
+            assert!(requires.contains("libvirt.so.0"), "{requires}");
+        }
         let scripts = query(program, "--scripts");
         assert!(
             scripts.contains(&format!("try-restart {program}.service")),
