@@ -14,13 +14,13 @@ use crate::commands::status;
 use crate::config::{LibvirtSettings, Purpose, Settings};
 use crate::dashboard::Dashboard;
 use crate::log::Chain;
-use crate::program::instance::Role;
+use crate::program::format::table_options;
+use crate::program::instance_lock::Role;
 use crate::program::reload::{Part, Reader, Reloads};
-use crate::program::shown::table_options;
 use crate::program::signals::{End, Hangups};
 use crate::program::systemd::Service;
 use crate::program::{
-    ConfigArgs, DaemonError, defaults, http, output, plan, process, secret, signals,
+    ConfigArgs, DaemonError, check_config, defaults, http, output, process, secret, signals,
 };
 use crate::status::render_table;
 
@@ -53,8 +53,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     if args.check_config {
         crate::agent::plan::print_part(&settings, &configuration.pipeline)?;
         crate::collector::plan::print_part(&settings.collector)?;
-        plan::print_connection(&settings.database)?;
-        return plan::print_daemon(&settings, &configuration.options);
+        check_config::print_connection(&settings.database)?;
+        return check_config::print_daemon(&settings, &configuration.options);
     }
     let end = End::listen(&runtime)?;
     // The screen belongs to the table.

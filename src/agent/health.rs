@@ -10,7 +10,7 @@ use super::readiness::Readiness;
 use super::readings;
 use crate::clock;
 use crate::metrics::{self, Metrics, metrics};
-use crate::program::usage;
+use crate::program::process_metrics;
 use crate::publisher::queue::Queue;
 use crate::publisher::spool::Spool;
 use crate::publisher::spool::news::SpoolView;
@@ -90,7 +90,7 @@ impl AgentHealth {
     }
 
     fn measure(&self, is_ready: bool, now: Instant) {
-        usage::measure(is_ready);
+        process_metrics::measure(is_ready);
         for (path, running) in self.publishers.lock().iter() {
             let waiting: usize = running.iter().map(|one| one.queue.len()).sum();
             QUEUED.set(&[path], waiting);

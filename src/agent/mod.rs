@@ -42,15 +42,15 @@ use crate::pipeline::{Emitter, Source, tags};
 use crate::pollsters::schedule::Schedule;
 use crate::pollsters::storage::{SharedMemory, VERDICT, names};
 use crate::pollsters::{Context, PollsterEntry, libvirt, ping, plugins, pollsters_of};
-use crate::program::instance;
+use crate::program::instance_lock;
 use crate::program::reload::{Part, Reader, Reloads};
 use crate::program::signals::{End, Hangups};
 use crate::program::stop::Woken;
 use crate::program::systemd::Service;
 use crate::program::workers::Workers;
 use crate::program::{
-    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, http, logging, process, reload,
-    secret, signals, usage,
+    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, http, logging, process,
+    process_metrics, reload, secret, signals,
 };
 use crate::publisher;
 use crate::web::Health;
@@ -60,7 +60,7 @@ use crate::wire::Signing;
 pub const METRICS: &[Metrics] = &[
     logging::METRICS,
     reload::METRICS,
-    usage::METRICS,
+    process_metrics::METRICS,
     health::METRICS,
     publishers::METRICS,
     readings::METRICS,
@@ -90,7 +90,11 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
     }
     let end = End::listen(&runtime)?;
-    let log = Arc::new(process::begin(&settings, None, &[instance::Role::Agent])?);
+    let log = Arc::new(process::begin(
+        &settings,
+        None,
+        &[instance_lock::Role::Agent],
+    )?);
     raw_sockets.tell();
     let secret = secret::telemetry_secret(&settings)?;
     let agent = Arc::new(Agent::start(&configuration, &secret)?);

@@ -16,12 +16,12 @@ use crate::config::{Purpose, Settings};
 use crate::model::{Sample, Value, meters};
 use crate::pipeline::{Emitter, tags};
 use crate::pollsters::storage::{SharedMemory, names};
+use crate::program::format::{Format, answer};
 use crate::program::reload::Reader;
-use crate::program::sending::Sending;
-use crate::program::shown::{Format, answer};
+use crate::program::sender::Sending;
 use crate::program::workers::{begin, within};
 use crate::program::{
-    ConfigArgs, Configuration, DaemonError, Stop, instance, logging, process, secret, signals,
+    ConfigArgs, Configuration, DaemonError, Stop, instance_lock, logging, process, secret, signals,
 };
 use crate::publisher::queue::Batch;
 
@@ -109,7 +109,7 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     let (epoch, memory) = match publishes {
         true => {
             // An agent's life, which raises the epoch; nobody else may live it.
-            instance::claim(&settings.state_path, instance::Role::Agent)?;
+            instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
             let tolerance = settings.collector.trust.clock_tolerance;
             let start = state::start(&settings.state_path, tolerance);
             (start.epoch, start.memory)

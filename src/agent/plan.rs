@@ -8,7 +8,7 @@ use crate::pipeline::Pipeline;
 use crate::pollsters::pollsters_of;
 use crate::pollsters::storage::VERDICT;
 use crate::pollsters::{PollsterEntry, ipmi, libvirt};
-use crate::program::{DaemonError, output, pipeline_file, plan};
+use crate::program::{DaemonError, check_config, output, pipeline_file};
 
 /// What an agent would do.
 pub(crate) fn print(
@@ -17,7 +17,7 @@ pub(crate) fn print(
     options: &[SetOption],
 ) -> Result<(), DaemonError> {
     print_part(settings, pipeline)?;
-    plan::print_daemon(settings, options)
+    check_config::print_daemon(settings, options)
 }
 
 /// What it would run.
@@ -25,7 +25,10 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
     let compute = &settings.compute;
     let (host, state_path) = (&settings.host, settings.state_path.display());
     output::say!("host {host}, state in {state_path}")?;
-    output::say!("gateways {}", compute.storage_server_address.join(", "))?;
+    match compute.storage_server_address.as_slice() {
+        [] => output::say!("gateways none")?,
+        gateways => output::say!("gateways {}", gateways.join(", "))?,
+    }
     for source in &pipeline.sources {
         let (name, interval, sinks) = (&source.name, source.interval, source.sinks.join(", "));
         output::say!("source {name} every {interval:?} to {sinks}")?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::retention;
 use crate::clock;
 use crate::config::{Loaded, Problem, Problems, Purpose, Severity};
-use crate::program::{ConfigArgs, DaemonError, output, plan, signals};
+use crate::program::{ConfigArgs, DaemonError, check_config, output, signals};
 use crate::storage::{Database, Expired, Reach, StoreError, Sweep};
 
 /// How often long work says how far it has come.
@@ -14,7 +14,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// Deletes it, or with `is_dry` says what would go. May be interrupted at any time, and runs beside
 /// collectors.
 pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = plan::load(args, Purpose::Collector)? else {
+    let Some(Loaded { settings, .. }) = check_config::load(args, Purpose::Collector)? else {
         return Ok(());
     };
     let connection = &settings.database.connection;

@@ -10,7 +10,7 @@ use super::observers::Observers;
 use super::readiness::Readiness;
 use crate::clock;
 use crate::metrics::{self, Metrics};
-use crate::program::usage;
+use crate::program::process_metrics;
 use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::Outlet;
 use crate::web::Health;
@@ -80,7 +80,7 @@ impl Health for CollectorHealth {
     fn metrics(&self, is_ready: bool) -> String {
         let now = clock::now();
         metrics::render(self.metrics, now, || {
-            usage::measure(is_ready);
+            process_metrics::measure(is_ready);
             self.intake.measure();
             self.observers().measure(now);
             fleet::measure(now);

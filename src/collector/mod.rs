@@ -29,14 +29,14 @@ use crate::clock;
 use crate::config::{CollectorSettings, LegacySettings, Loaded, Purpose, Settings, TrustSettings};
 use crate::metrics::{self, Metrics};
 use crate::model::{NovaNotification, Secret, Shared};
-use crate::program::instance::Role;
+use crate::program::instance_lock::Role;
 use crate::program::reload::{Part, Reader, Reloads};
 use crate::program::signals::{End, Hangups};
 use crate::program::systemd::{self, Service};
 use crate::program::workers::Workers;
 use crate::program::{
     self, ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, files, http, logging, output,
-    process, reload, secret, signals, usage,
+    process, process_metrics, reload, secret, signals,
 };
 use crate::receiver::amqp::Consumer;
 use crate::receiver::amqp::events::{self, ConsumerEvents};
@@ -54,7 +54,7 @@ use crate::wire::{KeyOwners, LegacyHosts, Policy, Signing, Verifier};
 pub const METRICS: &[Metrics] = &[
     logging::METRICS,
     reload::METRICS,
-    usage::METRICS,
+    process_metrics::METRICS,
     fleet::METRICS,
     gnocchi::METRICS,
     observers::METRICS,
@@ -106,7 +106,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
 
 /// Creates or migrates the database's tables, and if asked for, widens the numbers of samples.
 pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = program::plan::load(args, Purpose::Collector)? else {
+    let Some(Loaded { settings, .. }) = program::check_config::load(args, Purpose::Collector)?
+    else {
         return Ok(());
     };
     process::keep_files_private();

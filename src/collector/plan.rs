@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use crate::config::{CollectorSettings, SetOption, Settings, TrustSettings};
-use crate::program::{DaemonError, output, plan};
+use crate::program::{DaemonError, check_config, output};
 
 /// What a collector would do.
 pub(super) fn print(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {
     print_part(&settings.collector)?;
-    plan::print_connection(&settings.database)?;
-    plan::print_daemon(settings, options)
+    check_config::print_connection(&settings.database)?;
+    check_config::print_daemon(settings, options)
 }
 
 /// What it would receive and serve.

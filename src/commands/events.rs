@@ -3,7 +3,7 @@
 use super::ask;
 use crate::clock;
 use crate::model::UtcTime;
-use crate::program::shown::{self, Format};
+use crate::program::format::{self, Format};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::{self, Event};
 use crate::storage::{Database, StoreError};
@@ -50,7 +50,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
         {
             return Err(DaemonError::failed(doing, format!("unknown host {host}")));
         }
-        output::write(&shown::text(args.format, &events, |options| {
+        output::write(&format::text(args.format, &events, |options| {
             status::render_events(&events, options)
         })?)
     })

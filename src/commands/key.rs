@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{ask, log};
 use crate::config::Settings;
 use crate::model::is_host_name;
-use crate::program::shown::{Format, answer};
+use crate::program::format::{Format, answer};
 use crate::program::{ConfigArgs, DaemonError, key_files, keys, output, secret};
 use crate::status::text::{age, printable};
 use crate::storage::{Database, HostKeyUse, key_users};

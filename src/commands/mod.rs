@@ -18,9 +18,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::config::{Loaded, Purpose, Settings};
 use crate::pipeline::Publisher;
-use crate::program::sending::{Sending, Sent};
+use crate::program::sender::{Sending, Sent};
 use crate::program::{
-    ConfigArgs, DaemonError, Stop, files, logging, output, plan, secret, signals,
+    ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
 };
 use crate::status::text::printable;
 use crate::storage::{Database, StoreError};
@@ -31,7 +31,7 @@ fn run(
     config: &ConfigArgs,
     command: impl AsyncFnOnce(&Settings) -> Result<(), DaemonError>,
 ) -> Result<(), DaemonError> {
-    match plan::load(config, Purpose::Operator)? {
+    match check_config::load(config, Purpose::Operator)? {
         Some(loaded) => signals::runtime()?.block_on(command(&loaded.settings)),
         None => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! `compute-ha quarantine`: lists, shows and deletes messages that could not be stored.
 
 use super::{ask, log};
-use crate::program::shown::{Format, answer};
+use crate::program::format::{Format, answer};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::quarantine::{list_table, message_text};
 use crate::status::text::counted;

@@ -6,7 +6,7 @@ use crate::clock;
 use crate::config::Settings;
 use crate::model::{Metadata, Meter, MeterType, Sample, Volume};
 use crate::pipeline::Emitter;
-use crate::program::sending::{Sending, Sent};
+use crate::program::sender::{Sending, Sent};
 use crate::program::{ConfigArgs, DaemonError, Stop, output};
 use crate::publisher::queue::Batch;
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::ask;
 use crate::log::Chain;
 use crate::model::Secret;
-use crate::program::shown::{self, Format};
+use crate::program::format::{self, Format};
 use crate::program::signals::End;
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::{self, FleetView, render_problems, render_table};
@@ -77,10 +77,10 @@ pub(crate) async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError>
 
 fn text(view: &FleetView, args: &StatusArgs) -> Result<String, DaemonError> {
     if !args.problems {
-        return shown::text(args.format, view, |options| render_table(view, options));
+        return format::text(args.format, view, |options| render_table(view, options));
     }
     let problems = json!({ "now": view.now.to_string(), "problems": view.problems });
-    shown::text(args.format, &problems, |options| {
+    format::text(args.format, &problems, |options| {
         render_problems(view, options)
     })
 }

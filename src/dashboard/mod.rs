@@ -24,13 +24,13 @@ mod tls;
 use crate::config::{Loaded, Purpose};
 use crate::program::signals::{End, Hangups};
 use crate::program::systemd::Service;
-use crate::program::{ConfigArgs, DaemonError, plan, process, signals};
+use crate::program::{ConfigArgs, DaemonError, check_config, process, signals};
 
 pub(crate) use self::server::Dashboard;
 
 /// Shows the fleet until it is told to end.
 pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = plan::load(config, Purpose::Operator)? else {
+    let Some(Loaded { settings, .. }) = check_config::load(config, Purpose::Operator)? else {
         return Ok(());
     };
     let Some(address) = settings.dashboard.http_listen else {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::{Check, Finding, Report, Subject, Verdict};
 use crate::clock;
-use crate::program::shown::{Format, answer};
+use crate::program::format::{Format, answer};
 use crate::program::workers::{begin, within};
 use crate::program::{DaemonError, output};
 

@@ -28,16 +28,14 @@ pub use loader::files::{load_settings, read_error};
 pub use runtime::stop::Stop;
 
 #[cfg(feature = "publisher")]
-pub(crate) use cli::sender as sending;
-pub(crate) use cli::{format as shown, output};
+pub(crate) use cli::sender;
+pub(crate) use cli::{format, output};
 pub(crate) use credentials::{key_files, keys, secret};
-pub(crate) use daemon::{
-    http, instance_lock as instance, process, process_metrics as usage, reload, systemd,
-};
+pub(crate) use daemon::{http, instance_lock, process, process_metrics, reload, systemd};
 pub(crate) use loader::configuration::{self, Configuration};
 #[cfg(feature = "agent")]
 pub(crate) use loader::pipeline_file;
-pub(crate) use loader::{check_config as plan, defaults, files};
+pub(crate) use loader::{check_config, defaults, files};
 pub(crate) use runtime::{signals, stop, workers};
 
 /// What SIGTERM leaves a daemon to send or store what it has; then it ends all the same.

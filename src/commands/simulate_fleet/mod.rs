@@ -14,7 +14,7 @@ use crate::model::{
     GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
 };
 use crate::pipeline::Emitter;
-use crate::program::sending::{Sending, Sent};
+use crate::program::sender::{Sending, Sent};
 use crate::program::{ConfigArgs, DaemonError, Stop, output};
 use crate::publisher::queue::Batch;
 use crate::wire::Signing;

@@ -14,7 +14,7 @@ use super::ntp::check_ntp;
 use super::{Check, Subject};
 use crate::clock;
 use crate::config::{Purpose, SetOption, Settings};
-use crate::program::{ConfigArgs, DaemonError, Format, plan, signals};
+use crate::program::{ConfigArgs, DaemonError, Format, check_config, signals};
 
 /// All that is looked at, side by side. What a group finds is shown in the order of the checks.
 const GROUPS: &[Group<Controller>] = &[
@@ -34,7 +34,7 @@ struct Controller {
 
 /// Looks at this controller.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
-    let Some(loaded) = plan::load(args, Purpose::Collector)? else {
+    let Some(loaded) = check_config::load(args, Purpose::Collector)? else {
         return Ok(());
     };
     let begun = clock::now();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use nix::unistd::{Uid, User};
 
 use crate::config::Settings;
-use crate::program::instance::{self, Role};
+use crate::program::instance_lock::{self, Role};
 use crate::program::process;
 use crate::program::workers::within;
 
@@ -52,7 +52,7 @@ impl AgentUser {
     }
 
     fn holding(state_path: &Path) -> io::Result<Self> {
-        let pid = instance::holder(state_path, Role::Agent)?;
+        let pid = instance_lock::holder(state_path, Role::Agent)?;
         let process = pid.map_or("self".to_owned(), |pid| pid.to_string());
         let status = fs::read_to_string(format!("/proc/{process}/status"))?;
         let numbers = |name: &str| -> Vec<u32> {

@@ -31,10 +31,10 @@ pub(crate) struct Sending {
     path: String,
     signing: Shared<Signing>,
     sent: Arc<Mutex<Sent>>,
-    ways: Vec<Way>,
+    transports: Vec<Transport>,
 }
 
-enum Way {
+enum Transport {
     Udp(UdpPublisher),
     Notifier(Arc<Queue>, Workers),
 }
@@ -62,10 +62,10 @@ impl Sending {
         signing: Signing,
     ) -> Result<Self, DaemonError> {
         let (signing, sent) = (Shared::new(signing), Arc::<Mutex<Sent>>::default());
-        let way = |publisher: &Publisher| match publisher {
+        let transport = |publisher: &Publisher| match publisher {
             Publisher::Udp(to) => {
                 let publisher = UdpPublisher::new(&to.host, to.port, &to.path, &signing);
-                Ok(Way::Udp(publisher))
+                Ok(Transport::Udp(publisher))
             }
             Publisher::Notifier(target) => {
                 let (queue, mut workers) = (Arc::<Queue>::default(), Workers::default());
@@ -79,21 +79,21 @@ impl Sending {
                     Box::new(move |delivery: &Delivery<'_>| told.lock().note(delivery)),
                 );
                 workers.spawn(format!("publish {}", target.path), move || publisher.run())?;
-                Ok(Way::Notifier(queue, workers))
+                Ok(Transport::Notifier(queue, workers))
             }
         };
-        let ways: Result<_, DaemonError> = publishers.iter().map(way).collect();
-        let ways = ways?;
+        let transports: Result<_, DaemonError> = publishers.iter().map(transport).collect();
+        let transports = transports?;
         let paths = publishers.iter().map(Publisher::path);
         Ok(Sending {
             path: Vec::from_iter(paths).join(" and "),
             signing,
             sent,
-            ways,
+            transports,
         })
     }
 
-    /// What readings call this way.
+    /// What readings call this transport.
     pub(crate) fn path(&self) -> &str {
         &self.path
     }
@@ -101,8 +101,8 @@ impl Sending {
     /// Sends as somebody else from now on, who has this address where a collector on this machine takes it.
     pub(crate) fn pretend(&mut self, signing: &Signing, source: Ipv4Addr) {
         self.signing.set(signing.clone());
-        for way in &mut self.ways {
-            if let Way::Udp(publisher) = way {
+        for transport in &mut self.transports {
+            if let Transport::Udp(publisher) = transport {
                 publisher.pretend(source);
             }
         }
@@ -110,10 +110,10 @@ impl Sending {
 
     /// Sends a round. Waits for room, unless it is time to end.
     pub(crate) fn send(&mut self, batch: &Batch, stop: &Stop) {
-        for way in &mut self.ways {
+        for transport in &mut self.transports {
             self.sent.lock().given += batch.len();
-            match way {
-                Way::Udp(publisher) => {
+            match transport {
+                Transport::Udp(publisher) => {
                     let outcome = publisher.publish(batch);
                     let mut sent = self.sent.lock();
                     sent.sent += outcome.sent;
@@ -124,7 +124,7 @@ impl Sending {
                         .map(|error| error.to_string())
                         .or(sent.trouble.take());
                 }
-                Way::Notifier(queue, _) => {
+                Transport::Notifier(queue, _) => {
                     while queue.len() >= WAITING_MAX && !stop.wait_until(clock::now() + LOOK) {}
                     queue.push(batch.clone());
                 }
@@ -134,8 +134,8 @@ impl Sending {
 
     /// Ends: what waits for a broker is sent, for as long as that may take.
     pub(crate) fn finish(self) -> Sent {
-        for way in self.ways {
-            if let Way::Notifier(queue, workers) = way {
+        for transport in self.transports {
+            if let Transport::Notifier(queue, workers) = transport {
                 queue.close();
                 workers.join(FINISH_LIMIT);
             }
