@@ -624,7 +624,8 @@ fn a_program_reads_directories_credentials_and_secrets() {
         "warning: ~/more.conf:2: [publisher] telemetry_secret_file: ~/secret is world-readable; \
          restrict it with chmod 600\nwarning: credential compute.ping_intervl: unknown \
          credential, expected the name <group>.<option>; did you mean \
-         compute.ping_interval\n"
+         compute.ping_interval\nwarning: [compute] storage_server_address: no storage gateways are \
+         configured, so this node cannot detect a storage outage; list their addresses here\n"
     );
 }
 

@@ -116,7 +116,7 @@ fn a_controllers_new_file_means_the_same() {
     let (code, said) = original.migrate(&["--output", "new"]);
     assert_eq!(code, Some(0), "{said}");
     assert!(
-        said.contains("mysql://ceilometer@127.0.0.1:1/ceilometer: connecting to"),
+        said.contains("mysql://ceilometer@127.0.0.1:1/ceilometer: failed to connect to"),
         "{said}"
     );
     assert!(

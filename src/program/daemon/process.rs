@@ -74,7 +74,7 @@ fn lock_memory() {
         Ok(()) => tracing::debug!("memory is locked"),
         // In a user namespace the capability is there and counts for nothing.
         Err(Errno::EPERM | Errno::ENOMEM) => {
-            tracing::info!("memory is not locked: mlockall is not permitted")
+            tracing::info!("memory is not locked: mlockall is not permitted");
         }
         Err(error) => tracing::warn!(%error, "failed to lock memory"),
     }
