@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help run test test-system test-long test-servers test-hosts check-msrv packages lint bench fuzz
+.PHONY: help run test test-system test-long test-servers test-hosts check-msrv packages rpm lint bench fuzz
 
 # sudo keeps neither the PATH nor the home of whoever called it, so look where rustup put Rust.
 ifeq ($(shell command -v cargo 2>/dev/null),)
@@ -65,11 +65,15 @@ test-servers: ## Run long simulations and the tests against other server version
 test-hosts: packages ## Build the packages and test them on whole hosts
 	@scripts/install-test-parts
 	@scripts/install-host-parts
-	scripts/build-release f54a2a6
+	scripts/build-rpm --programs target/package/release
+	scripts/build-release-packages f54a2a6
 	cargo nextest run --profile long --filterset 'binary(hosts)'
 
 packages: ## Build the Debian packages into target/packages
 	@scripts/build-packages
+
+rpm: ## Build the RPM packages into target/rpm
+	@scripts/build-rpm
 
 lint: ## Check format and lints
 	@scripts/install-build-parts
