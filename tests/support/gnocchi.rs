@@ -36,10 +36,15 @@ pub struct Gnocchi {
 impl Gnocchi {
     /// Starts both at this address.
     pub fn start(ip: Ipv4Addr) -> Self {
+        Gnocchi::start_with_token_lifetime(ip, TOKEN_SECONDS)
+    }
+
+    /// Starts both, with Keystone tokens that expire after this many seconds.
+    pub fn start_with_token_lifetime(ip: Ipv4Addr, seconds: u32) -> Self {
         let folder = tempfile::tempdir().expect("make a folder");
         let home = folder.path();
         let (index, keystone) = thread::scope(|scope| {
-            let keystone = scope.spawn(|| start_keystone(home, ip));
+            let keystone = scope.spawn(|| start_keystone(home, ip, seconds));
             let index = prepare_gnocchi(home, ip);
             (index, keystone.join().expect("Keystone"))
         });
@@ -123,14 +128,14 @@ fn serve(home: &Path, name: &str, address: &str) -> Process {
     process
 }
 
-fn start_keystone(home: &Path, ip: Ipv4Addr) -> Process {
+fn start_keystone(home: &Path, ip: Ipv4Addr, token_seconds: u32) -> Process {
     let keys = home.join("keys");
     fs::create_dir(&keys).expect("make a folder");
     for (number, key) in ["0", "1"].into_iter().zip(["A", "B"]) {
         fs::write(keys.join(number), format!("{}=", key.repeat(43))).expect("write a key");
     }
     let text = format!(
-        "[database]\nconnection = sqlite:///{home}/keystone.sqlite\n[token]\nexpiration = {TOKEN_SECONDS}\n\
+        "[database]\nconnection = sqlite:///{home}/keystone.sqlite\n[token]\nexpiration = {token_seconds}\n\
          [fernet_tokens]\nkey_repository = {keys}\n[fernet_receipts]\nkey_repository = {keys}\n\
          [credential]\nkey_repository = {keys}\n[identity]\npassword_hash_rounds = 4\n",
         home = home.display(),

@@ -310,7 +310,12 @@ mod long {
                 let site = Site::new();
                 let early = is_agent_first.then(|| {
                     let agent = start_agent(&site, agent_version, &lines);
-                    wait_for("the agent to publish", || client.take(QUEUE));
+                    site.wait_for_health(Daemon::Agent);
+                    let series =
+                        format!("publisher_connected{{publisher=\"{}\"}}", publishing::PATH);
+                    wait_for("the agent to declare", || {
+                        (site.metric(Daemon::Agent, &series) == 1).then_some(())
+                    });
                     agent
                 });
                 let collector = start_collector(&site, collector_version, &with_nova);

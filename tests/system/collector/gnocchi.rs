@@ -1,11 +1,7 @@
 //! Samples on their way to a real Gnocchi, with the blessing of a real Keystone.
 
-use ceilometer_ha::model::{Meter, meters};
-use ceilometer_ha::pollsters::libvirt::figures;
-use serde_json::{Value as Json, json};
-
-use crate::ceilometer::run_script;
 use crate::support::gnocchi::{Gnocchi, USER};
+use crate::support::process::Process;
 use crate::support::site::{Daemon, Site, reading, signed};
 use crate::support::{LIMIT, wait_within};
 
@@ -18,73 +14,22 @@ fn samples_in(gnocchi: &Gnocchi) -> f64 {
     hours.map(|hour| hour["value"].as_f64().unwrap()).sum()
 }
 
-fn as_ceilometer(gnocchi: &Gnocchi, command: &str) -> Json {
+fn collector(site: &Site, gnocchi: &Gnocchi) -> Process {
     let [user, password] = USER;
-    let arguments = [
-        command,
-        &gnocchi.url(),
-        &gnocchi.keystone_url(),
-        user,
-        password,
-    ];
-    run_script("shared_gnocchi.py", &arguments, "").unwrap()
-}
-
-/// Sends each meter that Ceilometer also has before Ceilometer does, and compares with its definitions.
-fn assert_shared_meters_match_ceilometer(
-    site: &Site,
-    gnocchi: &Gnocchi,
-    wait_for_more: impl Fn(u64),
-) {
-    const UUID: &str = "b0000000-0000-4000-8000-000000000001";
-    let defined = as_ceilometer(gnocchi, "upgrade");
-    let mut shared: Vec<Meter> = figures::METERS.to_vec();
-    shared.extend([
-        meters::POWER_STATE,
-        meters::IPMI_TEMPERATURE,
-        meters::IPMI_VOLTAGE,
-        meters::IPMI_CURRENT,
-        meters::IPMI_FAN,
-        meters::IPMI_POWER,
-    ]);
-    for (seq, meter) in (1..).zip(&shared) {
-        let mut reading = reading("node-2", seq);
-        reading.sample.resource_id = match defined[&*meter.name][0].as_str().unwrap() {
-            "instance" => UUID.to_owned(),
-            "instance_disk" => format!("{UUID}-vda"),
-            "instance_network_interface" => format!("instance-0000002a-{UUID}-tap0"),
-            _ => "node-2-sensor_(0x1)".to_owned(),
-        };
-        reading.sample.meter = meter.clone();
-        site.send(&signed(&reading));
-    }
-    wait_for_more(shared.len().try_into().unwrap());
-    let found = as_ceilometer(gnocchi, "inspect");
-    for name in shared.iter().map(|meter| &*meter.name) {
-        assert_eq!(found["meters"][name], defined[name], "{name}");
-    }
-    assert_eq!(
-        found["meters"]["storage_connectivity"],
-        json!(["generic", "made-by-us"])
-    );
-    assert_eq!(
-        found["policies"],
-        json!(["ceilometer-low", "ceilometer-low-rate"])
-    );
+    site.collector_with(&format!(
+        "[DEFAULT]\nmeter_dispatchers = gnocchi\n\
+         [dispatcher_gnocchi]\nurl = {}\narchive_policy = made-by-us\n\
+         [service_credentials]\nauth_url = {}\nusername = {user}\npassword = {password}",
+        gnocchi.url(),
+        gnocchi.keystone_url(),
+    ))
 }
 
 #[test]
 fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
     let site = Site::new();
     let mut gnocchi = Gnocchi::start(site.ip);
-    let [user, password] = USER;
-    let collector = site.collector_with(&format!(
-        "[DEFAULT]\nmeter_dispatchers = gnocchi\n\
-         [dispatcher_gnocchi]\nurl = {}\narchive_policy = made-by-us\n\
-         [service_credentials]\nauth_url = {}\nusername = {user}\npassword = {password}",
-        gnocchi.url(),
-        gnocchi.keystone_url(),
-    ));
+    let collector = collector(&site, &gnocchi);
     let send = |numbers: std::ops::RangeInclusive<u64>| {
         let last = *numbers.end();
         numbers.for_each(|seq| site.send(&signed(&reading("node-1", seq))));
@@ -116,7 +61,79 @@ fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
     assert_eq!(samples_in(&gnocchi), 24.0);
     assert_eq!(site.metric(Daemon::Collector, &outcome("refused")), 1);
     collector.wait_for_log("resumed sending samples to Gnocchi");
-    // Part of this test because starting Gnocchi and Keystone is slow.
-    assert_shared_meters_match_ceilometer(&site, &gnocchi, |count| wait_for_taken(24 + count));
     assert!(collector.terminate().success());
+}
+
+mod long {
+    use ceilometer_ha::model::{Meter, meters};
+    use ceilometer_ha::pollsters::libvirt::figures;
+    use serde_json::{Value as Json, json};
+
+    use super::*;
+    use crate::ceilometer::run_script;
+
+    fn as_ceilometer(gnocchi: &Gnocchi, command: &str) -> Json {
+        let [user, password] = USER;
+        let arguments = [
+            command,
+            &gnocchi.url(),
+            &gnocchi.keystone_url(),
+            user,
+            password,
+        ];
+        run_script("shared_gnocchi.py", &arguments, "").unwrap()
+    }
+
+    /// Sends each meter that Ceilometer also has before Ceilometer does, and compares with its definitions.
+    #[test]
+    fn shared_meters_are_created_as_ceilometer_defines_them() {
+        const UUID: &str = "b0000000-0000-4000-8000-000000000001";
+        let site = Site::new();
+        let gnocchi = Gnocchi::start_with_token_lifetime(site.ip, 3600);
+        let defined = as_ceilometer(&gnocchi, "upgrade");
+        let collector = collector(&site, &gnocchi);
+        site.store_one(&reading("node-1", 1));
+        let mut shared: Vec<Meter> = figures::METERS.to_vec();
+        shared.extend([
+            meters::POWER_STATE,
+            meters::IPMI_TEMPERATURE,
+            meters::IPMI_VOLTAGE,
+            meters::IPMI_CURRENT,
+            meters::IPMI_FAN,
+            meters::IPMI_POWER,
+        ]);
+        for (seq, meter) in (1..).zip(&shared) {
+            let mut reading = reading("node-2", seq);
+            reading.sample.resource_id = match defined[&*meter.name][0].as_str().unwrap() {
+                "instance" => UUID.to_owned(),
+                "instance_disk" => format!("{UUID}-vda"),
+                "instance_network_interface" => format!("instance-0000002a-{UUID}-tap0"),
+                _ => "node-2-sensor_(0x1)".to_owned(),
+            };
+            reading.sample.meter = meter.clone();
+            site.send(&signed(&reading));
+        }
+        let count = u64::try_from(shared.len()).unwrap() + 1;
+        wait_within(4 * LIMIT, "Gnocchi to accept the samples", || {
+            let taken = site.metric(
+                Daemon::Collector,
+                "gnocchi_samples_total{outcome=\"taken\"}",
+            );
+            (taken >= count)
+                .then_some(())
+                .ok_or_else(|| collector.log())
+        });
+        let found = as_ceilometer(&gnocchi, "inspect");
+        for name in shared.iter().map(|meter| &*meter.name) {
+            assert_eq!(found["meters"][name], defined[name], "{name}");
+        }
+        assert_eq!(
+            found["meters"]["storage_connectivity"],
+            json!(["generic", "made-by-us"])
+        );
+        assert_eq!(
+            found["policies"],
+            json!(["ceilometer-low", "ceilometer-low-rate"])
+        );
+    }
 }
