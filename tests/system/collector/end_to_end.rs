@@ -666,7 +666,7 @@ mod lifecycle {
         wait_for("a refused datagram", || {
             (site.metric(Daemon::Agent, &refused) > 0).then_some(())
         });
-        let complaint = "is the collector running?";
+        let complaint = "check that the collector is running";
         agent.wait_for_log(complaint);
         let log = agent.log();
         let complaints = log.lines().filter(|line| line.contains(complaint));
