@@ -653,7 +653,10 @@ mod lifecycle {
         let log = site.path("collector.log");
         assert_ends_in_time(collector);
         let log = std::fs::read_to_string(log).unwrap();
-        assert!(log.contains("messages not stored"), "{log}");
+        assert!(
+            log.contains("dropped messages that could not be stored"),
+            "{log}"
+        );
         assert!(log.contains("messages=1"), "{log}");
     }
 
@@ -725,18 +728,18 @@ mod lifecycle {
             (1.0..5.0).contains(&told_after),
             "told after {told_after} s"
         );
-        assert!(words.contains("batches can't be stored for"), "{words}");
+        assert!(words.contains("database writes failing for"), "{words}");
         let health = site.get(Daemon::Collector, "/healthz").unwrap();
         assert_eq!(health.0, 200, "a restart would lose what waits: {health:?}");
 
         wait_for("a failed try", || {
             (site.metric(Daemon::Collector, "store_errors_total") > 0).then_some(())
         });
-        collector.wait_for_log("storing failed, trying again");
+        collector.wait_for_log("failed to store a batch");
 
         lock.release();
         site.wait_for_samples("held up", HELD_UP);
-        collector.wait_for_log("storing works again");
+        collector.wait_for_log("database writes recovered");
         site.wait_for_health(Daemon::Collector);
         site.wait_for_agent(0);
         site.assert_nothing_twice();
