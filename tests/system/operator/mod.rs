@@ -3,5 +3,6 @@
 mod dashboard;
 mod doctor;
 mod first_run;
+mod long;
 mod released_interfaces;
 mod tools;
