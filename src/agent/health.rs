@@ -13,7 +13,7 @@ use crate::metrics::{self, Metrics, metrics};
 use crate::program::process_metrics;
 use crate::publisher::queue::Queue;
 use crate::publisher::spool::Spool;
-use crate::publisher::spool::news::SpoolView;
+use crate::publisher::spool::events::SpoolView;
 use crate::web::Health;
 
 metrics! {

@@ -74,7 +74,7 @@ pub const METRICS: &[Metrics] = &[
     plugins::METRICS,
     publisher::METRICS,
     publisher::notifier::delivery::METRICS,
-    publisher::spool::news::METRICS,
+    publisher::spool::events::METRICS,
     publisher::udp::METRICS,
 ];
 

@@ -18,7 +18,7 @@ use crate::publisher::notifier::undelivered::Backlog;
 use crate::publisher::notifier::{self, NotifierPublisher};
 use crate::publisher::queue::{Batch, Queue};
 use crate::publisher::spool::disk::{DiskFolder, folder_of};
-use crate::publisher::spool::news::{self, Spooling};
+use crate::publisher::spool::events::{self, SpoolEvent};
 use crate::publisher::spool::{Spool, worker};
 use crate::publisher::udp::{self, UdpPublisher};
 
@@ -169,7 +169,7 @@ impl Publishers {
         };
         let path = target.path.clone();
         metrics::begin(&[news::METRICS], &[("publisher", &path)]);
-        let tell = move |told: Spooling| told.record(&path, clock::now());
+        let tell = move |told: SpoolEvent| told.record(&path, clock::now());
         let spool = Arc::new(Spool::new(rounds, Box::new(tell)));
         let folder = folder_of(&self.settings.state_path, &target.path);
         let served = Arc::clone(&spool);

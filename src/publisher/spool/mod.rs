@@ -15,6 +15,7 @@ mod version;
 pub mod worker;
 
 #[doc(hidden)]
+#[deprecated(note = "renamed to `events`")]
 pub mod news {
     pub use super::events::{SpoolEvent as Spooling, *};
 }
