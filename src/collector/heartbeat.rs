@@ -116,7 +116,7 @@ impl Heartbeat {
                 }
                 // Who hears by a broker alone hears nobody while there is none.
                 HeartbeatTransport::Queue(inlet) if health.receivers.consumes_all() => {
-                    inlet.sign(number)
+                    inlet.sign(number);
                 }
                 HeartbeatTransport::Queue(_) => {}
             }
