@@ -168,7 +168,7 @@ impl Publishers {
             policy => return Ok((notifier::in_memory(policy), None)),
         };
         let path = target.path.clone();
-        metrics::begin(&[news::METRICS], &[("publisher", &path)]);
+        metrics::begin(&[events::METRICS], &[("publisher", &path)]);
         let tell = move |told: SpoolEvent| told.record(&path, clock::now());
         let spool = Arc::new(Spool::new(rounds, Box::new(tell)));
         let folder = folder_of(&self.settings.state_path, &target.path);
