@@ -195,7 +195,12 @@ fn pure_files_are_pure() {
     let mut pure = 0;
     for (_, _, file) in modules() {
         let text = fs::read_to_string(&file).unwrap();
-        if !text.starts_with("//! Pure.") && !text.contains(PURE_MARKER) {
+        assert!(
+            !text.contains("//! Pure."),
+            "{}: the purity marker is {PURE_MARKER:?}",
+            file.display()
+        );
+        if !text.contains(PURE_MARKER) {
             continue;
         }
         pure += 1;
