@@ -27,7 +27,7 @@ pub use notifier::{NotifierTarget, Policy};
 pub use reader::quoted;
 pub use target::{DEFAULT_UDP_PORT, Publisher, UdpTarget};
 
-/// The keys at the top of a file. docs/pipeline.md explains all keys to operators.
+/// The keys at the top of a file. docs/reference/pipeline.md explains all keys to operators.
 pub const KEYS: [&str; 2] = ["sources", "sinks"];
 /// The keys of a source.
 pub const SOURCE_KEYS: [&str; 6] = [

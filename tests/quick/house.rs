@@ -224,7 +224,7 @@ fn only_calls_that_no_crate_makes_safe_are_unsafe() {
     let places = [
         "src/pollsters/libvirt/sys",
         "src/agent/realtime/sys.rs",
-        "src/collector/handed_over.rs",
+        "src/collector/socket_activation.rs",
     ];
     for file in files_below(&root().join("src"), "rs") {
         let may_be = places

@@ -445,7 +445,7 @@ mod tests {
         (lost, asked / 10)
     }
 
-    /// docs/operations.md says so of FreeBSD's limit.
+    /// docs/guide/operate.md says so of FreeBSD's limit.
     #[test]
     fn a_gateway_that_answers_200_pings_a_second_serves_150_nodes() {
         let thrifty = Plan { enough: 2, ..PLAN };
