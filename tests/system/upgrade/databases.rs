@@ -325,6 +325,26 @@ async fn an_interrupted_migration_resumes_on_mariadb() {
     interrupt_migration("3bc7489", false).await;
 }
 
+/// The version is recorded after the rows are copied, so a failure there must undo the copy.
+#[tokio::test]
+async fn a_migration_that_fails_after_copying_rolls_back_on_mariadb() {
+    let mut scratch = Scratch::mariadb();
+    restore(&mut scratch, "3bc7489").await;
+    let content = Content::read(&scratch).await;
+    scratch.server().sql(
+        "CREATE TRIGGER refuse BEFORE INSERT ON ha_schema FOR EACH ROW \
+         SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'refused by a trigger'",
+    );
+    let error = Database::dbsync(&scratch.url).await.unwrap_err();
+    let error = Chain(&error).to_string();
+    assert!(error.contains("refused by a trigger"), "{error}");
+    assert_eq!(scratch.look("SELECT count(*) FROM ha_state").await, ["0"]);
+
+    scratch.server().sql("DROP TRIGGER refuse");
+    Database::dbsync(&scratch.url).await.unwrap();
+    content.assert_kept(&scratch, "after the retry").await;
+}
+
 /// Percona XtraDB Cluster refuses the statement in its default strict mode.
 #[tokio::test]
 async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
