@@ -237,7 +237,7 @@ fn a_collector_whose_clock_is_wrong_says_so_and_calls_nobody_silent() {
         &[("a", "collector_deaf"), ("b", "collector_deaf")],
         &[],
     );
-    fleet.to[0].wait_for_unready(Daemon::Collector, "the time of 2 of 2 hosts");
+    fleet.to[0].wait_for_unready(Daemon::Collector, "the clocks of 2 of 2 reporting hosts");
     let mut doctor = Command::new(program("compute-ha"));
     let config = fleet.to[0].path("collector.conf");
     let found = run_unchecked(doctor.arg("doctor").arg("--config-file").arg(config));

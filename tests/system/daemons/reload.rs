@@ -802,7 +802,7 @@ fn namespaces_and_hosts_take_effect() {
     lines.default = "polling_namespaces = compute".into();
     write_config(&site, &lines);
     process.signal(Signal::SIGHUP);
-    wait_for_line("pollster ended source=\"outside\" pollster=\"host.connectivity\"");
+    wait_for_line("pollster stopped source=\"outside\" pollster=\"host.connectivity\"");
     assert_eq!(process.terminate().code(), Some(0));
 }
 

@@ -1692,12 +1692,12 @@ mod contract {
         assert_eq!(
             names,
             [
-                "-- name: last_six",
-                "-- name: last_six (mysql)",
-                "-- name: hosts_by_cluster",
                 "-- name: present",
                 "-- name: paths",
-                "-- name: instances"
+                "-- name: instances",
+                "-- name: last_six",
+                "-- name: last_six (mysql)",
+                "-- name: hosts_by_cluster"
             ]
         );
     }
