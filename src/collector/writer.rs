@@ -279,7 +279,7 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
     {
         tracing::warn!(
             host = identity.observer,
-            "stored readings of a 3bc7489 agent as unfit for fencing ([collector] accept_legacy_agents); upgrade the agent"
+            "stored weakly authenticated readings of an outdated agent as unfit for fencing ([collector] accept_legacy_agents); upgrade the agent"
         );
     }
 }

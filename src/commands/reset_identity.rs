@@ -46,8 +46,8 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             Resetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
         };
         let words = format!(
-            "epoch {} (last seen {} ago) replaces {} as the current agent run; {} other epochs retired; \
-             {} states cleared until its next readings. History is kept",
+            "epoch {} (last seen {} ago) replaces {} as the current agent run; {} other runs are ignored from now on; \
+             {} current values are cleared until the agent reports again. History is kept",
             reset.epoch,
             age(reset.age_seconds),
             reset.was_epoch,

@@ -79,8 +79,9 @@ fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
         return None;
     }
     let (count, names) = (counted(legacy.len(), "host"), some_of(&legacy, NAMED));
-    let found =
-        format!("readings from {count} with a 3bc7489 agent are unfit for fencing: {names}");
+    let found = format!(
+        "readings from {count} with an outdated agent are weakly authenticated and unfit for fencing: {names}"
+    );
     let advice = "upgrade these agents (docs/guide/upgrade.md)";
     Some(Check::Key.itself().warn(found, advice).of_hosts(&legacy))
 }
@@ -520,7 +521,8 @@ mod tests {
             row.quality = "legacy".into();
         }
         let findings = found(&fleet, &FleetContext::default(), Check::Key);
-        let expected = "1 host with a 3bc7489 agent are unfit for fencing: old";
+        let expected =
+            "1 host with an outdated agent are weakly authenticated and unfit for fencing: old";
         expect(&findings, Verdict::Warn, expected);
     }
 

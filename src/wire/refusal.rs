@@ -74,7 +74,7 @@ refusals! {
     BadProof, "bad_proof", "the message's MAC (ha_proof) is invalid: check the sender's host key";
     /// An observer and no proof of it.
     NoProof, "no_proof",
-        "the message has no current MAC (ha_proof): upgrade the 3bc7489 agent that sent it, or set [collector] accept_legacy_agents = true";
+        "the message has no current MAC (ha_proof): upgrade the outdated agent that sent it, or set [collector] accept_legacy_agents = true";
     /// A proof that every host of the fleet can make, where the observer has a key of its own, or may have one: a collector
     /// with keys that has not read yet who has takes no other proofs.
     SharedProof, "shared_proof",

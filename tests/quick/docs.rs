@@ -180,7 +180,15 @@ fn reason_codes_and_advice_match_the_code() {
     });
     let problems = ProblemKind::ALL.iter().map(|kind| {
         let name = serde_json::to_value(kind).unwrap();
-        [code(name.as_str().unwrap()), linked(kind.advice())]
+        // The meaning is the variant's one-line doc comment.
+        let source = include_str!("../../src/status/problem.rs");
+        let (before, _) = source.split_once(&format!("\n    {kind:?} =>")).unwrap();
+        let (_, meaning) = before.rsplit_once("/// ").unwrap();
+        [
+            code(name.as_str().unwrap()),
+            meaning.to_owned(),
+            linked(kind.advice()),
+        ]
     });
     let header = ["Code", "Name", "Message", "What to do"];
     hold(
@@ -188,7 +196,10 @@ fn reason_codes_and_advice_match_the_code() {
         &[
             ("reasons", table(header, reasons)),
             ("gateways", table(header, statuses)),
-            ("problems", table(["Kind", "What to do"], problems)),
+            (
+                "problems",
+                table(["Kind", "Meaning", "What to do"], problems),
+            ),
         ],
     );
 }

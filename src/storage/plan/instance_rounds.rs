@@ -1,7 +1,7 @@
 //! Tracks which instance polling rounds have been received completely.
 //!
 //! A round that found N instances and whose `instance.round` reading has sequence number R is
-//! complete once R − N to R − 1 of the same epoch are stored, in any order.
+//! complete once readings R − N to R − 1 of the same agent run are stored, in any order.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,4 +1,4 @@
-//! Describes a database: server version, origin of its history, and remaining sample IDs.
+//! Describes a database: server version, whether it was taken over from Ceilometer, and remaining sample IDs.
 
 use super::versions::{SCHEMA_VERSION, TAKEN_OVER};
 use crate::model::UtcTime;
