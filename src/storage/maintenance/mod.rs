@@ -40,7 +40,7 @@ impl Database {
             .forget_host(host, force))
     }
 
-    /// Makes a host's limit recently seen agent epoch the current one, even if a higher epoch
+    /// Makes a host's most recently seen agent epoch the current one, even if a higher epoch
     /// exists.
     pub async fn reset_identity(&self, host: &str, dry_run: bool) -> Result<Resetting, StoreError> {
         with_writer!(self, dry_run, |transaction| transaction
