@@ -46,7 +46,7 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             Resetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
         };
         let words = format!(
-            "epoch {} (last seen {} ago) replaces {} as the current agent run; earlier readings of {} other runs no longer count; \
+            "epoch {} (last seen {} ago) replaces {} as the current agent run; {} other runs no longer update the current state; \
              {} current values are cleared until the agent reports again. History is kept",
             reset.epoch,
             age(reset.age_seconds),
