@@ -44,7 +44,7 @@ metrics! {
         "Readings by result: stored, duplicate or refused; stored includes late (history only) and thinned (current state only, see history_interval)")
         .last_label_is(|| vec!["stored", "duplicate", "late", "thinned", "refused"]);
     HELD_BACK = Counter::new("ceilometer_ha_readings_history_only_total", &["reason"],
-        "Readings stored as history without updating current state, by reason: backlog, ancient, future, retired")
+        "Readings stored as history without updating current state, by reason: backlog (delayed in a queue), ancient (timestamp too old), future (timestamp ahead), retired (agent run ended by an operator)")
         .last_label_is(|| HeldBack::ALL.map(HeldBack::as_str).into());
     REFUSED = Counter::new("ceilometer_ha_readings_refused_total", &["reason"],
         "Readings refused as invalid for storage, by reason")
@@ -56,7 +56,7 @@ metrics! {
     GAPS_CLOSED = Counter::new("ceilometer_ha_gaps_closed_total", &[],
         "Gaps in an agent's sequence numbers dropped at the tracking limit; late readings in them count as duplicates");
     QUARANTINED = Gauge::new("ceilometer_ha_quarantined_messages", &[],
-        "Invalid messages in quarantine (at most 1,000), as of the last batch that changed it");
+        "Invalid messages in the database's quarantine table (at most 1,000), as of the last batch that changed it");
     QUARANTINE_DROPPED = Counter::new("ceilometer_ha_quarantine_dropped_total", &[],
         "Invalid messages discarded because the quarantine was full or could not store them");
 }

@@ -1,6 +1,7 @@
 //! Produces `compute.heartbeat`, which shows that the agent is running.
 //!
-//! The volume is 0 here. The emitter later replaces it with the sequence number and adds the epoch.
+//! The volume is 0 here. Before publishing, `pipeline::emit` replaces it with the reading's sequence number and adds
+//! the ID of this agent run (the epoch).
 
 use std::time::Instant;
 

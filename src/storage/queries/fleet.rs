@@ -32,7 +32,7 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
     let mut fleet = Fleet {
         now: UtcTime::from_unix_micros(session.now().await?),
         paths: session
-            .ask("failed to read the hosts' network paths", paths(), vec![])
+            .ask("failed to read the hosts' publisher URLs", paths(), vec![])
             .await?,
         rounds: session
             .ask("failed to read instance polling rounds", ROUNDS, vec![])
@@ -165,7 +165,7 @@ async fn read_some(
         fleet.states.extend(states_of(session, observer).await?);
         let text = one(paths().as_str(), "path");
         let paths: Vec<PathRow> = session
-            .ask("failed to read the host's network paths", text, name())
+            .ask("failed to read the host's publisher URLs", text, name())
             .await?;
         fleet.paths.extend(paths);
         let text = one(ROUNDS, "round");

@@ -79,7 +79,7 @@ const OBSERVERS: SqlTable = table(
 /// The newest reading that each path brought.
 const PATHS: SqlTable = table(
     "ha_path",
-    "failed to record the hosts' network paths",
+    "failed to record the hosts' publisher URLs",
     Existing::ChangesIf(">", &["observer", "path"]),
 );
 
@@ -400,7 +400,7 @@ impl Transaction {
     }
 
     async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
-        let operation = "failed to delete a host's oldest network paths";
+        let operation = "failed to delete a host's oldest publisher URLs";
         let text = "SELECT path FROM ha_path WHERE observer = ? \
              ORDER BY epoch DESC, seq DESC, path LIMIT 4096 OFFSET ?";
         let most = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
