@@ -2,7 +2,7 @@
 
 use super::ask;
 use crate::clock;
-use crate::model::UtcTime;
+use crate::model::parse_time_range;
 use crate::program::format::{self, Format};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::{self, Event};
@@ -11,12 +11,13 @@ use crate::storage::{Database, StoreError};
 /// What is asked for.
 #[derive(Debug, clap::Args)]
 pub struct EventsArgs {
-    /// Start of the range: a UTC time such as "2026-03-01 02:00", or an age such as 30min, 2h or 7d
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = time)]
+    /// Start of the range: a time such as "2026-03-01 02:00" (UTC unless it has an offset), yesterday, or an age such
+    /// as 30min, -2h or "7 days ago"
+    #[arg(long, value_name = "TIME", default_value = "24h", allow_hyphen_values = true, value_parser = time)]
     since: String,
 
     /// End of the range, in the same format as --since
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "0s", allow_hyphen_values = true, value_parser = time)]
     until: String,
 
     /// Show only events about this host or reported by it
@@ -30,14 +31,13 @@ pub struct EventsArgs {
 
 /// Checks that a text means a moment.
 fn time(text: &str) -> Result<String, String> {
-    let now = UtcTime::from_unix_micros(0);
-    status::stretch(text, text, now).map(|_| text.to_owned())
+    parse_time_range(text, text, clock::utc()).map(|_| text.to_owned())
 }
 
 /// Shows them, the newest first.
 pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     let doing = "reading events";
-    status::stretch(&args.since, &args.until, clock::utc())
+    parse_time_range(&args.since, &args.until, clock::utc())
         .map_err(|why| DaemonError::failed(doing, why))?;
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
@@ -59,7 +59,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
 /// What happened, and whether the host that is named is known.
 async fn read(database: &Database, args: &EventsArgs) -> Result<(Vec<Event>, bool), StoreError> {
     let view = status::view(&database.fleet().await?);
-    let stretch = status::stretch(&args.since, &args.until, view.now);
+    let stretch = parse_time_range(&args.since, &args.until, view.now);
     let stretch = stretch.unwrap_or((view.now, view.now));
     let host = args.host.as_deref();
     let changes = database.changes(stretch, host).await?;

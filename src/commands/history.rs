@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use super::ask;
+use crate::clock;
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::query::{self, Answer, Column, Comparison, Condition, Field, Filter, Format, Row};
 use crate::storage::{Database, Resources, Samples, StoreError};
@@ -15,12 +16,16 @@ pub struct Question {
     /// resource_id, user_id, project_id, source, message_id, meter (= and !=), timestamp (<, <=, >, >=) and
     /// metadata.KEY (any operator for numbers). A value may have a type prefix, as in metadata.vcpus=integer::8;
     /// otherwise its type is inferred as for a Python literal
-    #[arg(short, long, default_value = "", hide_default_value = true)]
+    #[arg(short, long, default_value = "", hide_default_value = true, value_parser = filter)]
     query: Filter,
 
     /// Output format
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
+}
+
+fn filter(text: &str) -> Result<Filter, query::QueryError> {
+    Filter::parse_at(text, Some(clock::utc()))
 }
 
 /// `samples`

@@ -17,7 +17,7 @@ use super::events::EventQuery;
 use super::fleet::Filter;
 use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
-use crate::model::UtcTime;
+use crate::model::{UtcTime, parse_time_range};
 use crate::status::i18n::Language;
 use crate::status::{Event, FleetView, HostView, PlacedInstanceView, text};
 
@@ -190,6 +190,14 @@ pub(super) async fn instances(
     })
 }
 
+/// The time parameters of [`EventQuery`].
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct TimeRange {
+    since: String,
+    until: String,
+}
+
 /// List events, newest first, as `compute-ha events --format json` does.
 #[utoipa::path(
     get,
@@ -204,9 +212,10 @@ pub(super) async fn instances(
 pub(super) async fn events(
     State(cache): State<Arc<SnapshotCache>>,
     Query(stretch): Query<EventQuery>,
+    Query(TimeRange { since, until }): Query<TimeRange>,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
-    let times = stretch.times(Language::English, snapshot.view.now);
+    let times = parse_time_range(&since, &until, snapshot.view.now);
     let times = times.map_err(|trouble| ApiError::new(StatusCode::BAD_REQUEST, &trouble))?;
     json(
         &cache

@@ -15,6 +15,7 @@ mod secret;
 mod shared;
 mod state;
 mod time;
+mod time_input;
 mod uuid;
 mod value;
 
@@ -35,5 +36,6 @@ pub use state::{
 };
 pub(crate) use time::as_text;
 pub use time::{ParseTimeError, UtcTime};
+pub(crate) use time_input::{Direction, parse_absolute_time, parse_time, parse_time_range};
 pub use uuid::uuid;
 pub use value::{Value, as_count};

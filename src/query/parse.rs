@@ -5,7 +5,7 @@
 use std::str::FromStr;
 
 use super::{Comparison, Condition, Field, Filter, Literal};
-use crate::model::UtcTime;
+use crate::model::{Direction, UtcTime, parse_absolute_time, parse_time};
 
 /// How many conditions one query may have. Each is a part of one SQL statement; nobody writes so many
 /// by hand, and a script that does is told.
@@ -44,6 +44,13 @@ impl FromStr for Filter {
     type Err = QueryError;
 
     fn from_str(text: &str) -> Result<Self, QueryError> {
+        Filter::parse_at(text, None)
+    }
+}
+
+impl Filter {
+    /// Parses a query. Relative times such as `timestamp>-2h` need `now`.
+    pub(crate) fn parse_at(text: &str, now: Option<UtcTime>) -> Result<Self, QueryError> {
         let mut conditions = Vec::new();
         let mut at = 1;
         for part in text.split(';') {
@@ -59,7 +66,7 @@ impl FromStr for Filter {
                         "expected at most {CONDITIONS_MAX} conditions"
                     )));
                 }
-                conditions.push(condition(part.trim()).map_err(fail)?);
+                conditions.push(condition(part.trim(), now).map_err(fail)?);
             }
             at += part.chars().count() + 1;
         }
@@ -67,7 +74,7 @@ impl FromStr for Filter {
     }
 }
 
-fn condition(text: &str) -> Result<Condition, String> {
+fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
     let (field, comparison, value) = split(text)?;
     if field.is_empty() {
         return Err("expected a field before the operator, such as resource_id=node-1".to_owned());
@@ -95,7 +102,7 @@ fn condition(text: &str) -> Result<Condition, String> {
         };
     }
     if field == "timestamp" {
-        return moment(comparison, kind, value);
+        return moment(comparison, kind, value, now);
     }
     // With the aliases of Ceilometer's API.
     let of = match field {
@@ -148,19 +155,25 @@ fn typed(value: &str) -> (&str, &str) {
     parts.unwrap_or(("", value))
 }
 
-fn moment(comparison: Comparison, kind: &str, value: &str) -> Result<Condition, String> {
+fn moment(
+    comparison: Comparison,
+    kind: &str,
+    value: &str,
+    now: Option<UtcTime>,
+) -> Result<Condition, String> {
     if !comparison.is_order() {
         return Err("timestamp can only be compared with <, <=, > or >=".to_owned());
     }
     if !matches!(kind, "" | "datetime" | "string") {
         return Err("timestamp is always a datetime; omit the type prefix".to_owned());
     }
-    // A day alone is its beginning.
-    let time = UtcTime::parse(value).or_else(|_| UtcTime::parse(&format!("{value}T00:00:00")));
+    let value = value.trim_matches(['\'', '"']);
+    let time = match now {
+        Some(now) => parse_time(value, now, Direction::Past),
+        None => parse_absolute_time(value),
+    };
     time.map(|time| Condition::Taken(comparison, time))
-        .map_err(|_| {
-            "expected a time such as 2026-05-04T03:02:01 (UTC unless it has an offset)".to_owned()
-        })
+        .map_err(|error| error.to_string())
 }
 
 /// A value of this type; without one, what Python takes it for.
@@ -335,8 +348,8 @@ mod tests {
             ),
             (
                 "timestamp>noon",
-                "at character 1, \"timestamp>noon\": expected a time such as 2026-05-04T03:02:01 \
-                 (UTC unless it has an offset)",
+                "at character 1, \"timestamp>noon\": expected a time such as 2026-03-01 02:00 \
+                 (UTC unless it has an offset), today, or a duration such as 30min, 2h or 7d",
             ),
             (
                 "żółw=1",

@@ -5,4 +5,5 @@ mod doctor;
 mod first_run;
 mod long;
 mod released_interfaces;
+mod times;
 mod tools;

@@ -1,0 +1,439 @@
+//! Parses the times that operators type: ISO 8601, systemd.time(7) and our own output.
+//!
+//! Pure: no I/O and no clock.
+
+use jiff::civil::{Date, Time};
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
+
+use super::UtcTime;
+
+/// The longest input, in bytes. A weekday, nanoseconds and a zone name together take about 80.
+const INPUT_BYTES_MAX: usize = 128;
+
+const DAY: f64 = 86_400.0;
+
+/// The units of systemd.time(7) and their length in seconds.
+const UNITS: [(&[&str], f64); 9] = [
+    (&["us", "usec", "µs", "μs"], 1e-6),
+    (&["ms", "msec"], 1e-3),
+    (&["s", "sec", "secs", "second", "seconds"], 1.0),
+    (&["m", "min", "mins", "minute", "minutes"], 60.0),
+    (&["h", "hr", "hrs", "hour", "hours"], 3600.0),
+    (&["d", "day", "days"], DAY),
+    (&["w", "week", "weeks"], 7.0 * DAY),
+    (&["M", "month", "months"], 365.25 / 12.0 * DAY),
+    (&["y", "year", "years"], 365.25 * DAY),
+];
+
+const WEEKDAYS: [&str; 7] = [
+    "monday",
+    "tuesday",
+    "wednesday",
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+];
+
+/// Which way a duration without a sign, such as `2h`, counts from now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    /// Two hours ago.
+    Past,
+    /// In two hours.
+    #[allow(dead_code)] // No option takes a future time yet.
+    Future,
+}
+
+/// Why a text is not a time. It does not repeat the text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TimeError {
+    #[error(
+        "expected a time such as 2026-03-01 02:00 (UTC unless it has an offset), today, or a duration such as 30min, 2h or 7d"
+    )]
+    Syntax,
+    #[error("a number needs a unit, as in 90s, or a leading @ for Unix seconds")]
+    BareNumber,
+    #[error("unknown unit {0:?}; use s, min, h, d, w, months or y")]
+    Unit(String),
+    #[error("time zone {0:?} is not supported; use UTC or an offset such as +02:00")]
+    Zone(String),
+    #[error("the offset has no sign; in a URL, write + as %2B")]
+    UnsignedOffset,
+    #[error("ambiguous date; write it as YYYY-MM-DD")]
+    AmbiguousDate,
+    #[error("the date does not fall on that weekday")]
+    Weekday,
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the time is outside the years 1 to 9999")]
+    OutOfRange,
+    #[error("relative times are not supported here; give a date")]
+    Relative,
+}
+
+/// Parses an absolute or relative time. Without an offset, times and days such as `tomorrow` are in UTC.
+pub(crate) fn parse_time(
+    text: &str,
+    now: UtcTime,
+    direction: Direction,
+) -> Result<UtcTime, TimeError> {
+    parse(text, Some(now), direction)
+}
+
+/// Parses a time that does not depend on the current time.
+pub(crate) fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
+    parse(text, None, Direction::Past)
+}
+
+/// Parses the bounds of a query for past events. Empty bounds mean 24 hours ago and now.
+pub(crate) fn parse_time_range(
+    since: &str,
+    until: &str,
+    now: UtcTime,
+) -> Result<(UtcTime, UtcTime), String> {
+    let bound = |text: &str, default| {
+        let text = Some(text.trim()).filter(|text| !text.is_empty());
+        let text = text.unwrap_or(default);
+        parse_time(text, now, Direction::Past).map_err(|error| {
+            let shown: String = text.chars().take(INPUT_BYTES_MAX).collect();
+            format!("invalid time {shown:?}: {error}")
+        })
+    };
+    let (from, to) = (bound(since, "24h")?, bound(until, "now")?);
+    if from > to {
+        let (from, to) = (from.to_second_text(), to.to_second_text());
+        return Err(format!(
+            "invalid time range: the start is after the end (since {from} UTC, until {to} UTC)"
+        ));
+    }
+    Ok((from, to))
+}
+
+fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTime, TimeError> {
+    if text.len() > INPUT_BYTES_MAX {
+        return Err(TimeError::Syntax);
+    }
+    // Typeset manuals have a minus sign where the shell has a hyphen.
+    let text = text.trim().replace('\u{2212}', "-");
+    let now = now.ok_or(TimeError::Relative).and_then(|now| {
+        Timestamp::from_microsecond(now.unix_micros()).map_err(|_| TimeError::OutOfRange)
+    });
+    let time = if let Some(seconds) = text.strip_prefix('@') {
+        let seconds = number(seconds).ok_or(TimeError::Syntax)?;
+        shifted(Timestamp::UNIX_EPOCH, seconds)?
+    } else if text.eq_ignore_ascii_case("now") {
+        now?
+    } else if text.eq_ignore_ascii_case("epoch") {
+        Timestamp::UNIX_EPOCH
+    } else if let Some(seconds) = seconds_from_now(&text, direction) {
+        shifted(now?, seconds?)?
+    } else {
+        calendar_time(&text, now)?
+    };
+    match Offset::UTC.to_datetime(time).year() {
+        1.. => Ok(UtcTime::from_unix_micros(time.as_microsecond())),
+        _ => Err(TimeError::OutOfRange),
+    }
+}
+
+fn shifted(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
+    let shift = SignedDuration::try_from_secs_f64(seconds).ok();
+    // Rounding removes the error of the binary fraction.
+    let shift = shift.and_then(|shift| shift.round(jiff::Unit::Microsecond).ok());
+    let time = shift.and_then(|shift| time.checked_add(shift).ok());
+    time.ok_or(TimeError::OutOfRange)
+}
+
+fn is_numeric(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
+}
+
+/// An unsigned decimal number.
+fn number(text: &str) -> Option<f64> {
+    text.parse().ok().filter(|_| text.chars().all(is_numeric))
+}
+
+/// The signed length of a duration such as `-1h`, `2 days ago` or `PT1H`; `None` if the text is not a duration.
+fn seconds_from_now(text: &str, direction: Direction) -> Option<Result<f64, TimeError>> {
+    let past = text.strip_prefix('-').or(text.strip_suffix(" ago"));
+    let future = text.strip_prefix('+').or(text.strip_suffix(" left"));
+    let (sign, duration) = match (past, future.or(text.strip_prefix("in ")), direction) {
+        (Some(_), Some(_), _) => return Some(Err(TimeError::Syntax)),
+        (Some(duration), None, _) => (-1.0, duration),
+        (None, Some(duration), _) => (1.0, duration),
+        (None, None, Direction::Past) => (-1.0, text),
+        (None, None, Direction::Future) => (1.0, text),
+    };
+    let duration = duration.trim();
+    let seconds = if duration.starts_with(['P', 'p']) {
+        iso_duration(duration)
+    } else {
+        let is_plain = |c: char| is_numeric(c) || c.is_alphabetic() || c.is_whitespace();
+        let unit = duration.trim_start_matches(is_numeric);
+        let is_duration = unit.len() < duration.len()
+            && duration.chars().all(is_plain)
+            && unit.trim_start().starts_with(char::is_alphabetic)
+            // The basic format of ISO 8601, as in 20260301T0200Z.
+            && !unit.starts_with(['T', 't']);
+        is_duration.then(|| systemd_duration(duration))?
+    };
+    Some(seconds.map(|seconds| sign * seconds))
+}
+
+fn iso_duration(text: &str) -> Result<f64, TimeError> {
+    let span: Span = text.parse().map_err(|_| TimeError::Syntax)?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours());
+    let varying = "ISO 8601 months and years have no fixed length; use days, as in P30D";
+    let duration = duration.map_err(|_| TimeError::Invalid(varying.to_owned()))?;
+    Ok(duration.as_secs_f64())
+}
+
+/// Sums pairs of number and unit. Unlike jiff's parser, this accepts systemd's `M` and fractions of days.
+fn systemd_duration(mut text: &str) -> Result<f64, TimeError> {
+    let mut total = 0.0;
+    while !text.is_empty() {
+        let (amount, rest) = split_while(text, is_numeric);
+        let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
+        let amount = number(amount).ok_or(TimeError::Syntax)?;
+        let find = |unit: &str| UNITS.iter().find(|(names, _)| names.contains(&unit));
+        let (_, seconds) = match find(unit).or_else(|| find(&unit.to_lowercase())) {
+            Some(found) => found,
+            None if unit.is_empty() => return Err(TimeError::BareNumber),
+            None => return Err(TimeError::Unit(unit.to_owned())),
+        };
+        total += amount * seconds;
+        text = rest.trim_start();
+    }
+    Ok(total)
+}
+
+fn split_while(text: &str, is_wanted: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !is_wanted(c)).unwrap_or(text.len()))
+}
+
+/// Parses `[WEEKDAY] [DATE] [TIME] [ZONE]`.
+fn calendar_time(text: &str, now: Result<Timestamp, TimeError>) -> Result<Timestamp, TimeError> {
+    let mut words = text.split_whitespace().peekable();
+    let weekday = words.peek().and_then(|word| weekday(word));
+    if weekday.is_some() {
+        words.next();
+    }
+    let (date, attached) = match words.next_if(|word| !is_time_of_day(word)) {
+        Some(word) if word.starts_with(|c: char| c.is_ascii_digit()) => {
+            let split = word.split_once(['T', 't']);
+            split.map_or((word, None), |(date, time)| (date, Some(time)))
+        }
+        Some(word) => (word, None),
+        None => ("today", None),
+    };
+    let days = ["yesterday", "today", "tomorrow"];
+    let day = (-1..)
+        .zip(days)
+        .find(|(_, day)| date.eq_ignore_ascii_case(day));
+    let date = day.is_none().then(|| calendar_date(date)).transpose()?;
+    let time = attached.or_else(|| words.next_if(|word| word.starts_with(is_numeric)));
+    if date.is_none() && time.is_none() && !days.iter().any(|day| text.to_lowercase().contains(day))
+    {
+        return Err(TimeError::Syntax);
+    }
+    let (time, mut offset) = time.map_or(Ok((Time::midnight(), None)), time_of_day)?;
+    for word in words {
+        let zone = zone(word)?;
+        if offset.replace(zone).is_some_and(|other| other != zone) {
+            return Err(TimeError::Invalid("conflicting time zones".to_owned()));
+        }
+    }
+    let offset = offset.unwrap_or(Offset::UTC);
+    let date = match date {
+        Some(date) => date,
+        None => {
+            let days = day.map_or(0, |(days, _)| days);
+            let time = shifted(now?, f64::from(days) * DAY)?;
+            offset.to_datetime(time).date()
+        }
+    };
+    if weekday.is_some_and(|day| day != date.weekday().to_monday_zero_offset()) {
+        return Err(TimeError::Weekday);
+    }
+    let time = offset.to_timestamp(date.to_datetime(time));
+    time.map_err(|_| TimeError::OutOfRange)
+}
+
+/// Counts from Monday as 0.
+fn weekday(word: &str) -> Option<i8> {
+    let word = word.trim_end_matches(',').to_ascii_lowercase();
+    let is_named = |name: &str| name == word || name.get(..3) == Some(&word);
+    let found = (0..).zip(WEEKDAYS).find(|(_, name)| is_named(name));
+    found.map(|(day, _)| day)
+}
+
+fn is_time_of_day(word: &str) -> bool {
+    let (hour, rest) = split_while(word, |c| c.is_ascii_digit());
+    !hour.is_empty() && rest.starts_with(':')
+}
+
+/// An ISO 8601 calendar, week or ordinal date.
+fn calendar_date(text: &str) -> Result<Date, TimeError> {
+    let invalid = |error: jiff::Error| TimeError::Invalid(format!("invalid date: {error}"));
+    let parts = text.split(['-', '/', '.']);
+    let lengths: Vec<usize> = parts.map(str::len).collect();
+    let is_digits = text
+        .chars()
+        .all(|c| is_numeric(c) || matches!(c, '-' | '/'));
+    match (&lengths[..], is_digits) {
+        ([8], true) => text.parse().map_err(|_| TimeError::BareNumber),
+        ([4, 1 | 2, 1 | 2], true) => {
+            Date::strptime("%Y-%m-%d", text.replace(['/', '.'], "-")).map_err(invalid)
+        }
+        ([4, 3], true) if text.contains('-') => Date::strptime("%Y-%j", text).map_err(invalid),
+        ([4, 3, 1], false) => Date::strptime("%G-W%V-%u", text).map_err(invalid),
+        ([_, _, _], true) => Err(TimeError::AmbiguousDate),
+        _ if number(text.trim_start_matches(['-', '+'])).is_some() => Err(TimeError::BareNumber),
+        _ => Err(TimeError::Syntax),
+    }
+}
+
+/// An ISO 8601 time of day and its offset, if it has one.
+fn time_of_day(text: &str) -> Result<(Time, Option<Offset>), TimeError> {
+    let padding = if text.find(':') == Some(1) { "0" } else { "" };
+    let dated = format!("2000-01-01T{padding}{text}");
+    let expected = "invalid time of day; expected HH:MM[:SS] from 00:00 to 23:59:59";
+    let pieces = Pieces::parse(&dated).map_err(|_| TimeError::Invalid(expected.to_owned()))?;
+    let offset = match (pieces.to_numeric_offset(), text.split_once('[')) {
+        (None, Some((_, name))) => Some(zone(name.trim_end_matches(']'))?),
+        (offset, _) => offset,
+    };
+    Ok((pieces.time().unwrap_or_default(), offset))
+}
+
+fn zone(word: &str) -> Result<Offset, TimeError> {
+    let upper = word.to_ascii_uppercase();
+    if matches!(upper.as_str(), "UTC" | "GMT" | "Z" | "ETC/UTC") {
+        return Ok(Offset::UTC);
+    }
+    if word.starts_with(is_numeric) {
+        return Err(TimeError::UnsignedOffset);
+    }
+    if matches!(upper.as_str(), "AM" | "PM") {
+        return Err(TimeError::Invalid("use the 24-hour clock".to_owned()));
+    }
+    let dated = format!("2000-01-01T00:00{word}");
+    let pieces = Pieces::parse(&dated).ok();
+    let offset = pieces.and_then(|pieces| pieces.to_numeric_offset());
+    offset.ok_or_else(|| TimeError::Zone(word.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// A Sunday.
+    fn now() -> UtcTime {
+        UtcTime::parse("2026-03-01T12:00:00").unwrap()
+    }
+
+    #[test]
+    fn parses_iso_8601_systemd_and_our_own_output() {
+        let two = "2026-03-01T02:00";
+        for (text, expected) in [
+            ("now", "2026-03-01T12:00"),
+            ("Today", "2026-03-01T00:00"),
+            ("yesterday", "2026-02-28T00:00"),
+            ("tomorrow 06:30 UTC", "2026-03-02T06:30"),
+            ("today +13:00", "2026-03-01T11:00"),
+            ("epoch", "1970-01-01T00:00"),
+            ("-1h", "2026-03-01T11:00"),
+            ("\u{2212}1h", "2026-03-01T11:00"),
+            (" 1H ", "2026-03-01T11:00"),
+            ("+1h", "2026-03-01T13:00"),
+            ("1 hour ago", "2026-03-01T11:00"),
+            ("1h left", "2026-03-01T13:00"),
+            ("1h30min", "2026-03-01T10:30"),
+            ("1 h 30 min ago", "2026-03-01T10:30"),
+            ("0.5d", "2026-03-01T00:00"),
+            ("100ms", "2026-03-01T11:59:59.9"),
+            ("1w", "2026-02-22T12:00"),
+            ("1m", "2026-03-01T11:59"),
+            ("1M", "2026-01-30T01:30"),
+            ("PT1H30M", "2026-03-01T10:30"),
+            ("-P1D", "2026-02-28T12:00"),
+            ("@1772330400", two),
+            ("@1772330400.1", "2026-03-01T02:00:00.1"),
+            ("2:00", two),
+            ("02:00:00 UTC", two),
+            ("2026-03-01 02:00", two),
+            ("2026-3-1 2:00", two),
+            ("2026/03/01 02:00", two),
+            ("2026-03-01 02:00:00 UTC", two),
+            ("Sun 2026-03-01 02:00:00 UTC", two),
+            ("2026-03-01T02:00:00.000000", two),
+            ("2026-03-01 02:00:00,000", two),
+            ("2026-03-01t02:00z", two),
+            ("2026-03-01T04:00:00+0200", two),
+            ("2026-03-01 04:00 +02", two),
+            ("2026-02-28 21:00:00 -05:00", two),
+            ("2026-03-01T03:00+01:00[Europe/Berlin]", two),
+            ("20260301T020000Z", two),
+            ("2026-W09-7T02:00", two),
+            ("2026-060T02", two),
+            ("20260301", "2026-03-01T00:00"),
+            ("2026-03-01 UTC", "2026-03-01T00:00"),
+        ] {
+            let found = parse_time(text, now(), Direction::Past);
+            assert_eq!(found, Ok(UtcTime::parse(expected).unwrap()), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_direction_applies_only_to_unsigned_durations() {
+        for (text, hours) in [("2h", 2.0), ("+2h", 2.0), ("-2h", -2.0), ("tomorrow", 12.0)] {
+            let found = parse_time(text, now(), Direction::Future).unwrap();
+            assert_eq!(found.seconds_since(now()), hours * 3600.0, "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_cause() {
+        for (text, cause) in [
+            ("", "expected a time"),
+            ("Monday", "expected a time"),
+            ("--1h", "expected a time"),
+            ("+1h ago", "expected a time"),
+            ("Mar 01 02:00:00", "expected a time"),
+            ("3600", "needs a unit"),
+            ("-60", "needs a unit"),
+            ("1h 30", "needs a unit"),
+            ("1772330400", "leading @"),
+            ("2 fortnights", "unknown unit"),
+            ("P1M", "no fixed length"),
+            ("2026-03-01 02:00 CET", "time zone \"CET\""),
+            ("2026-03-01T02:00[Europe/Berlin]", "time zone"),
+            ("2026-03-01T02:00:00 02:00", "%2B"),
+            ("2026-03-01T02:00Z +02:00", "conflicting"),
+            ("2026-03-01 2:00 PM", "24-hour"),
+            ("01/03/2026", "ambiguous"),
+            ("26-03-01", "ambiguous"),
+            ("Mon 2026-03-01", "weekday"),
+            ("2026-02-30", "invalid date"),
+            ("2026-03-01 24:00", "time of day"),
+            ("5000y", "outside"),
+            ("@1772330400000", "outside"),
+        ] {
+            let error = parse_time(text, now(), Direction::Past).unwrap_err();
+            assert!(error.to_string().contains(cause), "{text}: {error}");
+        }
+        assert_eq!(parse_absolute_time("2h"), Err(TimeError::Relative));
+    }
+
+    proptest! {
+        #[test]
+        fn no_text_panics(text in "[-+@0-9:. TZPWhµé\\[\\]]{0,24}") {
+            let _ = parse_time(&text, now(), Direction::Past);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Every option and API parameter that takes a time understands the same forms.
+
+use std::process::Command;
+
+use ceilometer_ha::clock;
+
+use crate::support::process::Process;
+use crate::support::site::{Site, reading};
+use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
+
+#[test]
+fn events_history_and_the_api_accept_the_same_times() {
+    let site = Site::new();
+    let dashboard = format!("{}:8780", site.ip);
+    let _collector = site.collector_with(&format!("[dashboard]\nhttp_listen = {dashboard}"));
+    let sent = clock::utc().before(600.0);
+    let mut sample = reading("node-1", 1);
+    sample.sample.timestamp = sent;
+    site.store_one(&sample);
+    let insert = format!(
+        "INSERT INTO ha_notification (message_id, sent_at, event, host, reason) \
+         VALUES ('m', {}, 'service.disabled', 'node-1', 'fan broken')",
+        sent.unix_micros()
+    );
+    run(sqlite3(&site.database()).arg(insert));
+    let command = |arguments: &[&str]| {
+        let mut command = Command::new(program("compute-ha"));
+        command.args(arguments).arg("--config-file");
+        command.arg(site.path("collector.conf"));
+        command
+    };
+    let output = |command: &mut Command| {
+        let output = run_unchecked(command);
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let api = |since: &str| {
+        let url = format!("http://{dashboard}/v1/events");
+        let since = format!("since={since}");
+        output(Command::new("curl").args(["-sG", "--data-urlencode", &since, &url]))
+    };
+    let _server = Process::start(&mut command(&["serve"]), &site.path("serve.log"));
+    wait_for("the API", || api("1h").contains("fan broken").then_some(()));
+
+    let earlier = sent.before(60.0);
+    let with_zone = format!("{} UTC", earlier.to_second_text());
+    let unix = format!("@{}", earlier.unix_millis() / 1000);
+    for (since, is_included) in [
+        ("-1h", true),
+        ("1 hour ago", true),
+        ("yesterday", true),
+        (&with_zone, true),
+        (&unix, true),
+        ("-1min", false),
+    ] {
+        let filter = format!("timestamp>{since}");
+        for (found, marker) in [
+            (output(&mut command(&["events", "--since", since])), "fan"),
+            (output(&mut command(&["samples", "-q", &filter])), "node-1"),
+            (api(since), "fan"),
+        ] {
+            assert_eq!(found.contains(marker), is_included, "{since}: {found}");
+            assert!(!found.contains("invalid"), "{since}: {found}");
+        }
+    }
+    let zone = "2026-03-01 02:00 CET";
+    for found in [
+        output(&mut command(&["events", "--until", zone])),
+        api(zone),
+    ] {
+        assert!(found.contains("time zone"), "{found}");
+    }
+}
