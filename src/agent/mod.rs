@@ -41,7 +41,7 @@ use crate::model::{Secret, Shared};
 use crate::pipeline::{Emitter, Source, tags};
 use crate::pollsters::schedule::Schedule;
 use crate::pollsters::storage::{SharedMemory, VERDICT, names};
-use crate::pollsters::{Context, PollsterEntry, libvirt, ping, plugins, pollsters_of};
+use crate::pollsters::{Context, PollsterEntry, active, libvirt, ping, plugins};
 use crate::program::instance_lock;
 use crate::program::reload::{Part, Reader, Reloads};
 use crate::program::signals::{End, Hangups};
@@ -259,7 +259,7 @@ impl Agent {
         let mut stay = BTreeSet::new();
         for (source, pollster) in wanted(configuration) {
             let key = (source.name.clone(), pollster.name().to_owned());
-            let role = role(source, &arranged);
+            let role = role(source, pollster, &arranged);
             // One that was told to end and hasn't goes on.
             match tasks.get_mut(&key).filter(|handle| handle.mailbox.go_on()) {
                 Some(handle) => {
@@ -295,7 +295,7 @@ impl Agent {
     ) -> Result<Handle, DaemonError> {
         let mailbox = Mailbox::new(&self.common.stop);
         let context = self.context(&mailbox, source, configuration);
-        let (name, interval) = (pollster.name(), source.interval);
+        let (name, interval) = (pollster.name(), role.interval);
         let who = (&configuration.settings.host, &source.name);
         let rounds = Rounds::begin(&source.name, name);
         let now = clock::now();
@@ -417,16 +417,17 @@ pub(super) fn wanted(
     let Configuration {
         settings, pipeline, ..
     } = configuration;
-    let of = move |source| pollsters_of(source, settings).map(move |pollster| (source, pollster));
+    let of =
+        move |source| active(source, pipeline, settings).map(move |pollster| (source, pollster));
     pipeline.sources.iter().flat_map(of)
 }
 
-fn role(source: &Source, outlets: &Outlets) -> Role {
+fn role(source: &Source, pollster: PollsterEntry<'_>, outlets: &Outlets) -> Role {
     let of_source = outlets
         .iter()
         .filter(|((sink, _), _)| source.sinks.contains(sink));
     Role {
-        interval: source.interval,
+        interval: pollster.interval(source),
         meters: source.meters.clone(),
         outlets: of_source.map(|(_, outlet)| Arc::clone(outlet)).collect(),
     }

@@ -56,6 +56,8 @@ struct RoundReport {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     log: Vec<String>,
     #[serde(skip)]
+    interval: Duration,
+    #[serde(skip)]
     samples: Vec<Sample>,
 }
 
@@ -174,6 +176,7 @@ fn look(
         .map(|(source, pollster, answer)| RoundReport {
             source: source.name.clone(),
             pollster: pollster.name().to_owned(),
+            interval: pollster.interval(source),
             ..wait(&answer, deadline, stop).unwrap_or_default()
         });
     Ok(looked.collect())
@@ -259,7 +262,7 @@ fn publish(
             continue;
         };
         let is_its = |way: &&mut (&String, Sending)| source.sinks.contains(way.0);
-        emitter.emit(source.interval, round.samples.clone(), |readings| {
+        emitter.emit(round.interval, round.samples.clone(), |readings| {
             let batch = Batch::from(readings);
             for (_, way) in ways.iter_mut().filter(is_its) {
                 way.send(&batch, stop);

@@ -5,9 +5,8 @@ use std::time::Duration;
 use super::self_fencing;
 use crate::config::{self, SetOption, Settings};
 use crate::pipeline::Pipeline;
-use crate::pollsters::pollsters_of;
 use crate::pollsters::storage::VERDICT;
-use crate::pollsters::{PollsterEntry, ipmi, libvirt};
+use crate::pollsters::{PollsterEntry, active, ipmi, libvirt};
 use crate::program::{DaemonError, check_config, output, pipeline_file};
 
 /// What an agent would do.
@@ -32,7 +31,7 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
     for source in &pipeline.sources {
         let (name, interval, sinks) = (&source.name, source.interval, source.sinks.join(", "));
         output::say!("source {name} every {interval:?} to {sinks}")?;
-        let pollsters: Vec<_> = pollsters_of(source, settings).collect();
+        let pollsters: Vec<_> = active(source, pipeline, settings).collect();
         let runs = |names: &[&str]| {
             pollsters
                 .iter()

@@ -17,7 +17,7 @@ use crate::clock;
 use crate::model::{Sample, meters};
 use crate::pipeline::MeterFilter;
 use crate::pollsters::schedule::Schedule;
-use crate::pollsters::{Bell, Pollster};
+use crate::pollsters::{Bell, Pollster, selects};
 use crate::program::Stop;
 use crate::program::stop::Woken;
 
@@ -203,6 +203,9 @@ impl Task {
 
     fn news(&mut self) {
         let samples = self.pollster.news();
+        if samples.is_empty() {
+            return;
+        }
         self.rounds.news(&samples);
         self.deliver(samples);
     }
@@ -232,6 +235,6 @@ pub(super) fn wants(filter: &MeterFilter, sample: &Sample) -> bool {
     if sample.meter == meters::POLLSTER_FAILED {
         !filter.excludes_by_name(name)
     } else {
-        filter.wants(name)
+        selects(filter, &sample.meter)
     }
 }

@@ -101,6 +101,12 @@ pub mod meters {
 
     /// The agent's heartbeat; the value is its `ha_seq`. Resource: the host.
     pub const HEARTBEAT: Meter = Meter::new("compute.heartbeat", MeterType::Cumulative, "");
+    /// Always 1; the metadata has the boot ID, system UUID and addresses. Resource: the host.
+    pub const HOST: Meter = gauge("compute.host", "");
+    /// The agent's last reading: 1 agent stop, 2 reboot, 3 power-off. Resource: the host.
+    pub const SHUTDOWN: Meter = gauge("compute.shutdown", "");
+    /// 1 if the gateway answers full-size pings, 0 if it answers only small ones. Resource: host/gateway.
+    pub const GATEWAY_MTU: Meter = gauge("storage_gateway.mtu", "");
     /// The code of a [`FailReason`](crate::model::FailReason). Resource: host/pollster.
     pub const POLLSTER_FAILED: Meter = gauge("pollster.failed", "");
 

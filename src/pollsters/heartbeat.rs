@@ -5,9 +5,13 @@
 
 use std::time::Instant;
 
+use super::host_info::identity;
 use super::{Context, Pollster};
 use crate::clock;
 use crate::model::{Metadata, Sample, metadata, meters};
+
+/// The pollster's name.
+pub(crate) const NAME: &str = "heartbeat";
 
 /// The heartbeat of one agent.
 pub struct Heartbeat {
@@ -22,6 +26,9 @@ impl Heartbeat {
             ("node", context.settings.host.as_str().into()),
             ("version", env!("CARGO_PKG_VERSION").into()),
         ]);
+        if let Some(boot_id) = identity::boot_id() {
+            metadata.insert("boot_id".to_owned(), boot_id.into());
+        }
         if let Some(after) = context.self_fencing {
             metadata.insert("self_fencing".to_owned(), after.as_secs().into());
         }

@@ -5,6 +5,7 @@
 
 pub mod exec;
 pub mod heartbeat;
+pub(crate) mod host_info;
 pub mod hosts;
 pub mod ipmi;
 pub mod libvirt;
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::{Namespace, PluginSpec, Settings};
 use crate::model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
-use crate::pipeline::{KnownMeters, MeterFilter, Source};
+use crate::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `PollsterEntry`")]
@@ -116,11 +117,18 @@ pub const TABLE: &[BuiltInPollster] = &[
         build: |context| Box::new(storage::StoragePollster::new(context)),
     },
     BuiltInPollster {
-        name: "heartbeat",
+        name: heartbeat::NAME,
         namespace: Namespace::Compute,
         meters: &[meters::HEARTBEAT],
         is_urgent: true,
         build: |context| Box::new(heartbeat::Heartbeat::new(context)),
+    },
+    BuiltInPollster {
+        name: host_info::NAME,
+        namespace: Namespace::Compute,
+        meters: &[meters::HOST],
+        is_urgent: false,
+        build: |context| Box::new(host_info::HostInfo::new(context)),
     },
     BuiltInPollster {
         name: libvirt::hypervisor::NAME,
@@ -175,6 +183,21 @@ pub const TABLE: &[BuiltInPollster] = &[
     },
 ];
 
+/// Meters that accompany another one, so that pipelines need not name them.
+const COMPANIONS: [(Meter, Meter); 3] = [
+    (meters::HOST, meters::HEARTBEAT),
+    (meters::SHUTDOWN, meters::HEARTBEAT),
+    (meters::GATEWAY_MTU, meters::STORAGE_CONNECTIVITY),
+];
+
+/// Whether a source selects a meter, directly or as a companion that it does not exclude.
+pub(crate) fn selects(filter: &MeterFilter, meter: &Meter) -> bool {
+    let accompanies =
+        |(companion, main): &(Meter, Meter)| companion == meter && filter.wants(&main.name);
+    filter.wants(&meter.name)
+        || (COMPANIONS.iter().any(accompanies) && !filter.excludes_by_name(&meter.name))
+}
+
 /// A pollster that can run: a line of the [`TABLE`], or a plug-in of the configuration.
 #[derive(Clone, Copy)]
 pub enum PollsterEntry<'a> {
@@ -220,9 +243,17 @@ impl<'a> PollsterEntry<'a> {
     pub fn is_wanted_by(self, wanted: &MeterFilter) -> bool {
         match self {
             PollsterEntry::BuiltIn(entry) => {
-                entry.meters.iter().any(|meter| wanted.wants(&meter.name))
+                entry.meters.iter().any(|meter| selects(wanted, meter))
             }
             PollsterEntry::Plugin(spec) => wanted.may_want(&spec.name),
+        }
+    }
+
+    /// How often it polls in this source. Some pollsters have a fixed interval.
+    pub(crate) fn interval(self, source: &Source) -> Duration {
+        match self {
+            PollsterEntry::BuiltIn(entry) if entry.name == host_info::NAME => host_info::INTERVAL,
+            _ => source.interval,
         }
     }
 
@@ -259,6 +290,26 @@ pub fn pollsters_of<'a>(
     settings: &'a Settings,
 ) -> impl Iterator<Item = PollsterEntry<'a>> {
     listed(settings).filter(|pollster| pollster.is_wanted_by(&source.meters))
+}
+
+/// The pollsters that the agent runs for a source: [`pollsters_of`], and on an agent that only probes other hosts,
+/// also those that report on the agent itself. Without probes, a heartbeat would make it look like a compute node.
+pub(crate) fn active<'a>(
+    source: &'a Source,
+    pipeline: &Pipeline,
+    settings: &'a Settings,
+) -> impl Iterator<Item = PollsterEntry<'a>> + use<'a> {
+    let probes_hosts = |source| pollsters_of(source, settings).any(|it| it.name() == hosts::NAME);
+    let is_observer = !settings.polling_namespaces.contains(&Namespace::Compute)
+        && pipeline.sources.iter().any(probes_hosts);
+    let own = TABLE
+        .iter()
+        .filter(move |entry| {
+            is_observer && [heartbeat::NAME, host_info::NAME].contains(&entry.name)
+        })
+        .map(PollsterEntry::BuiltIn)
+        .filter(|pollster| pollster.is_wanted_by(&source.meters));
+    own.chain(pollsters_of(source, settings))
 }
 
 #[cfg(test)]

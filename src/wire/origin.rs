@@ -9,10 +9,12 @@ use super::entry;
 use crate::model::{Received, Value};
 
 /// Meters whose resource is the host that speaks, or something of it behind a slash.
-const OWN: [&str; 6] = [
+const OWN: [&str; 8] = [
     "hardware.ipmi.chassis.power",
     "storage_connectivity",
     "compute.heartbeat",
+    "compute.host",
+    "compute.shutdown",
     "instance.round",
     "hypervisor.connectivity",
     "pollster.failed",
@@ -141,6 +143,11 @@ mod tests {
             ("n", "storage_gateway.loss_ratio", "m/n", vec![], false),
             ("n", "compute.heartbeat", "n", vec![], true),
             ("n", "compute.heartbeat", "m", vec![], false),
+            ("n", "compute.host", "n", vec![], true),
+            ("c", "compute.host", "m", vec![], false),
+            ("n", "compute.shutdown", "n", vec![], true),
+            ("c", "compute.shutdown", "m", vec![], false),
+            ("n", "storage_gateway.mtu", "m/10.0.0.1", vec![], false),
             ("n", "hypervisor.connectivity", "m", vec![], false),
             ("n", "instance.round", "m", vec![], false),
             (

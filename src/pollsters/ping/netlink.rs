@@ -1,4 +1,4 @@
-//! Encodes rtnetlink(7) route, link and neighbour requests and decodes the responses.
+//! Encodes rtnetlink(7) route, link, address and neighbour requests and decodes the responses.
 //!
 //! Pure: no I/O and no clock.
 //!
@@ -13,6 +13,7 @@ const HEADER_LEN: usize = 16;
 const ROUTE_LEN: usize = 12;
 const HOP_LEN: usize = 8;
 const LINK_LEN: usize = 16;
+const ADDRESS_LEN: usize = 8;
 const RTAX_MTU: u16 = 2;
 const IFLA_EXT_MASK: u16 = 29;
 const RTEXT_FILTER_SKIP_STATS: u32 = 8;
@@ -59,6 +60,74 @@ pub struct KernelLink {
     pub is_running: bool,
     /// The largest packet that it sends, in bytes.
     pub mtu: u32,
+}
+
+/// An address of an interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct KernelAddress {
+    pub(crate) address: IpAddr,
+    pub(crate) prefix: u8,
+    /// The low eight `IFA_F_*` bits.
+    pub(crate) flags: u8,
+    pub(crate) scope: u8,
+    pub(crate) interface: u32,
+}
+
+/// The progress of a dump after one datagram.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dump {
+    More,
+    Done,
+    /// The list changed during the dump, which may have skipped entries.
+    Interrupted,
+    Failed,
+}
+
+/// Requests a dump of all addresses.
+pub(crate) fn ask_addresses() -> Vec<u8> {
+    request(libc::RTM_GETADDR, libc::NLM_F_DUMP, &[0; ADDRESS_LEN])
+}
+
+/// Appends the addresses in one datagram of a dump.
+pub(crate) fn read_addresses(mut datagram: &[u8], addresses: &mut Vec<KernelAddress>) -> Dump {
+    while !datagram.is_empty() {
+        let length = u32_at(datagram, 0).and_then(|length| usize::try_from(length).ok());
+        let (Some(length @ HEADER_LEN..), Some(kind), Some(flags)) =
+            (length, u16_at(datagram, 4), u16_at(datagram, 6))
+        else {
+            return Dump::Failed;
+        };
+        match i32::from(kind) {
+            _ if i32::from(flags) & libc::NLM_F_DUMP_INTR != 0 => return Dump::Interrupted,
+            libc::NLMSG_DONE => return Dump::Done,
+            libc::NLMSG_ERROR => return Dump::Failed,
+            _ => addresses.extend(read_address(datagram)),
+        }
+        let rest = datagram.get(length.next_multiple_of(4)..);
+        datagram = rest.unwrap_or_default();
+    }
+    Dump::More
+}
+
+fn read_address(message: &[u8]) -> Option<KernelAddress> {
+    let body = body_of(message, libc::RTM_NEWADDR)?;
+    let (&[_family, prefix, flags, scope], all) = (body.first_chunk()?, body.get(ADDRESS_LEN..)?);
+    // On a point-to-point link, IFA_ADDRESS is the peer's.
+    let local = value_of(all, libc::IFA_LOCAL).or_else(|| value_of(all, libc::IFA_ADDRESS))?;
+    Some(KernelAddress {
+        address: address(local)?,
+        prefix,
+        flags,
+        scope,
+        interface: u32_at(body, 4)?,
+    })
+}
+
+/// Whether a link response describes an interface that is enabled but has no carrier.
+pub(crate) fn lacks_carrier(answer: &[u8]) -> bool {
+    let flags = body_of(answer, libc::RTM_NEWLINK).and_then(|body| u32_at(body, 8));
+    let state = libc::IFF_UP | libc::IFF_LOWER_UP;
+    flags.is_some_and(|flags| flags.cast_signed() & state == libc::IFF_UP)
 }
 
 /// Asks for the route to `target`, perhaps from `source` and by `interface`.
@@ -171,8 +240,12 @@ fn body_of(answer: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 fn question(kind: u16, body: &[u8]) -> Vec<u8> {
+    request(kind, 0, body)
+}
+
+fn request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(HEADER_LEN + body.len()).unwrap_or(0);
-    let flags = u16::try_from(libc::NLM_F_REQUEST).unwrap_or(1);
+    let flags = u16::try_from(libc::NLM_F_REQUEST | flags).unwrap_or(1);
     let mut message = length.to_ne_bytes().to_vec();
     message.extend(kind.to_ne_bytes());
     message.extend(flags.to_ne_bytes());
@@ -330,6 +403,7 @@ mod tests {
         ) {
             for answer in [answer(kind, &bytes), bytes] {
                 let _ = (read_route(&answer), read_link(&answer), is_silent(&answer));
+                read_addresses(&answer, &mut Vec::new());
             }
         }
     }

@@ -9,7 +9,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{if_indextoname, if_nametoindex};
 use socket2::{Domain, Socket, Type};
 
-use super::netlink::{self, Hop, KernelLink, KernelRoute, RouteLookup};
+use super::netlink::{self, Dump, Hop, KernelAddress, KernelLink, KernelRoute, RouteLookup};
 use super::path::{Directness, LocalPath, PathState, Route, Subnet};
 use super::socket::ip_of;
 
@@ -128,6 +128,28 @@ impl Routes {
         };
         let neighbour = netlink::ask_neighbour(hop.interface, hop.router.unwrap_or(target));
         Ok(netlink::is_silent(self.ask(&neighbour)?))
+    }
+
+    /// Every address of this host. Fails with `Interrupted` if they changed meanwhile.
+    pub(crate) fn addresses(&mut self) -> io::Result<Vec<KernelAddress>> {
+        self.socket.send(&netlink::ask_addresses())?;
+        let mut addresses = Vec::new();
+        loop {
+            // Each read makes the kernel queue the next part.
+            let length = self.socket.read(&mut self.buffer)?;
+            let datagram = self.buffer.get(..length).unwrap_or_default();
+            match netlink::read_addresses(datagram, &mut addresses) {
+                Dump::More => {}
+                Dump::Done => return Ok(addresses),
+                Dump::Interrupted => return Err(io::ErrorKind::Interrupted.into()),
+                Dump::Failed => return Err(io::Error::other("netlink address dump failed")),
+            }
+        }
+    }
+
+    /// Whether the interface is enabled but has no carrier.
+    pub(crate) fn lacks_carrier(&mut self, index: u32) -> io::Result<bool> {
+        Ok(netlink::lacks_carrier(self.ask(&netlink::ask_link(index))?))
     }
 
     fn lookup(

@@ -3,6 +3,7 @@
 mod external_probes;
 mod faults;
 mod gateways;
+mod host_info;
 mod privileges;
 mod routes;
 mod self_fencing;
