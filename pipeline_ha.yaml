@@ -45,21 +45,19 @@ sources:
       sinks:
           - ha_sink
 
-    # External probes of the nodes, from a controller with polling_namespaces = central and
-    # [central] hosts_file. 300 hosts on two networks produce 1,500 readings per round.
-    # - name: ha_outside
-    #   interval: 5
-    #   meters:
-    #       # 1: the host replies on at least one network. 0: on none. No sample: see
-    #       # pollster.failed; the controller itself may be at fault.
-    #       - "host.connectivity"
-    #       # For each network of a host: connectivity and status.
-    #       - "host_network.*"
-    #   # Hosts in addition to, or instead of, hosts_file. Put IPv6 addresses in brackets.
-    #   resources:
-    #       - icmp://10.0.0.21?host=compute-1&network=management
-    #   sinks:
-    #       - ha_sink
+    # External probes of the nodes. They run only on controllers with central in
+    # polling_namespaces, which learn the nodes' addresses from the local collector.
+    - name: ha_outside
+      # A host is down after 3 s and at least two rounds without a reply.
+      interval: 1
+      meters:
+          # 1: the host replies on at least one network. 0: on none. No sample: undecided, or see
+          # pollster.failed; the controller itself may be at fault.
+          - "host.connectivity"
+          # The same for each network. host_network.status would add the kind of failure.
+          - "host_network.connectivity"
+      sinks:
+          - ha_sink
 
 sinks:
     - name: ha_sink

@@ -1,5 +1,6 @@
 //! Runs the collector: receives readings over UDP and RabbitMQ, queues them, and stores them in batches.
 
+mod controllers;
 mod database;
 pub mod expire;
 mod fleet;
@@ -9,6 +10,7 @@ mod heartbeat;
 mod observers;
 pub(crate) mod plan;
 mod polling;
+mod probe_targets;
 pub mod readiness;
 pub(crate) mod retention;
 mod socket_activation;
@@ -20,13 +22,16 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::controllers::Controllers;
 use self::health::CollectorHealth;
 use self::heartbeat::Heartbeat;
 use self::polling::KEYS_EVERY_AT_FIRST;
 use self::readiness::NOTHING_RECEIVED;
 use self::writer::BatchWriter;
 use crate::clock;
-use crate::config::{CollectorSettings, LegacySettings, Loaded, Purpose, Settings, TrustSettings};
+use crate::config::{
+    CollectorSettings, LearningSettings, LegacySettings, Loaded, Purpose, Settings, TrustSettings,
+};
 use crate::metrics::{self, Metrics};
 use crate::model::{NovaNotification, Secret, Shared};
 use crate::program::instance_lock::Role;
@@ -158,6 +163,20 @@ struct Live {
     signing: Shared<Signing>,
     limits: Shared<Limits>,
     database: Arc<Database>,
+    controllers: Controllers,
+    learns_hosts: Shared<bool>,
+}
+
+impl Live {
+    fn configure_verifier(&self, configuration: &Configuration, secret: &Secret) {
+        let (shared, secret) = (self.verifier.clone(), secret.clone());
+        let (owners, legacy_hosts) = (self.owners.clone(), self.legacy_hosts.clone());
+        let heartbeat = self.heartbeat.clone();
+        self.controllers.configure(configuration, move |extended| {
+            let known = (&owners, &legacy_hosts, &heartbeat);
+            shared.set(verifier(extended, &secret, known));
+        });
+    }
 }
 
 impl Part for Live {
@@ -165,11 +184,8 @@ impl Part for Live {
         self.limits.set(limits(&configuration.settings.collector));
         self.database
             .set_history(configuration.settings.database.history());
-        self.verifier.set(verifier(
-            configuration,
-            secret,
-            (&self.owners, &self.legacy_hosts, &self.heartbeat),
-        ));
+        self.configure_verifier(configuration, secret);
+        self.learns_hosts.set(learns_hosts(configuration));
         self.signing
             .set(self.heartbeat.signing(configuration, secret));
         Ok(())
@@ -209,7 +225,16 @@ impl Collector {
             heartbeat,
             limits: Shared::new(limits(&settings.collector)),
             database: Arc::clone(&database),
+            controllers: Controllers::default(),
+            learns_hosts: Shared::new(learns_hosts(configuration)),
         };
+        live.configure_verifier(configuration, secret);
+        live.controllers.clone().watch(Arc::clone(&database)).await;
+        tokio::spawn(probe_targets::maintain(
+            Arc::clone(&database),
+            settings.state_path.clone(),
+            live.learns_hosts.clone(),
+        ));
         let stop = Stop::default();
         let mut receivers = Workers::default();
         let mut transport = None;
@@ -388,6 +413,10 @@ fn verifier(
     };
     let accept = LegacySettings::from_draft(&configuration.texts).accept_legacy_agents;
     Verifier::with(secret.clone(), policy, owners).accepting_legacy(accept, legacy_hosts)
+}
+
+fn learns_hosts(configuration: &Configuration) -> bool {
+    LearningSettings::from_draft(&configuration.texts).learn_hosts
 }
 
 fn limits(settings: &CollectorSettings) -> Limits {

@@ -48,9 +48,10 @@ pub use connection::{
 pub use draft::{Draft, Inputs};
 pub use options::{
     AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
-    DashboardSettings, DatabaseSettings, Dispatcher, GnocchiSettings, IpmiSettings, LegacySettings,
-    LibvirtSettings, LogSettings, Namespace, NotifierSettings, PluginSettings, ProcessSettings,
-    PublisherSettings, RatioMeaning, Reserved, SelfFencingSettings, Settings, TrustSettings,
+    DashboardSettings, DatabaseSettings, Dispatcher, GnocchiSettings, IpmiSettings,
+    LearningSettings, LegacySettings, LibvirtSettings, LogSettings, Namespace, NotifierSettings,
+    PluginSettings, ProcessSettings, PublisherSettings, RatioMeaning, Reserved,
+    SelfFencingSettings, Settings, TrustSettings,
 };
 pub use origin::{Origin, SetOption};
 pub use problem::{Problem, Problems, Severity};

@@ -280,6 +280,14 @@ options! {
         hosts_file: Option<PathBuf>;
     }
 
+    /// How the central namespace learns its targets.
+    #[non_exhaustive]
+    LearningSettings in "central" {
+        /// Read by the collector: pass the addresses that agents report to the central agent with the same
+        /// state_path, which probes them besides hosts_file.
+        learn_hosts: bool = "true";
+    }
+
     /// What concerns the agent alone.
     AgentSettings in "agent" {
         /// Address of the agent's unauthenticated /metrics, /healthz and /readyz; empty disables them.
@@ -357,7 +365,8 @@ options! {
         /// Reject readings not authenticated by a host key. Enable once all hosts have keys; those with a key must
         /// use it regardless.
         require_proof: bool = "false";
-        /// With host_keys_file, the hosts (central agents) allowed to report on others.
+        /// With host_keys_file, the hosts (central agents) allowed to report on others, besides those that run
+        /// a collector and have a host key.
         observers: Vec<String>;
         /// Extra publisher URLs to accept when agents send to another address or port than the collector sees (NAT,
         /// virtual IP, container).

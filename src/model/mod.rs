@@ -7,6 +7,8 @@ mod host;
 mod instance;
 mod interval;
 mod nova;
+#[cfg(any(feature = "agent", feature = "collector"))]
+mod probe_targets;
 mod quarantine;
 mod reading;
 mod reason;
@@ -24,6 +26,8 @@ pub use host::{is_host_name, may_be_host};
 pub use instance::{INSTANCE_STATES, instance_state_name};
 pub use interval::{INTERVAL, INTERVAL_SECONDS_MAX, believed_for, declared_interval};
 pub use nova::{NovaEvent, NovaNotification};
+#[cfg(any(feature = "agent", feature = "collector"))]
+pub(crate) use probe_targets::ProbeTargets;
 pub use quarantine::{Quarantined, QuarantinedMessage};
 pub use reading::{Evidence, Identity, Proof, Reading, Received, ReceivedMeter, Standing};
 pub use reason::{FailReason, GatewayStatus};

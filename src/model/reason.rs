@@ -164,13 +164,13 @@ reasons! {
              allowed to change user. The log shows the error";
         /// Not one host of a network answers: the fault may be the observer's own.
         NoWitness = 24, "no_witness", "too few hosts on this network answer to rule out a local fault",
-            "a host counts as unreachable only after other hosts on its network have answered \
-             reliably for 3 s. Check the probing host's link, switch port and cable. On a small \
+            "a host counts as unreachable only while another address on its network \
+             replies. Check the probing host's link, switch port and cable. On a small \
              network, add the router or the other controllers to `hosts_file`";
         /// No host to be looked at is configured.
         NoHosts = 25, "no_hosts", "no hosts are configured for external probes",
-            "list hosts other than this one in `[central] hosts_file` or in the source's \
-             `resources`, or remove `host.connectivity` from the pipeline";
+            "run a collector with the same `state_path` and `[central] learn_hosts`, list \
+             other hosts in `[central] hosts_file`, or remove `host.connectivity` from the pipeline";
         /// The BMC, or the way to it, doesn't answer.
         BmcSilent = 26, "bmc_silent", "the BMC is not responding",
             "run `[ipmi] command` with the arguments `mc info` on the node. Reset a hung BMC, \

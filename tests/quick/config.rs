@@ -176,7 +176,7 @@ fn the_shipped_pipeline_loads_without_a_word() {
     let sample = shipped("pipeline_ha.yaml");
     let (pipeline, warnings) = parse(Path::new("pipeline_ha.yaml"), &sample, true).unwrap();
     assert_eq!(lines(&warnings), "");
-    let [fast, slow] = &pipeline.sources[..] else {
+    let [fast, slow, outside] = &pipeline.sources[..] else {
         panic!("{pipeline:?}")
     };
     assert_eq!(fast.interval, Duration::from_secs(1));
@@ -202,6 +202,7 @@ fn the_shipped_pipeline_loads_without_a_word() {
             "{meter}"
         );
     }
+    assert!(outside.meters.wants("host.connectivity"));
     assert!(!slow.meters.wants("cpu"), "statistics are opt-in");
     let collectors = ["udp://10.0.0.6:4953", "udp://[fd00::6]:4953"];
     assert_eq!(paths(&pipeline), collectors);

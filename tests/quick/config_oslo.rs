@@ -436,7 +436,7 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
             Just("$debug, $compute.ping_count $compute.ping_interval".to_owned()),
         ]
         .boxed(),
-        (_, Form::Secret) => "[a-z0-9 #=:;]{1,30}".boxed(),
+        (_, Form::Secret) => "[a-z0-9#=:;][a-z0-9 #=:;]{0,29}".boxed(),
         (_, Form::Bool) => one_of(&[
             "true", "True", "1", "on", "YES", "false", "FALSE", "0", "off", "no",
         ]),

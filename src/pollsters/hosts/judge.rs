@@ -1,10 +1,6 @@
-//! Decides which externally probed hosts are down, ruling out faults of the probing host.
+//! Evaluates one round's probes of an address, and combines the verdicts of a network or a host.
 //!
 //! Pure: no I/O and no clock.
-//!
-//! A prober with a dead link gets no replies at all. A host therefore counts as down only if there are witnesses: other
-//! hosts on the same network that answered *every* probe through the same interface in the same round. Most responding
-//! hosts must be witnesses, because widespread partial loss points to a local fault.
 
 use super::super::ping::path::PathState;
 use super::super::ping::round::ProbeTally;
@@ -26,8 +22,21 @@ pub fn address(
     }
 }
 
-/// The verdicts about one network, each with the interface of ours that leads to the address, without the losses
-/// that nobody witnesses.
+/// Like [`address`], but any reply makes the address up, even a late one.
+pub(super) fn any_reply(path: PathState, tally: Option<&ProbeTally>, count: u16) -> PingVerdict {
+    match tally {
+        Some(tally) if tally.answered + tally.too_late > 0 => Ok(PingResult {
+            status: GatewayStatus::Answered,
+            loss_ratio: 1.0 - f64::from(tally.answered) / f64::from(tally.sent.max(1)),
+            rtt: tally.rtt,
+        }),
+        _ => address(path, tally, (count, 1.0)),
+    }
+}
+
+/// The single-round witness rule of earlier releases, which the pollster no longer uses: a loss stands only if most
+/// other responding addresses on its interface answered every probe.
+#[doc(hidden)]
 pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
     let checked = verdicts.iter().map(|(interface, verdict)| match verdict {
         Ok(result) if !result.is_up() && !is_witnessed(result, *interface, verdicts) => {

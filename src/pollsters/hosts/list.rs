@@ -256,7 +256,7 @@ fn is_network(name: &str) -> bool {
 }
 
 /// An address that another host can have, in its one spelling.
-fn usable(text: &str) -> Result<IpAddr, String> {
+pub(super) fn usable(text: &str) -> Result<IpAddr, String> {
     let Ok(address) = text.parse::<IpAddr>() else {
         let found = quoted(text);
         return Err(if is_dns_name(text) {

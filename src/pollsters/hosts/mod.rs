@@ -3,22 +3,29 @@
 //! Each round probes all addresses concurrently. It also yields two meters per host and network, and `pollster.failed`
 //! for inconclusive results.
 //!
-//! [`list`] parses the targets, [`ping`](super::ping) probes them, [`judge`] evaluates a round and [`settle`] delays
-//! verdicts after a local outage.
+//! [`list`] parses the configured targets, and `watcher` and `targets` add the learned ones. [`ping`](super::ping) probes
+//! them. `networks`, `silence` and [`judge`] evaluate the rounds.
 
 pub mod judge;
 pub mod list;
+mod networks;
+#[doc(hidden)]
 pub mod settle;
+mod silence;
+mod targets;
+mod watcher;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use self::list::HostAddress;
-use self::settle::SettleTimer;
+use self::networks::{Finding, Networks};
+use self::targets::{Observer, Target};
+use self::watcher::Watcher;
 use super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
 use super::ping::path::LocalPath;
-use super::ping::round::Plan;
+use super::ping::round::{PROBES_MAX, Plan};
 use super::ping::routes::{LOOPBACK, Routes};
 use super::ping::verdict::{PingResult, PingVerdict};
 use super::ping::{prober, reason_of};
@@ -36,83 +43,52 @@ pub const NAME: &str = "host.connectivity";
 /// Before a network, or a host and a network: the name under which its readings fail.
 const NETWORK: &str = "host_network";
 
-/// Looks at hosts from outside.
+/// Probes other hosts.
 pub struct HostsPollster {
     observer: String,
     plan: Plan,
-    accepted_loss: f64,
-    targets: Vec<HostAddress>,
-    sight: SettleTimer,
+    interval: Duration,
+    watcher: Watcher,
+    networks: Networks,
     probes: attempt::Probes,
 }
 
 impl HostsPollster {
-    /// A pollster for the hosts that the resources name; what is wrong among them was told when the
-    /// configuration was read.
+    /// A pollster for the hosts that the resources name and those that the local collector lists. Invalid resources
+    /// were reported when the configuration was read.
     pub fn new(context: &Context) -> Self {
-        let compute = &context.settings.compute;
-        let targets = context.resources.iter();
+        let (settings, compute) = (&context.settings, &context.settings.compute);
+        let resources = context.resources.iter();
+        let observer = Observer {
+            host: settings.host.clone(),
+            configured: resources
+                .filter_map(|url| HostAddress::from_url(url).ok())
+                .collect(),
+            capacity: PROBES_MAX / usize::from(compute.ping_count.max(1)),
+        };
+        let gateways = compute.storage_server_address.iter();
+        let gateways = gateways.filter_map(|gateway| list::usable(gateway).ok());
         HostsPollster {
-            observer: context.settings.host.clone(),
+            observer: settings.host.clone(),
             plan: Plan {
                 count: compute.ping_count,
                 spacing: compute.ping_interval,
                 timeout: config::effective_timeout(context.interval, compute),
-                // Each host is its own, and whoever is to witness for others has to answer every probe.
+                // The probes after the first reply measure the packet loss.
                 enough: compute.ping_count,
             },
-            accepted_loss: compute.accepted_loss(),
-            targets: targets
-                .filter_map(|url| HostAddress::from_url(url).ok())
-                .collect(),
-            sight: SettleTimer::default(),
+            interval: context.interval,
+            watcher: Watcher::start(observer, &settings.state_path, gateways.collect()),
+            networks: Networks::default(),
             probes: attempt::Probes::default(),
         }
     }
 
-    /// Every target with our path to it. Addresses of our own are left out: one list serves all
-    /// observers, and that we reach ourselves tells nobody anything.
-    fn attempts(&self) -> Vec<Attempt<HostAddress>> {
-        let mut routes = Routes::open();
-        let attempts = self.targets.iter().map(|target| {
-            let path = path_to(&mut routes, target);
-            Attempt::new(target.clone(), target.address, path)
-        });
-        let is_ours = |path: LocalPath| path.interface == Some(LOOPBACK);
-        attempts
-            .filter(|attempt| !attempt.path.is_ok_and(is_ours))
-            .collect()
-    }
-
-    /// The verdicts by networks.
-    fn judge(
-        &mut self,
-        attempts: Vec<Attempt<HostAddress>>,
-        due: Instant,
-    ) -> Vec<Vec<(HostAddress, PingVerdict)>> {
-        let rule = (self.plan.count, self.accepted_loss);
-        let mut networks: BTreeMap<String, Vec<Attempt<HostAddress>>> = BTreeMap::new();
-        for attempt in attempts {
-            let network = attempt.target.network.clone();
-            networks.entry(network).or_default().push(attempt);
-        }
-        let judged = networks.into_iter().map(|(name, attempts)| {
-            let interface = |path: LocalPath| path.interface;
-            let verdicts = attempts.iter();
-            let verdicts =
-                verdicts.map(|one| (one.path.ok().and_then(interface), verdict(one, rule)));
-            let verdicts = judge::network(&verdicts.collect::<Vec<_>>());
-            let verdicts = self.sight.settled(&name, verdicts, due);
-            let targets = attempts.into_iter().map(|attempt| attempt.target);
-            targets.zip(verdicts).collect()
-        });
-        judged.collect()
-    }
-
-    fn samples(&self, networks: &[Vec<(HostAddress, PingVerdict)>], at: UtcTime) -> Vec<Sample> {
+    fn samples(&self, networks: &BTreeMap<&str, Vec<Finding>>, at: UtcTime) -> Vec<Sample> {
         let mut hosts: BTreeMap<&str, Vec<PingVerdict>> = BTreeMap::new();
-        for (target, verdict) in networks.iter().flatten() {
-            hosts.entry(&target.host).or_default().push(*verdict);
+        for finding in networks.values().flatten() {
+            let verdict = finding.verdict.unwrap_or(Err(FailReason::NoWitness));
+            hosts.entry(&finding.host).or_default().push(verdict);
         }
         let mut samples = Vec::new();
         for (host, verdicts) in hosts {
@@ -120,55 +96,69 @@ impl HostsPollster {
             let meter = meters::HOST_CONNECTIVITY;
             samples.extend(answers.map(|is_up| Sample::of_host(meter, is_up.into(), host, at)));
         }
-        for network in networks {
-            for (target, verdict) in network {
-                let known = verdict.iter();
-                samples.extend(known.flat_map(|result| network_samples(target, result, at)));
+        for (network, findings) in networks {
+            for finding in findings {
+                if let Some(Ok(result)) = &finding.verdict {
+                    samples.extend(network_samples(network, finding, result, at));
+                }
             }
-            samples.extend(self.failures(network, at));
+            samples.extend(self.failures(network, findings, at));
         }
         samples
     }
 
-    fn failures(&self, network: &[(HostAddress, PingVerdict)], at: UtcTime) -> Vec<Sample> {
-        let verdicts: Vec<PingVerdict> = network.iter().map(|(_, verdict)| *verdict).collect();
-        let missing = judge::missing(&verdicts).into_iter();
-        let failures = missing.filter_map(|(index, reason)| {
-            let (HostAddress { host, network, .. }, _) = network.get(index.unwrap_or(0))?;
-            let pollster = match index {
-                Some(_) => format!("{NETWORK}/{host}/{network}"),
-                None => format!("{NETWORK}/{network}"),
-            };
-            Some(failed(&self.observer, &pollster, reason, at))
-        });
+    fn failures(&self, network: &str, findings: &[Finding], at: UtcTime) -> Vec<Sample> {
+        let decided = findings.iter();
+        let decided = decided.filter_map(|finding| Some((&finding.host, finding.verdict?)));
+        let (hosts, verdicts): (Vec<_>, Vec<_>) = decided.unzip();
+        let failures = judge::missing(&verdicts)
+            .into_iter()
+            .map(|(index, reason)| {
+                let pollster = match index.and_then(|index| hosts.get(index)) {
+                    Some(host) => format!("{NETWORK}/{host}/{network}"),
+                    None => format!("{NETWORK}/{network}"),
+                };
+                failed(&self.observer, &pollster, reason, at)
+            });
         failures.collect()
+    }
+
+    fn round_failed(&self, reason: Option<FailReason>) -> Vec<Sample> {
+        let failure = reason.map(|reason| failed(&self.observer, NAME, reason, clock::utc()));
+        failure.into_iter().collect()
     }
 }
 
 impl Pollster for HostsPollster {
     fn poll(&mut self, due: Instant) -> Vec<Sample> {
-        let mut attempts = self.attempts();
-        let void = match attempts.is_empty() {
-            true => Some(FailReason::NoHosts),
-            false => probe(
-                &mut attempts,
-                |_| false,
-                |aims| prober::probe(self.plan, aims, &[]),
-            ),
-        };
+        let list = self.watcher.list.get();
+        let mut attempts = attempts(self.networks.due(&list.targets, due));
+        if attempts.is_empty() && !list.is_learning {
+            return self.round_failed(Some(FailReason::NoHosts));
+        }
+        let void = probe(
+            &mut attempts,
+            |address| self.networks.is_lossless(address),
+            |aims| prober::probe(self.plan, aims, &[]),
+        );
         let tallies = attempts.iter().map(|attempt| attempt.tally);
         self.probes = count_probes(self.plan.count, tallies, void.is_some());
-        // A round that counts for nothing changes nothing about what we could see: on a busy
-        // host there may be one every few seconds, and a real loss would never be known.
-        if let Some(reason) = void {
-            return vec![failed(&self.observer, NAME, reason, clock::utc())];
+        // A void round does not restart the silence counts: a busy host may have one every few seconds, and would
+        // never report a real loss.
+        if void.is_some() {
+            self.networks.void_round(&attempts);
+            return self.round_failed(void);
         }
         let mut routes = Routes::open();
         look_again(&mut attempts, |attempt| {
-            path_to(&mut routes, &attempt.target)
+            path_to(&mut routes, attempt.target)
         });
-        let networks = self.judge(attempts, due);
-        self.samples(&networks, clock::utc())
+        let rule = (self.plan.count, self.interval);
+        let findings = self.networks.round(&attempts, rule);
+        match self.samples(&findings, clock::utc()) {
+            samples if samples.is_empty() => self.round_failed(self.networks.unreachable()),
+            samples => samples,
+        }
     }
 
     fn record(&mut self, labels: [&str; 2]) {
@@ -176,28 +166,42 @@ impl Pollster for HostsPollster {
     }
 }
 
-fn network_samples(target: &HostAddress, result: &PingResult, at: UtcTime) -> [Sample; 2] {
+/// Looks up the path to each target. The observer's own addresses are left out, so that one list serves all observers.
+fn attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
+    let mut routes = Routes::open();
+    let attempts = targets.into_iter().map(|target| {
+        let path = path_to(&mut routes, target);
+        Attempt::new(target, target.address, path)
+    });
+    let is_ours = |path: LocalPath| path.interface == Some(LOOPBACK);
+    attempts
+        .filter(|attempt| !attempt.path.is_ok_and(is_ours))
+        .collect()
+}
+
+fn network_samples(
+    network: &str,
+    finding: &Finding,
+    result: &PingResult,
+    at: UtcTime,
+) -> [Sample; 2] {
     let metadata = metadata([
-        ("node", target.host.as_str().into()),
-        ("network", target.network.as_str().into()),
-        ("address", target.address.to_string().into()),
+        ("node", finding.host.as_str().into()),
+        ("network", network.into()),
+        ("address", finding.address.to_string().into()),
     ]);
     let connectivity = (meters::HOST_NETWORK_CONNECTIVITY, result.is_up().into());
     let status = (meters::HOST_NETWORK_STATUS, result.status.code());
     [connectivity, status].map(|(meter, volume)| {
-        let resource = format!("{}/{}", target.host, target.network);
+        let resource = format!("{}/{network}", finding.host);
         Sample::new(meter, Volume::Int(volume), resource, at, metadata.clone())
     })
 }
 
-fn path_to(routes: &mut io::Result<Routes>, target: &HostAddress) -> Result<LocalPath, FailReason> {
+fn path_to(routes: &mut io::Result<Routes>, target: &Target) -> Result<LocalPath, FailReason> {
     let routes = routes.as_mut().map_err(|error| reason_of(error))?;
     let path = routes.path(target.address, None, None);
     path.map_err(|error| reason_of(&error))
-}
-
-fn verdict(attempt: &Attempt<HostAddress>, rule: (u16, f64)) -> PingVerdict {
-    judge::address(attempt.path?.state, attempt.tally.as_ref(), rule)
 }
 
 #[cfg(test)]
@@ -209,10 +213,11 @@ mod tests {
     #[test]
     fn whoever_lost_something_has_our_own_path_looked_at_again() {
         // By now its route leads by the loopback, as it does on every host.
-        let target = HostAddress {
-            host: "a".into(),
+        let target = Target {
+            host: Some("a".into()),
             network: "m".into(),
             address: "127.0.0.1".parse().unwrap(),
+            is_configured: true,
         };
         let attempt = |answered| Attempt {
             target: target.clone(),
@@ -234,7 +239,10 @@ mod tests {
         look_again(&mut attempts, |attempt| {
             path_to(&mut routes, &attempt.target)
         });
-        let is_up = |attempt| verdict(attempt, (4, 0.5)).map(|result| result.is_up());
+        let is_up = |attempt: &Attempt<Target>| {
+            let verdict = judge::any_reply(attempt.path?.state, attempt.tally.as_ref(), 4);
+            verdict.map(|result| result.is_up())
+        };
         let ups: Vec<_> = attempts.iter().map(is_up).collect();
         assert_eq!(ups, [Err(FailReason::NoWitness), Ok(true), Ok(true)]);
         let interface = attempts[0].path.unwrap().interface;

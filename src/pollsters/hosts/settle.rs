@@ -1,4 +1,4 @@
-//! Suppresses "host down" verdicts until probing on a network has worked for [`SETTLE`].
+//! Defines [`SETTLE`], the minimum silence before a host is down. [`SettleTimer`] remains only as a released item.
 //!
 //! Pure: no I/O and no clock.
 //!

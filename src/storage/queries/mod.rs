@@ -4,6 +4,8 @@ pub(super) mod export;
 pub(super) mod fleet;
 pub(super) mod host_keys;
 mod notifications;
+#[cfg(feature = "collector")]
+mod probe_targets;
 pub(super) mod search;
 mod timeline;
 

@@ -17,12 +17,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::support::process::Process;
-use crate::support::{program, query, run, run_unchecked, wait_for, wait_until};
+use crate::support::{program, query, run, run_unchecked, wait_for, wait_until, wait_within};
 use ceilometer_ha::clock;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 const OBSERVER: &str = "controller-1";
+const AGENT: &str = "ceilometer-polling-ha";
+const COLLECTOR: &str = "ceilometer-collector-ha";
+const CENTRAL: &str = "polling_namespaces = central";
 const SECRET: &str = "lab-secret-of-no-value";
 const NETWORKS: [&str; 2] = ["management", "storage"];
 const METERS: &str = "['host.*', 'host_network.*']";
@@ -319,7 +322,7 @@ fn write_config(folder: &TempDir, list: &str, resources: &[String]) -> PathBuf {
     let config = file("ha.conf");
     fs::write(
         &config,
-        format!("[DEFAULT]\nhost = {OBSERVER}\npolling_namespaces = central\nstate_path = {}\n[central]\nhosts_file = hosts\n[collector]\nudp_address = 127.0.0.1\n[publisher]\ntelemetry_secret = {SECRET}\n", file("state").display()),
+        format!("[DEFAULT]\nhost = {OBSERVER}\npolling_namespaces = central\nstate_path = {}\n[central]\nhosts_file = hosts\nlearn_hosts = false\n[collector]\nudp_address = 127.0.0.1\n[publisher]\ntelemetry_secret = {SECRET}\n", file("state").display()),
     )
     .expect("write a file");
     config
@@ -568,6 +571,152 @@ fn the_observers_short_outages_are_no_loss() {
         lab.without_witness() > 0,
         "no outage lost anything: this test doesn't test"
     );
+}
+
+#[test]
+fn under_packet_loss_a_dead_host_stays_down_and_live_hosts_stay_up() {
+    let (lab, _collector, _agent) = watched(4);
+    for rule in ["INPUT -i", "OUTPUT -o"] {
+        for farm in ["farm1", "farm2"] {
+            let loss = "-m statistic --mode random --probability 0.3 -j DROP";
+            lab.inside(farm, &format!("iptables -A {rule} mg0 {loss}"));
+        }
+    }
+    // Only the lossy network shows that this one is alive.
+    lab.cut(2, "storage", true);
+    for network in NETWORKS {
+        lab.cut(3, network, true);
+    }
+    lab.wait_for_latest("host.connectivity", &host(3), 0.0, 8);
+    let undecided = "SELECT count(*) AS n FROM (SELECT s.timestamp AS at, sum(r.resource_id = 'compute-3') AS verdicts \
+         FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id \
+         WHERE m.name = 'host.connectivity' GROUP BY 1) WHERE verdicts = 0 AND at > (SELECT min(s.timestamp) \
+         FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'host.connectivity' AND s.volume = 0)";
+    assert_eq!(lab.number(undecided), 0, "rounds without its verdict");
+    let expected = [
+        "host.connectivity compute-3",
+        "host_network.connectivity compute-2/storage",
+        "host_network.connectivity compute-3/management",
+        "host_network.connectivity compute-3/storage",
+    ];
+    assert_eq!(lab.zeros(), expected.map(str::to_owned).into());
+}
+
+/// Agents in the farms, and a controller with the shipped pipeline and no list of hosts.
+impl Outside {
+    fn start_shipped(&self, name: &str, namespace: &str, host: &str, more: &str) -> Process {
+        let pipeline = self.path("shipped.yaml");
+        fs::write(&pipeline, include_str!("../../../pipeline_ha.yaml")).unwrap();
+        let state = self.path(if namespace == "ctl" { "state" } else { host });
+        let config = self.path(&format!("{namespace}.conf"));
+        let text = format!(
+            "[DEFAULT]\nhost = {host}\nstate_path = {}\npipeline_cfg_file = shipped.yaml\n{more}\n\
+             [compute]\nlibvirt_uri = test:///default\n[database]\nhistory_interval = 0\n\
+             [publisher]\ntelemetry_secret = {SECRET}\ncollectors = 10.78.0.1\n",
+            state.display()
+        );
+        fs::write(&config, text).unwrap();
+        let log = self.path(&format!("{namespace}-{name}.log"));
+        Process::start(&mut self.command(namespace, name), &log)
+    }
+
+    fn command(&self, namespace: &str, name: &str) -> Command {
+        let mut command = Command::new("ip");
+        command
+            .args(["netns", "exec", &self.full(namespace)])
+            .arg(program(name))
+            .arg("--config-file")
+            .arg(self.path(&format!("{namespace}.conf")));
+        command
+    }
+
+    fn start_node(&self, n: usize) -> Process {
+        self.start_shipped(AGENT, farm(n), &host(n), "")
+    }
+
+    fn power_off(&self, n: usize, agent: &Process) {
+        agent.signal(Signal::SIGKILL);
+        self.inside(farm(n), "ip link set mg0 down; ip link set st0 down");
+    }
+}
+
+#[test]
+fn targets_are_learned_from_agents_until_they_are_forgotten() {
+    let lab = Outside::new(0);
+    // Both nodes have one address in common, and a subnet that only the controller's default route leads to.
+    for n in 0..2 {
+        let own = format!("10.79.0.{}/24", n + 1);
+        let add = format!("ip addr add 10.78.9.9/16 dev mg0; ip addr add {own} dev st0");
+        lab.inside(farm(n), &add);
+    }
+    lab.inside("ctl", "ip route add default via 10.78.0.254");
+    let _collector = lab.start_shipped(COLLECTOR, "ctl", OBSERVER, CENTRAL);
+    let targets = || fs::read_to_string(lab.path("state/probe_targets.json"));
+    wait_for("the empty targets file", || targets().ok());
+    let observer = lab.start_shipped(AGENT, "ctl", OBSERVER, CENTRAL);
+    let nodes = [0, 1].map(|n| lab.start_node(n));
+    for n in 0..2 {
+        lab.wait_for_latest("host.connectivity", &host(n), 1.0, 1);
+    }
+
+    // Control: a stopped agent leaves its host up.
+    nodes[0].signal(Signal::SIGKILL);
+    lab.power_off(1, &nodes[1]);
+    lab.wait_for_latest("host.connectivity", &host(1), 0.0, 1);
+    let expected = [
+        "host.connectivity compute-1",
+        "host_network.connectivity compute-1/10.78.0.0_16",
+        "host_network.connectivity compute-1/fd78::_64",
+    ];
+    assert_eq!(lab.zeros(), expected.map(str::to_owned).into());
+    let failures = "SELECT count(*) AS n FROM ha_state WHERE observer = 'controller-1' \
+         AND meter = 'pollster.failed' AND volume <> 10";
+    assert_eq!(lab.number(failures), 0, "{}", observer.log());
+
+    // The host is already dead when this observer starts.
+    drop(observer);
+    let _observer = lab.start_shipped(AGENT, "ctl", OBSERVER, CENTRAL);
+    lab.wait_for_latest("host.connectivity", &host(1), 0.0, 2);
+
+    let forget = ["forget", "--force", &host(1)];
+    run(lab.command("ctl", "compute-ha").args(forget));
+    wait_for("the host to leave the targets", || {
+        (!targets().unwrap().contains(&host(1))).then_some(())
+    });
+    let states = "SELECT count(*) AS n FROM ha_state WHERE resource_id LIKE 'compute-1%'";
+    wait_within(
+        Duration::from_secs(30),
+        "its last probes to go",
+        || match lab.number(states) {
+            0 => Ok(()),
+            left => Err(format!("{left} states")),
+        },
+    );
+}
+
+#[test]
+fn with_host_keys_one_node_and_a_router_a_dead_node_is_down() {
+    let lab = Outside::new(0);
+    lab.inside("ctl", "ip route add default via 10.78.0.3");
+    let keys = format!("{CENTRAL}\n[collector]\nhost_keys_file = host_keys\n");
+    let conf = format!("[DEFAULT]\n{keys}[publisher]\ntelemetry_secret = {SECRET}\n");
+    fs::write(lab.path("ctl.conf"), conf).unwrap();
+    run(lab.command("ctl", "compute-ha").args(["key", "rotate"]));
+    let issue = ["key", "issue", OBSERVER, "--output"];
+    let key = lab.path("own.key");
+    run(lab.command("ctl", "compute-ha").args(issue).arg(key));
+    let more = format!("{keys}[publisher]\nhost_key_file = own.key");
+    let _daemons = [COLLECTOR, AGENT].map(|name| {
+        let daemon = lab.start_shipped(name, "ctl", OBSERVER, &more);
+        let file = lab.path("state/probe_targets.json");
+        wait_for("the targets file", || file.exists().then_some(()));
+        daemon
+    });
+    let node = lab.start_node(0);
+    lab.wait_for_latest("host.connectivity", &host(0), 1.0, 2);
+    assert_eq!(lab.zeros(), BTreeSet::new());
+    lab.power_off(0, &node);
+    lab.wait_for_latest("host.connectivity", &host(0), 0.0, 2);
 }
 
 #[test]

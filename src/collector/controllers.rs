@@ -1,0 +1,81 @@
+//! Adds the hosts that run a collector to `[collector] observers`, so that their external probes are accepted.
+//!
+//! Only those with a host key qualify: any holder of the shared secret can use the name of a host without one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::program::Configuration;
+use crate::storage::Database;
+
+const POLL_EVERY: Duration = Duration::from_secs(2);
+/// How long the start waits for the first answer from the database.
+const FIRST_POLL_WAIT: Duration = Duration::from_secs(1);
+
+type Apply = Box<dyn Fn(&Configuration) + Send>;
+
+/// Applies the configuration again whenever the set of controllers changes.
+#[derive(Clone, Default)]
+pub(super) struct Controllers(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    hosts: BTreeSet<String>,
+    current: Option<(Configuration, Apply)>,
+}
+
+impl Controllers {
+    /// Calls `apply` with the extended configuration, now and after each change.
+    pub(super) fn configure(
+        &self,
+        configuration: &Configuration,
+        apply: impl Fn(&Configuration) + Send + 'static,
+    ) {
+        let mut state = self.0.lock();
+        state.current = Some((configuration.clone(), Box::new(apply)));
+        state.apply();
+    }
+
+    /// Polls the database once, and then in the background.
+    pub(super) async fn watch(self, database: Arc<Database>) {
+        let _ = tokio::time::timeout(FIRST_POLL_WAIT, self.poll(&database)).await;
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(POLL_EVERY).await;
+                self.poll(&database).await;
+            }
+        });
+    }
+
+    async fn poll(&self, database: &Database) {
+        let has_keys = |(configuration, _): &(Configuration, Apply)| {
+            let trust = &configuration.settings.collector.trust;
+            trust.host_keys_file.is_some()
+        };
+        if !self.0.lock().current.as_ref().is_some_and(has_keys) {
+            return;
+        }
+        // The writer logs database errors.
+        if let Ok(hosts) = database.keyed_controllers().await {
+            let mut state = self.0.lock();
+            if state.hosts != hosts {
+                state.hosts = hosts;
+                state.apply();
+            }
+        }
+    }
+}
+
+impl State {
+    fn apply(&self) {
+        if let Some((configuration, apply)) = &self.current {
+            let mut extended = configuration.clone();
+            let trust = &mut Arc::make_mut(&mut extended.settings).collector.trust;
+            trust.observers.extend(self.hosts.iter().cloned());
+            apply(&extended);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Writes the hosts' reported addresses to a file in `state_path`, from which the local agent learns what to probe.
+//!
+//! The file outlives the collector and database outages, so probing continues without them.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::clock;
+use crate::log::now_and_then;
+use crate::model::{ProbeTargets, Shared};
+use crate::storage::{Database, ForgetOptions, Forgetting, StoreError};
+
+const POLL_EVERY: Duration = Duration::from_secs(2);
+/// How long observers may go on reporting on a forgotten host before they have all read their new files.
+const LAST_PROBES_WITHIN: Duration = Duration::from_secs(10);
+
+type Hosts = BTreeMap<String, Vec<String>>;
+
+/// Maintains the file while `is_enabled`, and removes it otherwise.
+pub(super) async fn maintain(database: Arc<Database>, folder: PathBuf, is_enabled: Shared<bool>) {
+    let path = folder.join(ProbeTargets::FILE);
+    let mut known: Option<Hosts> = None;
+    let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
+    loop {
+        let (path, is_enabled) = (path.clone(), *is_enabled.get());
+        // The writer logs database errors.
+        if is_enabled && let Ok(hosts) = database.reported_addresses().await {
+            let gone = known.iter().flat_map(Hosts::keys);
+            let gone = gone.filter(|host| !hosts.contains_key(*host));
+            removed.extend(gone.map(|host| (host.clone(), clock::now() + LAST_PROBES_WITHIN)));
+            known = Some(hosts);
+        }
+        let hosts = known.clone();
+        let _ = tokio::task::spawn_blocking(move || update(&path, is_enabled, hosts)).await;
+        let now = clock::now();
+        let due: Vec<_> = removed.extract_if(.., |_, at| *at <= now).collect();
+        for (host, at) in due {
+            if remove_last_probes(&database, &host).await.is_err() {
+                removed.insert(host, at);
+            }
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+/// Removes the probe results that arrived after a host was forgotten, unless the host has returned.
+async fn remove_last_probes(database: &Database, host: &str) -> Result<(), StoreError> {
+    let options = |dry_run| ForgetOptions {
+        force: true,
+        dry_run,
+    };
+    if let Forgetting::Forgotten(found) = database.forget(host, options(true)).await?
+        && found.observers == 0
+        && found.states == 0
+    {
+        database.forget(host, options(false)).await?;
+    }
+    Ok(())
+}
+
+fn update(path: &Path, is_enabled: bool, hosts: Option<Hosts>) {
+    let updated = match hosts {
+        _ if !is_enabled && path.exists() => fs::remove_file(path),
+        _ if !is_enabled => Ok(()),
+        // The database has not answered yet.
+        None if path.exists() => Ok(()),
+        hosts => write(path, hosts.unwrap_or_default()),
+    };
+    if let Err(error) = updated
+        && let Some(kept_back) = now_and_then("probe_targets_unwritable", "", clock::now())
+    {
+        let file = path.display();
+        tracing::warn!(kept_back, %file, %error, "failed to update the probe targets; retrying");
+    }
+}
+
+/// Replaces the file atomically if its contents differ.
+fn write(path: &Path, hosts: Hosts) -> io::Result<()> {
+    let version = ProbeTargets::VERSION;
+    let bytes = serde_json::to_vec_pretty(&ProbeTargets { version, hosts })?;
+    if fs::read(path).is_ok_and(|current| current == bytes) {
+        return Ok(());
+    }
+    let draft = path.with_extension("json.new");
+    let mut file = File::create(&draft)?;
+    file.write_all(&bytes)?;
+    file.sync_all()?;
+    fs::rename(draft, path)
+}

@@ -1,0 +1,22 @@
+//! The file in which a collector lists the hosts' reported addresses for the agent that probes them.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The contents of the file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProbeTargets {
+    pub(crate) version: u32,
+    /// Each host's addresses as `ADDRESS/PREFIX`.
+    pub(crate) hosts: BTreeMap<String, Vec<String>>,
+}
+
+impl ProbeTargets {
+    /// The file's name in `state_path`.
+    pub(crate) const FILE: &str = "probe_targets.json";
+    /// Changes only when older agents would misread the file.
+    pub(crate) const VERSION: u32 = 1;
+}

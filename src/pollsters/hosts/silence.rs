@@ -1,0 +1,245 @@
+//! Decides when missing replies mean that an address is down, ruling out packet loss and faults of the prober.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! Any reply makes an address up. Silence counts only in rounds with a witness: another address that replied on the same
+//! network and interface. The witnesses also measure the packet loss, and the more they lose, the longer the silence has
+//! to last. An address that is down stays down until it replies or the witnesses fall silent too.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::super::ping::round::ProbeTally;
+use super::super::ping::verdict::PingVerdict;
+use super::settle::SETTLE;
+use crate::model::FailReason;
+
+/// Silence is significant once packet loss alone would cause it with at most this probability.
+const CHANCE: f64 = 1e-6;
+/// The minimum number of silent rounds, since a local outage can begin or end within one.
+const ROUNDS_MIN: u32 = 2;
+/// The weight of a round's loss in the estimate. It rises quickly and falls slowly, so that it errs on the high side.
+const RISE: f64 = 0.5;
+const FALL: f64 = 0.1;
+/// The minimum loss assumed when all witnesses are silent, so that a lone witness may miss a round as loss sets in.
+const WITNESS_LOSS_MIN: f64 = 0.2;
+
+/// The result of one round for one address.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Observation {
+    pub(super) address: IpAddr,
+    /// Up after any reply, down after none, or the local fault.
+    pub(super) verdict: PingVerdict,
+    pub(super) tally: ProbeTally,
+}
+
+impl Observation {
+    fn has_reply(&self) -> bool {
+        self.verdict.is_ok_and(|result| result.is_up())
+    }
+}
+
+/// The recent rounds of one network on one interface.
+#[derive(Debug, Default)]
+pub(super) struct SilenceTracker {
+    /// The estimated probability that a probe of a live address gets no reply.
+    loss: f64,
+    /// The addresses that replied in the last round with any reply; 0 while the network is unreachable.
+    witnesses: u32,
+    /// The probes that they have missed since.
+    missed_by_witnesses: u32,
+    silent: BTreeMap<IpAddr, Silence>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Silence {
+    rounds: u32,
+    probes: u32,
+    is_down: bool,
+}
+
+impl SilenceTracker {
+    /// Records a round and returns a verdict for each observation, or `None` while its silence is not yet significant.
+    pub(super) fn round(
+        &mut self,
+        observations: &[Observation],
+        interval: Duration,
+    ) -> Vec<Option<PingVerdict>> {
+        let is_witnessed = self.measure_witnesses(observations);
+        let before = std::mem::take(&mut self.silent);
+        let verdicts = observations.iter().map(|seen| match seen.verdict {
+            Ok(result) if !result.is_up() && self.witnesses == 0 => {
+                Some(Err(FailReason::NoWitness))
+            }
+            Ok(result) if !result.is_up() => {
+                let mut silence = before.get(&seen.address).copied().unwrap_or_default();
+                if is_witnessed && !silence.is_down {
+                    silence.rounds = silence.rounds.saturating_add(1);
+                    silence.probes = silence.probes.saturating_add(seen.tally.sent);
+                    silence.is_down = silence.rounds >= ROUNDS_MIN
+                        && interval.saturating_mul(silence.rounds) >= SETTLE
+                        && is_significant(silence.probes, self.loss);
+                }
+                self.silent.insert(seen.address, silence);
+                silence.is_down.then_some(Ok(result))
+            }
+            verdict => Some(verdict),
+        });
+        verdicts.collect()
+    }
+
+    /// Records a reply that arrived in a round that is otherwise void.
+    pub(super) fn replied(&mut self, address: IpAddr) {
+        self.silent.remove(&address);
+    }
+
+    /// Updates the loss estimate and the witness count. Returns whether anything replied.
+    fn measure_witnesses(&mut self, observations: &[Observation]) -> bool {
+        let (mut witnesses, mut sent, mut answered) = (0, 0, 0);
+        for seen in observations.iter().filter(|seen| seen.has_reply()) {
+            witnesses += 1;
+            sent += seen.tally.sent;
+            answered += seen.tally.answered + seen.tally.too_late;
+        }
+        if witnesses == 0 {
+            let each = observations.iter().map(|seen| seen.tally.sent).max();
+            self.missed_by_witnesses += self.witnesses * each.unwrap_or(0);
+            if is_significant(self.missed_by_witnesses, self.loss.max(WITNESS_LOSS_MIN)) {
+                self.witnesses = 0;
+            }
+            return false;
+        }
+        let loss = 1.0 - f64::from(answered) / f64::from(sent.max(1));
+        let weight = if loss > self.loss { RISE } else { FALL };
+        self.loss += weight * (loss - self.loss);
+        (self.witnesses, self.missed_by_witnesses) = (witnesses, 0);
+        true
+    }
+}
+
+fn is_significant(lost_probes: u32, loss: f64) -> bool {
+    loss.powf(f64::from(lost_probes)) <= CHANCE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::ping::path::PathState;
+    use super::super::judge;
+    use super::*;
+    use proptest::prelude::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const PROBES: u32 = 4;
+
+    /// Feeds one round, given as replies per address. Returns 1 (up), 0 (down), . (undecided) or x (unknown) for each.
+    fn round(tracker: &mut SilenceTracker, replies: &[u32], interval: Duration) -> String {
+        let observe = |(number, answered): (u32, &u32)| {
+            let tally = ProbeTally {
+                sent: PROBES,
+                answered: *answered,
+                ..ProbeTally::default()
+            };
+            Observation {
+                address: IpAddr::from(number.to_be_bytes()),
+                verdict: judge::any_reply(PathState::Usable, Some(&tally), 4),
+                tally,
+            }
+        };
+        let observations: Vec<_> = (1..).zip(replies).map(observe).collect();
+        let verdicts = tracker.round(&observations, interval).into_iter();
+        let letters = verdicts.map(|verdict| match verdict {
+            Some(Ok(result)) if result.is_up() => '1',
+            Some(Ok(_)) => '0',
+            Some(Err(_)) => 'x',
+            None => '.',
+        });
+        letters.collect()
+    }
+
+    /// The verdicts of the first address.
+    fn history(rounds: &[&[u32]], interval: Duration) -> String {
+        let mut tracker = SilenceTracker::default();
+        let first = |replies: &&[u32]| round(&mut tracker, replies, interval).remove(0);
+        rounds.iter().map(first).collect()
+    }
+
+    #[test]
+    fn silence_needs_witnesses_and_a_reply_resets_it() {
+        let (well, dead, blind): (&[u32], &[u32], &[u32]) = (&[4, 4], &[0, 4], &[0, 0]);
+        for (rounds, expected) in [
+            (vec![well, dead, dead, dead, dead], "1..00"),
+            (vec![dead, dead, dead, &[1, 4], dead], "..01."),
+            (vec![blind, blind, blind, blind], "xxxx"),
+            (vec![&[4], &[0], &[0], &[0], &[0]], "1..xx"),
+            (vec![dead, dead, blind, dead], "...0"),
+            (
+                vec![dead, dead, dead, blind, blind, blind, dead, dead, dead],
+                "..000x..0",
+            ),
+            (vec![&[4, 4, 4, 4], &[0, 0, 0, 0]], "1x"),
+        ] {
+            assert_eq!(history(&rounds, SECOND), expected, "{rounds:?}");
+        }
+        assert_eq!(history(&[well, dead, dead], SECOND * 30), "1.0");
+    }
+
+    /// Replies to one round's probes with 30 % loss in each direction.
+    fn lossy(random: &mut u64) -> u32 {
+        let mut passes = || {
+            *random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
+            (*random >> 33) % 10 >= 3
+        };
+        (0..PROBES).map(|_| u32::from(passes() && passes())).sum()
+    }
+
+    #[test]
+    fn under_loss_a_dead_host_goes_down_and_stays_down_and_no_live_host_does() {
+        for (seed, hosts) in (0..200).zip([2, 3, 5, 20].into_iter().cycle()) {
+            let (mut random, mut tracker) = (seed, SilenceTracker::default());
+            let mut dead = String::new();
+            for number in 0..130 {
+                let mut replies: Vec<u32> = (0..hosts)
+                    .map(|_| if number < 10 { 4 } else { lossy(&mut random) })
+                    .collect();
+                if number >= 30 {
+                    replies[0] = 0;
+                }
+                let verdicts = round(&mut tracker, &replies, SECOND);
+                let live = &verdicts[usize::from(number >= 30)..];
+                assert!(!live.contains('0'), "seed {seed}: {verdicts}");
+                dead.extend(verdicts.chars().next().filter(|_| number >= 30));
+            }
+            let down = dead.find('0').unwrap_or(usize::MAX);
+            assert!(down < 15, "seed {seed}: {dead}");
+            assert!(
+                dead[down..].chars().all(|c| c == '0'),
+                "seed {seed}: {dead}"
+            );
+        }
+    }
+
+    proptest! {
+        /// The outage may cover any stretch of several rounds, at any polling interval.
+        #[test]
+        fn a_local_outage_marks_no_host_as_down(
+            hosts in 1usize..60, from in 0.0..3.0, length in 0.0..5.0, seconds in 1u32..6,
+        ) {
+            let per_round = f64::from(u32::try_from(hosts).unwrap() * PROBES);
+            let outage = from * per_round..(from + length) * per_round;
+            let mut tracker = SilenceTracker::default();
+            for number in 0..10 {
+                let replies = |host: usize| {
+                    let probes = (0..4).map(|phase| (number * 4 + phase) * hosts + host);
+                    let probes = probes.map(|probe| f64::from(u32::try_from(probe).unwrap()));
+                    probes.map(|probe| u32::from(!outage.contains(&probe))).sum()
+                };
+                let replies: Vec<u32> = (0..hosts).map(replies).collect();
+                let verdicts = round(&mut tracker, &replies, SECOND * seconds);
+                prop_assert!(!verdicts.contains('0'), "{replies:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Merges the configured targets with the addresses that agents report, and groups them into networks.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use super::list::{HostAddress, usable};
+use crate::model::is_host_name;
+
+/// The most learned addresses that one observer probes. Further hosts are left out whole, because a host that is probed
+/// on only some of its networks could be reported as down while it is running.
+pub(super) const LEARNED_ADDRESSES_MAX: usize = 5_000;
+/// The longest learned host name that leaves room for the observer and the network in a resource ID.
+const HOST_BYTES_MAX: usize = 128;
+/// A subnet with fewer host bits is a host route or a point-to-point link, not a shared network.
+const HOST_BITS_MIN: u32 = 3;
+
+/// An address to probe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Target {
+    /// `None` for a router or storage gateway, which is probed only as a witness.
+    pub(super) host: Option<String>,
+    pub(super) network: String,
+    pub(super) address: IpAddr,
+    /// Whether the operator named its network, which must therefore be reachable.
+    pub(super) is_configured: bool,
+}
+
+/// What to probe.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Selection {
+    pub(super) targets: Vec<Target>,
+    /// Reported hosts that are not probed, with the reason.
+    pub(super) skipped: Vec<(String, &'static str)>,
+}
+
+/// The inputs of [`select`] that rarely change.
+pub(super) struct Observer {
+    pub(super) host: String,
+    pub(super) configured: Vec<HostAddress>,
+    /// The most addresses that fit into one round.
+    pub(super) capacity: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Subnet {
+    prefix: u32,
+    first: IpAddr,
+}
+
+impl Subnet {
+    fn of(address: IpAddr, prefix: u32) -> Self {
+        let first = match address {
+            IpAddr::V4(address) => {
+                let host_part = u32::MAX.checked_shr(prefix).unwrap_or(0);
+                Ipv4Addr::from_bits(address.to_bits() & !host_part).into()
+            }
+            IpAddr::V6(address) => {
+                let host_part = u128::MAX.checked_shr(prefix).unwrap_or(0);
+                Ipv6Addr::from_bits(address.to_bits() & !host_part).into()
+            }
+        };
+        Subnet { prefix, first }
+    }
+
+    fn contains(self, address: IpAddr) -> bool {
+        Subnet::of(address, self.prefix) == self
+    }
+}
+
+/// A reported address, with its subnet if other hosts can share that.
+type Reported = (IpAddr, Option<Subnet>);
+
+/// Selects the targets. `witnesses` are used where they lie in a learned subnet, and `is_local` recognises the
+/// observer's own addresses.
+pub(super) fn select(
+    observer: &Observer,
+    reported: &BTreeMap<String, Vec<String>>,
+    witnesses: &BTreeSet<IpAddr>,
+    is_local: impl FnMut(IpAddr) -> bool,
+) -> Selection {
+    let configured = observer.configured.iter().map(|entry| Target {
+        host: Some(entry.host.clone()),
+        network: entry.network.clone(),
+        address: entry.address,
+        is_configured: true,
+    });
+    let mut targets: Vec<Target> = configured.collect();
+    let mut skipped = Vec::new();
+    let room = observer.capacity.saturating_sub(targets.len());
+    let mut room = room.min(LEARNED_ADDRESSES_MAX);
+    let mut learned = Vec::new();
+    for (host, addresses) in candidates(observer, reported, is_local) {
+        let why = if host.len() > HOST_BYTES_MAX || !is_host_name(host) {
+            "invalid host name"
+        } else if addresses.is_empty() {
+            "no address that belongs to it alone"
+        } else if addresses.len() > room {
+            "too many addresses"
+        } else {
+            room -= addresses.len();
+            learned.extend(addresses.into_iter().map(|one| (Some(host), one)));
+            continue;
+        };
+        skipped.push((host.to_owned(), why));
+    }
+    let subnets: BTreeSet<Subnet> = learned.iter().filter_map(|(_, one)| one.1).collect();
+    let containing = |address| subnets.iter().copied().rfind(|one| one.contains(address));
+    let known = learned.iter().map(|(_, one)| one.0);
+    let known: BTreeSet<IpAddr> = known.chain(targets.iter().map(|one| one.address)).collect();
+    let witnesses = witnesses.difference(&known);
+    let witnesses = witnesses.filter_map(|one| Some((None, (*one, Some(containing(*one)?)))));
+    learned.extend(witnesses.take(room));
+    let mut names = BTreeMap::new();
+    for (host, (address, subnet)) in learned {
+        let subnet = subnet.or_else(|| containing(address));
+        let (network, is_configured) = names
+            .entry((subnet, address.is_ipv4()))
+            .or_insert_with(|| network_name(subnet, address, &observer.configured))
+            .clone();
+        targets.push(Target {
+            host: host.map(str::to_owned),
+            network,
+            address,
+            is_configured,
+        });
+    }
+    Selection { targets, skipped }
+}
+
+/// The other hosts that the configuration does not cover, each with the addresses that identify it.
+fn candidates<'a>(
+    observer: &Observer,
+    reported: &'a BTreeMap<String, Vec<String>>,
+    mut is_local: impl FnMut(IpAddr) -> bool,
+) -> Vec<(&'a str, Vec<Reported>)> {
+    let mut owners: BTreeMap<IpAddr, usize> = BTreeMap::new();
+    let mut hosts = Vec::new();
+    for (host, texts) in reported {
+        let addresses: BTreeMap<_, _> = texts.iter().filter_map(|text| parse(text)).collect();
+        for address in addresses.keys() {
+            *owners.entry(*address).or_default() += 1;
+        }
+        hosts.push((host.as_str(), addresses));
+    }
+    let configured = observer.configured.iter();
+    let names = configured.clone().map(|entry| &entry.host);
+    let names = names.chain([&observer.host]);
+    let names: BTreeSet<String> = names.map(|name| name.to_ascii_lowercase()).collect();
+    let listed: BTreeSet<IpAddr> = configured.map(|entry| entry.address).collect();
+    let candidates = hosts.into_iter().filter_map(|(host, mut addresses)| {
+        addresses.retain(|address, _| owners.get(address) == Some(&1) && !is_local(*address));
+        let is_covered = names.contains(&host.to_ascii_lowercase())
+            || addresses.keys().any(|address| listed.contains(address));
+        (!is_covered).then(|| (host, addresses.into_iter().collect()))
+    });
+    candidates.collect()
+}
+
+fn parse(text: &str) -> Option<Reported> {
+    let (address, prefix) = text.split_once('/')?;
+    let (address, prefix) = (usable(address).ok()?, prefix.parse().ok()?);
+    let bits: u32 = if address.is_ipv4() { 32 } else { 128 };
+    let is_shared = bits.checked_sub(prefix)? >= HOST_BITS_MIN;
+    Some((address, is_shared.then(|| Subnet::of(address, prefix))))
+}
+
+/// The network's name, and whether it is that of a configured address in the same subnet.
+fn network_name(
+    subnet: Option<Subnet>,
+    address: IpAddr,
+    configured: &[HostAddress],
+) -> (String, bool) {
+    let Some(subnet) = subnet else {
+        let family = if address.is_ipv4() { 4 } else { 6 };
+        return (format!("routed-ipv{family}"), false);
+    };
+    match configured.iter().find(|one| subnet.contains(one.address)) {
+        Some(entry) => (entry.network.clone(), true),
+        None => (format!("{}_{}", subnet.first, subnet.prefix), false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOCAL: &str = "10.0.0.5";
+
+    fn selected(configured: &[&str], reported: &[(&str, &str)], capacity: usize) -> Vec<String> {
+        let configured = configured.iter().map(|url| HostAddress::from_url(url));
+        let observer = Observer {
+            host: "controller".into(),
+            configured: configured.map(Result::unwrap).collect(),
+            capacity,
+        };
+        let reported = reported.iter().map(|(host, addresses)| {
+            let addresses = addresses.split_whitespace().map(str::to_owned);
+            ((*host).to_owned(), addresses.collect())
+        });
+        let witnesses = ["10.0.0.1", "192.0.2.1"].map(|one| one.parse().unwrap());
+        let is_local = |address: IpAddr| address.to_string() == LOCAL;
+        let selection = select(&observer, &reported.collect(), &witnesses.into(), is_local);
+        let targets = selection.targets.into_iter().map(|target| {
+            let host = target.host.unwrap_or_else(|| "witness".into());
+            format!("{host} {} {}", target.network, target.address)
+        });
+        let skipped = selection.skipped.into_iter();
+        let skipped = skipped.map(|(host, why)| format!("{host}: {why}"));
+        targets.chain(skipped).collect()
+    }
+
+    #[test]
+    fn reported_addresses_are_grouped_by_subnet() {
+        let reported = [
+            ("a", "10.0.0.21/24 10.0.0.99/32 fd00::21/64 172.17.0.1/16"),
+            ("b", "10.0.0.22/24 fd00::22/128 172.17.0.1/16 10.9.0.2/32"),
+            ("c", "172.17.0.1/16 127.0.0.1/8 fe80::1/64 10.0.0.7/33 x"),
+            ("controller", "10.0.0.6/24"),
+            ("d/e", "10.0.0.23/24"),
+        ];
+        assert_eq!(
+            selected(&[], &reported, 100),
+            [
+                "a 10.0.0.0_24 10.0.0.21",
+                "a 10.0.0.0_24 10.0.0.99",
+                "a fd00::_64 fd00::21",
+                "b 10.0.0.0_24 10.0.0.22",
+                "b routed-ipv4 10.9.0.2",
+                "b fd00::_64 fd00::22",
+                "witness 10.0.0.0_24 10.0.0.1",
+                "c: no address that belongs to it alone",
+                "d/e: invalid host name",
+            ]
+        );
+    }
+
+    #[test]
+    fn agents_on_the_observers_machine_cause_no_probes() {
+        let skipped = ["a: no address that belongs to it alone"];
+        assert_eq!(selected(&[], &[("a", "10.0.0.5/24")], 100), skipped);
+    }
+
+    #[test]
+    fn a_configured_host_or_address_replaces_the_reported_host() {
+        let configured = [
+            "icmp://10.0.0.31?host=A&network=management",
+            "icmp://10.0.0.22?host=b.example&network=management",
+        ];
+        let reported = [
+            ("a", "10.0.0.21/24"),
+            ("b", "10.0.0.22/24 10.1.0.22/24"),
+            ("c", "10.0.0.23/24"),
+        ];
+        assert_eq!(
+            selected(&configured, &reported, 100),
+            [
+                "A management 10.0.0.31",
+                "b.example management 10.0.0.22",
+                "c management 10.0.0.23",
+                "witness management 10.0.0.1",
+            ]
+        );
+    }
+
+    #[test]
+    fn hosts_beyond_the_limit_are_left_out_whole() {
+        let reported = [
+            ("a", "10.1.0.1/24 10.2.0.1/24"),
+            ("b", "10.1.0.2/24 10.2.0.2/24"),
+        ];
+        assert_eq!(selected(&[], &reported, 4).len(), 4);
+        assert_eq!(selected(&[], &reported, 3)[2..], ["b: too many addresses"]);
+    }
+}
