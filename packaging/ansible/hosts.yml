@@ -4,6 +4,7 @@ controllers:
   hosts:
     controller-1:
   vars:
+    # Add ceilometer-polling-ha for a controller that is also a compute node.
     ceilometer_ha_programs: [ceilometer-collector-ha, compute-ha]
 
 computes:

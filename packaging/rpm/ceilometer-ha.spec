@@ -83,6 +83,16 @@ Recommends:     jemalloc
 Runs on a controller. It receives signed readings over UDP and RabbitMQ, and
 stores each node's history and current state in MySQL, MariaDB or SQLite.
 
+%package observer
+Summary:        Compute-node high availability: external probes
+BuildArch:      noarch
+Requires:       ceilometer-collector-ha = %{version}-%{release}
+Requires:       ceilometer-polling-ha = %{version}-%{release}
+
+%description observer
+Makes the agent on a controller ping the compute nodes instead of monitoring
+its own host, which distinguishes a dead node from a dead agent.
+
 %package -n compute-ha
 Summary:        Compute-node high availability: dashboard and command-line tool
 Requires:       %{name}-common = %{version}-%{release}
@@ -100,6 +110,8 @@ install -D -m 644 %{name}-common.sysusers "$root/usr/lib/sysusers.d/%{name}.conf
 install -D -m 644 -t "$root/usr/lib/sysctl.d" 20-%{name}.conf
 install -D -m 755 -t "$root/usr/lib/ocf/resource.d/%{name}" ocf/*
 install -D -m 644 -t "$root%{unitdir}" systemd/*.service
+install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" observer/ha_observer.conf
+install -D -m 644 -t "$root%{unitdir}/ceilometer-polling-ha.service.d" observer/10-observer.conf
 install -D -m 644 -t "$root%{_mandir}/man5" manuals/*.5
 install -D -m 644 -t "$root%{_mandir}/man8" manuals/*.8
 gzip -9nr "$root%{_mandir}"
@@ -142,6 +154,15 @@ fi
 %postun -n ceilometer-collector-ha
 %service_postun ceilometer-collector-ha
 
+%post observer
+if [ "$1" -eq 1 ] && [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || :
+    systemctl try-restart ceilometer-polling-ha.service || :
+fi
+
+%postun observer
+[ ! -d /run/systemd/system ] || systemctl daemon-reload || :
+
 %post -n compute-ha
 %service_post compute-ha
 
@@ -167,6 +188,10 @@ fi
 
 %files -n ceilometer-collector-ha
 %program_files ceilometer-collector-ha
+
+%files observer
+%config(noreplace) %{_sysconfdir}/ceilometer/ha_observer.conf
+%{unitdir}/ceilometer-polling-ha.service.d
 
 %files -n compute-ha
 %program_files compute-ha

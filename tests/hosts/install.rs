@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 const AGENT: &str = "ceilometer-polling-ha";
 const COLLECTOR: &str = "ceilometer-collector-ha";
 const COMMON: &str = "ceilometer-ha-common";
+const OBSERVER: &str = "ceilometer-ha-observer";
 const COMMANDS: &str = "compute-ha";
 const CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";
 const DATABASE: &str = "/var/lib/ceilometer-ha/ceilometer_ha.sqlite";
@@ -47,13 +48,12 @@ impl Deployment {
         }
     }
 
-    /// Installs the packages of this folder on both, side by side. The controller has an agent as well, as one that looks
-    /// at the nodes from outside.
-    fn install(&self, folder: &str) {
+    /// Installs the packages of this folder on both, side by side, and `more` on the controller.
+    fn install(&self, folder: &str, more: &[&str]) {
         std::thread::scope(|scope| {
             scope.spawn(|| self.node.install(folder, &[COMMON, AGENT]));
-            self.controller
-                .install(folder, &[COMMON, AGENT, COLLECTOR, COMMANDS]);
+            let packages = [&[COMMON, AGENT, COLLECTOR, COMMANDS], more].concat();
+            self.controller.install(folder, &packages);
         });
     }
 
@@ -96,6 +96,24 @@ impl Deployment {
         })
     }
 
+    /// Waits until the controller probes the node, and checks that it never reported as a compute node itself.
+    #[track_caller]
+    fn wait_for_external_probes(&self) {
+        let database = self.controller.file(DATABASE);
+        let probed = format!(
+            "SELECT observer FROM ha_present WHERE meter = 'host.connectivity' AND host = '{NODE}' AND verdict = 'up'"
+        );
+        wait_until("the controller to probe the node", || {
+            match query(&database, &probed).is_empty() {
+                true => Err(log(&self.controller)),
+                false => Ok(()),
+            }
+        });
+        let nodes = "SELECT DISTINCT observer FROM ha_state \
+                     WHERE meter IN ('storage_connectivity', 'hypervisor.connectivity')";
+        assert_eq!(query(&database, nodes), [json!({"observer": NODE})]);
+    }
+
     /// The newest life of the agent that the database knows.
     fn epoch(&self) -> Option<u64> {
         let sql = format!("SELECT epoch FROM ha_observer WHERE observer = '{NODE}'");
@@ -117,9 +135,10 @@ fn edit(host: &Host, options: &[(&str, &str)]) {
 fn from_a_bare_root_to_a_reading_and_on_through_a_hang_and_a_reboot() {
     let mut deployment = Deployment::bare();
     let before = deployment.node.files();
-    deployment.install(host::PACKAGES);
+    deployment.install(host::PACKAGES, &[OBSERVER]);
     deployment.configure();
     let first = deployment.wait_for_life_after(0);
+    deployment.wait_for_external_probes();
     let shown = deployment.shown().unwrap();
     for gateway in Family::V4.gateways() {
         assert_eq!(gateway_status(&shown, gateway), "answered", "{shown:#?}");
@@ -289,7 +308,7 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
     for host in [&deployment.node, &deployment.controller] {
         host.copy_release(PREVIOUS_RELEASE, older);
     }
-    deployment.install(older);
+    deployment.install(older, &[]);
     for host in [&deployment.node, &deployment.controller] {
         edit(host, &[("amqp_durable_queues", "true")]);
         // The URL has a password: systemd hands it to the daemons.
@@ -320,7 +339,7 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
         (&deployment.controller, COLLECTOR),
     ];
     let old_builds = daemons.map(|(host, unit)| running_build(host, unit));
-    deployment.install(host::PACKAGES);
+    deployment.install(host::PACKAGES, &[]);
     wait_for_accepted(&deployment.node, count(&deployment.node) + 20);
     assert_eq!(deployment.node.run(&format!("cat {CONFIG}")), config);
     for ((host, unit), old) in daemons.into_iter().zip(old_builds) {
@@ -422,6 +441,7 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
 
     ansible.play(&older, &json!({})).unwrap();
     let first = deployment.wait_for_life_after(0);
+    deployment.wait_for_external_probes();
     let recap = ansible.play(&older, &json!({})).unwrap();
     assert_eq!(recap.matches("changed=0 ").count(), 2, "{recap}");
     let pipeline = fs::read_to_string(deployment.node.file("/etc/ceilometer/pipeline_ha.yaml"));
@@ -446,6 +466,7 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
         .unwrap();
     for (host, unit) in [
         (&deployment.controller, COLLECTOR),
+        (&deployment.controller, AGENT),
         (&deployment.node, AGENT),
     ] {
         assert!(!host.succeeds(&format!("systemctl is-active {unit} || command -v {unit}")));

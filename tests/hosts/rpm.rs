@@ -57,6 +57,11 @@ fn packages_have_the_expected_files_and_dependencies() {
          /usr/share/doc/ceilometer-ha-common/docs/guide/operate.md -rw-r--r-- root:root d
          /usr/share/man/man5/ceilometer_ha.conf.5.gz -rw-r--r-- root:root d",
     );
+    assert_files(
+        "ceilometer-ha-observer",
+        "/etc/ceilometer/ha_observer.conf -rw-r--r-- root:root cn
+         /usr/lib/systemd/system/ceilometer-polling-ha.service.d/10-observer.conf -rw-r--r-- root:root",
+    );
     let version = query(COMMON, "--qf=%{VERSION}-%{RELEASE}");
     for program in PROGRAMS {
         let files = format!(

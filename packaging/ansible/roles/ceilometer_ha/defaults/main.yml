@@ -5,6 +5,9 @@ ceilometer_ha_packages: "{{ playbook_dir }}/../../target/packages"
 # Programs to install on a host. Each has a package and a systemd unit of the same name.
 ceilometer_ha_programs: [ceilometer-polling-ha]
 
+# Whether hosts with a collector also ping the compute nodes. This adds the agent to them.
+ceilometer_ha_external_probes: true
+
 # Options for ceilometer_ha.conf, by section.
 ceilometer_ha_options: {}
 

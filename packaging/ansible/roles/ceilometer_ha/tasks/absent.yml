@@ -1,7 +1,7 @@
 ---
 - name: Remove the packages
   ansible.builtin.apt:
-    name: [ceilometer-polling-ha, ceilometer-collector-ha, compute-ha, ceilometer-ha-common]
+    name: [ceilometer-ha-observer, ceilometer-polling-ha, ceilometer-collector-ha, compute-ha, ceilometer-ha-common]
     state: absent
     purge: "{{ ceilometer_ha_purge }}"
 

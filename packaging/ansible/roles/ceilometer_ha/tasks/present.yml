@@ -17,7 +17,7 @@
     mode: "0644"
   vars:
     pattern: "{{ ceilometer_ha_packages }}/{{ item }}_*.deb"
-  loop: "{{ ['ceilometer-ha-common'] + ceilometer_ha_programs }}"
+  loop: "{{ ceilometer_ha_package_names }}"
 
 # Ansible's own module takes a file only if what it depends on is installed, and these depend on each other in one version.
 - name: Install the packages # noqa: command-instead-of-module
@@ -25,7 +25,7 @@
     argv: "{{ command + files }}"
   vars:
     command: [apt-get, install, --yes, --no-install-recommends, --allow-downgrades, --option=Dpkg::Options::=--force-confold]
-    files: "{{ (['ceilometer-ha-common'] + ceilometer_ha_programs) | map('regex_replace', '(.+)', '/var/cache/ceilometer-ha/\\1.deb') }}"
+    files: "{{ ceilometer_ha_package_names | map('regex_replace', '(.+)', '/var/cache/ceilometer-ha/\\1.deb') }}"
   environment:
     DEBIAN_FRONTEND: noninteractive
     LC_ALL: C
@@ -48,7 +48,7 @@
     dest: /etc/ceilometer/pipeline_ha.yaml
     mode: "0644"
   register: ceilometer_ha_piped
-  when: ceilometer_ha_pipeline is defined and 'ceilometer-polling-ha' in ceilometer_ha_programs
+  when: ceilometer_ha_pipeline is defined and 'ceilometer-polling-ha' in ceilometer_ha_units
 
 - name: Create or migrate the database schema
   ansible.builtin.command: runuser --user=ceilometer-ha -- ceilometer-collector-ha dbsync
@@ -61,7 +61,7 @@
     name: "{{ item }}"
     enabled: true
     state: "{{ (ceilometer_ha_configured.changed or ceilometer_ha_piped.changed) | ternary('restarted', 'started') }}"
-  loop: "{{ ceilometer_ha_programs }}"
+  loop: "{{ ceilometer_ha_units }}"
 
 - name: Check that the collector is ready
   ansible.builtin.uri:
@@ -72,4 +72,4 @@
 - name: Run the node checks
   ansible.builtin.command: ceilometer-polling-ha --check
   changed_when: false
-  when: "'ceilometer-polling-ha' in ceilometer_ha_programs"
+  when: ceilometer_ha_has_own_agent
