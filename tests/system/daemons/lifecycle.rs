@@ -793,6 +793,7 @@ mod process {
                     "ceilometer_ha.sqlite-shm",
                     "ceilometer_ha.sqlite-wal",
                     "collector.lock",
+                    "probe_targets.json",
                     "telemetry_secret",
                 ])
             .then_some(())
