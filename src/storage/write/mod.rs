@@ -9,6 +9,7 @@ mod export_lease;
 pub(super) mod heartbeat;
 pub(super) mod history;
 mod notifications;
+mod postdated;
 mod quarantine;
 pub(super) mod report;
 pub(super) mod state;

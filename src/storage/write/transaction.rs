@@ -111,6 +111,7 @@ impl Transaction {
         report.thinned += sorted.new.len() - history.len();
         self.put_history(&history).await?;
         self.put_present(&sorted, changes, &windows, report).await?;
+        self.correct_postdated(&sorted).await?;
         self.put_windows(&sorted, windows).await?;
         self.quarantine(batch, part, &refused, report).await?;
         let refused = refused.into_iter();
@@ -143,6 +144,7 @@ impl Transaction {
         let changes = self.state_changes(&sorted, &mut report).await?;
         self.put_present(&sorted, changes, &windows, &mut report)
             .await?;
+        self.correct_postdated(&sorted).await?;
         Ok(report.moved)
     }
 

@@ -10,6 +10,7 @@ mod history;
 mod mysql;
 mod mysql_variants;
 mod outages;
+mod postdated;
 mod quarantine;
 mod queries;
 mod retention;
