@@ -25,6 +25,7 @@ pub(crate) use closed_list::closed_list;
 pub use host::{is_host_name, may_be_host};
 pub use instance::{INSTANCE_STATES, instance_state_name};
 pub use interval::{INTERVAL, INTERVAL_SECONDS_MAX, believed_for, declared_interval};
+pub(crate) use nova::NovaDetail;
 pub use nova::{NovaEvent, NovaNotification};
 #[cfg(any(feature = "agent", feature = "collector"))]
 pub(crate) use probe_targets::ProbeTargets;

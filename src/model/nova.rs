@@ -38,6 +38,45 @@ closed_list! {
     }
 }
 
+closed_list! {
+    /// Events that the released [`NovaEvent`] has no variant for. Each is stored as the nearest variant, with its
+    /// own name as the reason.
+    pub(crate) NovaDetail {
+        /// A resize or cold migration was confirmed.
+        ResizeConfirmed = "instance.resize_confirm.end";
+        /// It was reverted, and the instance is back on its host.
+        ResizeReverted = "instance.resize_revert.end";
+        /// A host could not prepare it.
+        ResizeFailed = "instance.resize.error";
+        /// A live migration was aborted.
+        LiveMigrationAborted = "instance.live_migration_abort.end";
+        /// A shelved instance was removed from its host.
+        Offloaded = "instance.shelve_offload.end";
+        /// A shelved instance was started again.
+        Unshelved = "instance.unshelve.end";
+        /// A compute service was deleted.
+        ServiceDeleted = "service.delete";
+        /// A compute service that is forced down is also disabled, without a reason.
+        AlsoDisabled = "service.disabled";
+    }
+}
+
+impl NovaDetail {
+    /// The variant that is stored.
+    pub(crate) fn event(self) -> NovaEvent {
+        match self {
+            NovaDetail::ResizeConfirmed
+            | NovaDetail::ResizeReverted
+            | NovaDetail::Offloaded
+            | NovaDetail::Unshelved => NovaEvent::Migrated,
+            NovaDetail::ResizeFailed => NovaEvent::MigrateRefused,
+            NovaDetail::LiveMigrationAborted => NovaEvent::LiveMigrationFailed,
+            NovaDetail::ServiceDeleted => NovaEvent::Disabled,
+            NovaDetail::AlsoDisabled => NovaEvent::ForcedDown,
+        }
+    }
+}
+
 /// A notification. It is nobody's reading and unsigned, so it moves no state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NovaNotification {
@@ -55,6 +94,15 @@ pub struct NovaNotification {
     pub instance_id: Option<String>,
     /// The name that its user gave it.
     pub display_name: Option<String>,
-    /// Why a host was disabled.
+    /// Why a host was disabled, or Nova's event type if `event` is only the nearest match.
     pub reason: Option<String>,
+}
+
+impl NovaNotification {
+    /// The exact event, if `event` is only the nearest match.
+    pub(crate) fn detail(&self) -> Option<NovaDetail> {
+        let reason = self.reason.as_deref()?;
+        let mut details = NovaDetail::ALL.into_iter();
+        details.find(|detail| detail.as_str() == reason && detail.event() == self.event)
+    }
 }

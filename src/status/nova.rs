@@ -4,12 +4,15 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
 use super::i18n::{Language, tr};
 use super::text::printable;
-use crate::model::{NovaEvent, NovaNotification};
+use crate::model::{NovaDetail, NovaEvent, NovaNotification};
+
+/// A rollback within this many seconds of an abort is part of the abort.
+const ABORT_SECONDS: f64 = 60.0;
 
 /// The events behind notifications; those of one host if one is named.
 pub(super) fn events(
@@ -21,14 +24,122 @@ pub(super) fn events(
         let hosts = [&one.host, &one.destination];
         host.is_none() || hosts.iter().any(|name| name.as_deref() == host)
     };
-    let mut alike: Vec<&NovaNotification> = notifications.iter().filter(about).collect();
+    let mut by_instance: HashMap<&str, Vec<&NovaNotification>> = HashMap::new();
+    for one in notifications {
+        if let Some(id) = &one.instance_id {
+            by_instance.entry(id).or_default().push(one);
+        }
+    }
+    let is_current = |one: &&NovaNotification| {
+        let others = one
+            .instance_id
+            .as_deref()
+            .and_then(|id| by_instance.get(id));
+        !others.is_some_and(|others| is_superseded(one, others))
+    };
+    let shown = notifications.iter().filter(about).filter(is_current);
+    let (mut services, mut alike): (Vec<_>, Vec<_>) = shown.partition(|one| is_service(one));
+    services.sort_by_key(|one| one.sent_at);
     alike.sort_by_key(|one| (what(one), one.sent_at));
     let together = alike.chunk_by(|a, b| {
         what(a) == what(b) && b.sent_at.seconds_since(a.sent_at) < TOGETHER_SECONDS
     });
     together
         .filter_map(|alike| event(language, alike))
+        .chain(service_events(language, &services))
         .collect()
+}
+
+/// Whether a failure is explained by another notification about the instance: Nova rescheduled the build, or an
+/// operator aborted the migration.
+fn is_superseded(one: &NovaNotification, others: &[&NovaNotification]) -> bool {
+    match (one.event, one.detail()) {
+        (NovaEvent::CreateFailed, _) => {
+            others.iter().any(|other| other.event == NovaEvent::Created)
+        }
+        (NovaEvent::LiveMigrationFailed, None) => others.iter().any(|other| {
+            other.detail() == Some(NovaDetail::LiveMigrationAborted)
+                && other.sent_at.seconds_since(one.sent_at).abs() < ABORT_SECONDS
+        }),
+        _ => false,
+    }
+}
+
+fn is_service(one: &NovaNotification) -> bool {
+    matches!(
+        one.event,
+        NovaEvent::Disabled | NovaEvent::Enabled | NovaEvent::ForcedDown
+    )
+}
+
+/// The state of a compute service. Nova reports all of it in each update, without saying what changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Service<'a> {
+    is_forced_down: bool,
+    is_disabled: bool,
+    reason: Option<&'a str>,
+}
+
+impl<'a> Service<'a> {
+    fn of(update: &'a NovaNotification) -> Self {
+        Service {
+            is_forced_down: update.event == NovaEvent::ForcedDown,
+            is_disabled: update.event == NovaEvent::Disabled || update.reason.is_some(),
+            reason: update
+                .reason
+                .as_deref()
+                .filter(|_| update.detail().is_none()),
+        }
+    }
+
+    /// The message keys for the differences from an earlier state.
+    fn changes(self, before: Self) -> Vec<&'static str> {
+        let forced = match (before.is_forced_down, self.is_forced_down) {
+            (false, true) => Some("nova-forced-down"),
+            (true, false) => Some("nova-forced-down-cleared"),
+            _ => None,
+        };
+        let disabled = match (before.is_disabled, self.is_disabled, self.reason) {
+            (false, true, None) => Some("nova-disabled"),
+            (false, true, Some(_)) => Some("nova-disabled-because"),
+            (true, true, Some(_)) if self.reason != before.reason => Some("nova-still-disabled"),
+            (true, false, _) => Some("nova-enabled"),
+            _ => None,
+        };
+        forced.into_iter().chain(disabled).collect()
+    }
+}
+
+/// One event for each update that changed a service. `updates` are in chronological order.
+fn service_events(language: Language, updates: &[&NovaNotification]) -> Vec<Event> {
+    let mut states = HashMap::new();
+    let mut events = Vec::new();
+    for update in updates {
+        let state = Service::of(update);
+        let keys = if update.detail() == Some(NovaDetail::ServiceDeleted) {
+            states.remove(&update.host);
+            vec!["nova-service-deleted"]
+        } else {
+            match states.insert(&update.host, state) {
+                // Without the previous state, it is unknown which flag was cleared.
+                None if state == Service::default() => vec!["nova-in-service"],
+                before => state.changes(before.unwrap_or_default()),
+            }
+        };
+        let host = host_name(language, update.host.as_deref());
+        let reason = printable(state.reason.unwrap_or_default());
+        let sentence =
+            |key: &&str| tr!(language, key, host = host.clone(), reason = reason.clone());
+        let sentences: Vec<String> = keys.iter().map(sentence).collect();
+        if !sentences.is_empty() {
+            events.push(with_words(update, sentences.join("; ")));
+        }
+    }
+    events
+}
+
+fn host_name(language: Language, host: Option<&str>) -> String {
+    host.map_or_else(|| language.text("nova-unknown-host"), printable)
 }
 
 /// What is the same of notifications that are one event.
@@ -50,35 +161,43 @@ fn event(language: Language, alike: &[&NovaNotification]) -> Option<Event> {
     let names: BTreeMap<&str, (String, usize)> = names.collect();
     let count = names.len().max(1);
     let names = language.some_of(names.into_values(), NAMED_MAX);
-    let name = |host: &Option<String>| {
-        host.as_deref()
-            .map_or_else(|| language.text("nova-unknown-host"), printable)
-    };
-    let key = match first.event {
-        NovaEvent::Created => "nova-created",
-        NovaEvent::LiveMigrated => "nova-live-migrated",
-        NovaEvent::Migrated => "nova-migrated",
-        NovaEvent::Evacuated => "nova-evacuated",
-        NovaEvent::Deleted => "nova-deleted",
-        NovaEvent::CreateFailed | NovaEvent::CreateRefused => "nova-create-failed",
-        NovaEvent::LiveMigrationFailed | NovaEvent::MigrateRefused => "nova-migrate-failed",
-        NovaEvent::RebuildFailed | NovaEvent::RebuildRefused => "nova-rebuild-failed",
-        NovaEvent::Disabled if first.reason.is_some() => "nova-disabled-because",
-        NovaEvent::Disabled => "nova-disabled",
-        NovaEvent::Enabled => "nova-enabled",
-        NovaEvent::ForcedDown => "nova-forced-down",
+    let key = match (first.event, first.detail()) {
+        (_, Some(NovaDetail::ResizeConfirmed)) => "nova-resize-confirmed",
+        (_, Some(NovaDetail::ResizeReverted)) => "nova-resize-reverted",
+        (_, Some(NovaDetail::ResizeFailed)) => "nova-resize-failed",
+        (_, Some(NovaDetail::LiveMigrationAborted)) => "nova-migrate-aborted",
+        (_, Some(NovaDetail::Offloaded)) => "nova-offloaded",
+        (_, Some(NovaDetail::Unshelved)) => "nova-unshelved",
+        (NovaEvent::Created, _) => "nova-created",
+        (NovaEvent::LiveMigrated, _) => "nova-live-migrated",
+        (NovaEvent::Migrated, _) => "nova-migrated",
+        (NovaEvent::Evacuated, _) => "nova-evacuated",
+        (NovaEvent::Deleted, _) if first.host.is_none() => "nova-deleted-without-host",
+        (NovaEvent::Deleted, _) => "nova-deleted",
+        (NovaEvent::CreateFailed, _) if first.host.is_some() => "nova-build-failed",
+        (NovaEvent::CreateFailed | NovaEvent::CreateRefused, _) => "nova-create-failed",
+        (NovaEvent::LiveMigrationFailed | NovaEvent::MigrateRefused, _) => "nova-migrate-failed",
+        (NovaEvent::RebuildFailed | NovaEvent::RebuildRefused, _) => "nova-rebuild-failed",
+        (NovaEvent::Disabled | NovaEvent::Enabled | NovaEvent::ForcedDown, _) => return None,
     };
     let words = tr!(
         language,
         key,
         instances = tr!(language, "nova-instances", count = count, names = names),
         count = count,
-        host = name(&first.host),
-        destination = name(&first.destination),
-        reason = printable(first.reason.as_deref().unwrap_or_default())
+        host = host_name(language, first.host.as_deref()),
+        destination = host_name(language, first.destination.as_deref())
     );
+    Some(with_words(first, words))
+}
+
+fn with_words(first: &NovaNotification, words: String) -> Event {
     let hosts = [&first.host, &first.destination];
-    Some(Event {
+    let detail = first
+        .detail()
+        .filter(|detail| *detail != NovaDetail::AlsoDisabled);
+    let subject = detail.map_or(first.event.as_str(), NovaDetail::as_str);
+    Event {
         at: first.sent_at,
         until: None,
         kind: EventKind::Notification,
@@ -87,9 +206,9 @@ fn event(language: Language, alike: &[&NovaNotification]) -> Option<Event> {
             .flatten()
             .map(|host| printable(host))
             .collect(),
-        subject: Some(first.event.as_str().to_owned()),
+        subject: Some(subject.to_owned()),
         words,
-    })
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! Pure: no I/O and no clock.
 
 use super::{Refusal, entry, envelope, json};
-use crate::model::{NovaEvent, NovaNotification, UtcTime, Value};
+use crate::model::{NovaDetail, NovaEvent, NovaNotification, UtcTime, Value};
 
 /// The most characters that are kept of a text: what a column holds. Nova has no longer ones.
 const TEXT_CHARS_MAX: usize = 255;
@@ -26,27 +26,51 @@ fn kept(
     payload: &[(String, Value)],
 ) -> Option<NovaNotification> {
     let text = |name| text_of(entry(payload, name));
-    let event = match head("event_type")?.as_str() {
-        "service.update" if text("binary")? == "nova-compute" => {
-            let is = |name| entry(payload, name) == Some(&Value::Bool(true));
-            match (is("forced_down"), is("disabled")) {
-                (true, _) => NovaEvent::ForcedDown,
-                (false, true) => NovaEvent::Disabled,
-                (false, false) => NovaEvent::Enabled,
+    let is = |name| entry(payload, name) == Some(&Value::Bool(true));
+    let detailed = |detail: NovaDetail| (detail.event(), Some(detail));
+    let name = head("event_type")?;
+    if name.starts_with("service.") && text("binary")? != "nova-compute" {
+        return None;
+    }
+    let (event, detail) = match name.as_str() {
+        "service.update" | "service.create" => match (is("forced_down"), is("disabled")) {
+            (true, true) if text("disabled_reason").is_none() => detailed(NovaDetail::AlsoDisabled),
+            (true, _) => (NovaEvent::ForcedDown, None),
+            (false, true) => (NovaEvent::Disabled, None),
+            (false, false) => (NovaEvent::Enabled, None),
+        },
+        name => {
+            let name = letters(name);
+            let event = NovaEvent::ALL
+                .into_iter()
+                .find(|it| letters(it.as_str()) == name);
+            match event {
+                // A build that ended with an error created nothing.
+                Some(NovaEvent::Created) if head("priority").as_deref() == Some("ERROR") => {
+                    (NovaEvent::CreateFailed, None)
+                }
+                Some(event) => (event, None),
+                None => detailed(
+                    NovaDetail::ALL
+                        .into_iter()
+                        .find(|it| letters(it.as_str()) == name)?,
+                ),
             }
         }
-        name => NovaEvent::ALL
-            .into_iter()
-            .find(|event| letters(event.as_str()) == letters(name))?,
     };
     // `nova-compute:HOST`, or unversioned `compute.HOST`.
     let publisher = head("publisher_id")?;
     let publisher = publisher.split_once([':', '.']);
     let publisher = publisher.map(|(_, host)| host.to_owned());
     // Who sends it is one of two hosts, and the instance's own is the other.
-    let (host, destination) = match event {
-        NovaEvent::LiveMigrated | NovaEvent::Evacuated => (text("host"), publisher),
-        NovaEvent::Migrated => (publisher, text("host")),
+    let (host, destination) = match (event, detail) {
+        // The payload of an offloaded instance has no host.
+        (_, Some(NovaDetail::Offloaded)) => (publisher, None),
+        (_, Some(NovaDetail::ResizeReverted | NovaDetail::Unshelved)) => {
+            (None, text("host").or(publisher))
+        }
+        (NovaEvent::LiveMigrated | NovaEvent::Evacuated, _) => (text("host"), publisher),
+        (NovaEvent::Migrated, _) => (publisher, text("host")),
         _ => (text("host"), None),
     };
     if destination.is_some() && destination == host {
@@ -66,7 +90,9 @@ fn kept(
         destination,
         instance_id: ids.iter().copied().find_map(text),
         display_name: text("display_name"),
-        reason: text("disabled_reason"),
+        reason: detail
+            .map(|detail| detail.as_str().to_owned())
+            .or_else(|| text("disabled_reason").filter(|_| is("disabled"))),
     })
 }
 

@@ -142,6 +142,26 @@ nova-deleted =
         [one] { $instances } was deleted on { $host }
        *[other] { $instances } were deleted on { $host }
     }
+nova-deleted-without-host =
+    { $count ->
+        [one] { $instances } was deleted
+       *[other] { $instances } were deleted
+    }
+nova-offloaded =
+    { $count ->
+        [one] { $instances } was shelved and removed from { $host }
+       *[other] { $instances } were shelved and removed from { $host }
+    }
+nova-unshelved =
+    { $count ->
+        [one] { $instances } was unshelved on { $destination }
+       *[other] { $instances } were unshelved on { $destination }
+    }
+nova-resize-confirmed = the migration of { $instances } to { $destination } was confirmed
+nova-resize-reverted = the resize or migration of { $instances } was reverted, back to { $destination }
+nova-resize-failed = an attempt to resize or migrate { $instances } failed
+nova-migrate-aborted = the live migration of { $instances } from { $host } was aborted
+nova-build-failed = an attempt to create { $instances } on { $host } failed
 nova-create-failed = { $instances } could not be created
 nova-migrate-failed = { $instances } could not be migrated
 nova-rebuild-failed = { $instances } could not be evacuated or rebuilt
@@ -149,6 +169,10 @@ nova-disabled = { $host } was disabled
 nova-disabled-because = { $host } was disabled: { $reason }
 nova-enabled = { $host } was enabled
 nova-forced-down = { $host } was forced down
+nova-forced-down-cleared = { $host } is no longer forced down
+nova-still-disabled = { $host } remains disabled: { $reason }
+nova-in-service = { $host } is enabled and not forced down
+nova-service-deleted = the compute service of { $host } was deleted
 
 ## Host states
 

@@ -81,6 +81,14 @@ nova-live-migrated = { $instances } 已从 { $host } 热迁移到 { $destination
 nova-migrated = { $instances } 已从 { $host } 冷迁移到 { $destination }
 nova-evacuated = { $instances } 已从 { $host } 疏散到 { $destination }
 nova-deleted = { $instances } 已在 { $host } 上删除
+nova-deleted-without-host = { $instances } 已删除
+nova-offloaded = { $instances } 已搁置并从 { $host } 移除
+nova-unshelved = { $instances } 已在 { $destination } 上取消搁置
+nova-resize-confirmed = { $instances } 到 { $destination } 的迁移已确认
+nova-resize-reverted = { $instances } 的规格调整或迁移已回退，回到 { $destination }
+nova-resize-failed = { $instances } 的一次规格调整或迁移尝试失败
+nova-migrate-aborted = { $instances } 从 { $host } 的热迁移已中止
+nova-build-failed = 在 { $host } 上创建{ $instances } 的尝试失败
 nova-create-failed = { $instances } 创建失败
 nova-migrate-failed = { $instances } 迁移失败
 nova-rebuild-failed = { $instances } 疏散或重建失败
@@ -88,6 +96,10 @@ nova-disabled = { $host } 已被禁用
 nova-disabled-because = { $host } 已被禁用：{ $reason }
 nova-enabled = { $host } 已被启用
 nova-forced-down = { $host } 已被强制标记为宕机
+nova-forced-down-cleared = { $host } 已取消强制宕机标记
+nova-still-disabled = { $host } 仍处于禁用状态：{ $reason }
+nova-in-service = { $host } 处于启用状态，且未被强制标记为宕机
+nova-service-deleted = { $host } 的计算服务已删除
 
 ## Host states
 
