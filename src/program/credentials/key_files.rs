@@ -17,7 +17,7 @@ const OWNER_ALONE: u32 = 0o600;
 pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
     let (mut text, mode, owner) = match fs::metadata(path) {
         Ok(found) => (
-            decode_text(fs::read(path)?),
+            decode_text(fs::read(path)?).replace("\n\u{feff}", "\n"),
             found.permissions().mode() & 0o7777,
             Some((found.uid(), found.gid())),
         ),

@@ -100,7 +100,8 @@ fn read(path: &Path, option: &str, most: usize) -> Result<String, DaemonError> {
         let message = format!("the key file is too large: more than {most} bytes");
         return Err(wrong(path, option, message));
     }
-    let text = decode_text(bytes);
+    // Concatenated files have a byte order mark at the start of each part.
+    let text = decode_text(bytes).replace("\n\u{feff}", "\n");
     check_version(&text).map_err(|error| in_line(path, option, error))?;
     Ok(text)
 }
@@ -254,7 +255,8 @@ mod tests {
     #[test]
     fn key_files_are_read_in_any_encoding_and_line_ending() {
         let key = HostKey::new("node-1", 1, [5; 32]);
-        let editors: [fn(&str) -> Vec<u8>; 4] = [
+        let editors: [fn(&str) -> Vec<u8>; 5] = [
+            |text| format!("# first part\n\u{feff}{text}").into(),
             |text| format!("\u{feff}{text}").replace('\n', "\r\n").into(),
             |text| format!("# comment\n{text}").replace('\n', "\r").into(),
             |text| {

@@ -11,6 +11,7 @@ use std::path::Path;
 use crate::config::Settings;
 use crate::model::Secret;
 use crate::program::DaemonError;
+use crate::program::files::decode_text;
 
 /// The file in `state_path` with this host's own secret.
 const FILE: &str = "telemetry_secret";
@@ -40,7 +41,7 @@ pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     }
     let path = settings.state_path.join(FILE);
     let what = || format!("reading the generated secret in {}", path.display());
-    let text = fs::read_to_string(&path).map_err(|error| {
+    let text = fs::read(&path).map(decode_text).map_err(|error| {
         let why = format!("{error}; [publisher] telemetry_secret is not set");
         DaemonError::failed(what(), why)
     })?;
