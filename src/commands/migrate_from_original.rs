@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::config_files::{self, CONFIGURATION, PIPELINE};
+use super::upstart_job::{Job, Source};
 use crate::config::{
     self, ConfigText, DatabaseSettings, Loaded, Problem, Purpose, SetOption, Settings,
 };
 use crate::log::Chain;
-use crate::pipeline::{self, Against};
+use crate::model::Secret;
+use crate::pipeline::{self, Against, DEFAULT_UDP_PORT, Pipeline, Publisher};
 use crate::program::{ConfigArgs, DaemonError, files, output, signals};
 use crate::storage::{Database, StoreError};
 
@@ -21,6 +23,8 @@ const MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
 const PORT: &str = "[collector]\nudp_port = 4952\n";
 /// The same for a secret that everybody may know: the hosts that aren't migrated yet have it as well.
 const WEAK: &str = "[publisher]\nallow_weak_secret = true\n";
+/// Ceilometer's secret, where the original's files set none.
+const SECRET: &str = "[publisher]\ntelemetry_secret = change this for valid signing\n";
 
 /// Why the new file has options that the original didn't know.
 const ADDED: &[(&str, &str)] = &[
@@ -45,6 +49,19 @@ const EVERY_READING: &str = "[database] history_interval is not set, so a databa
 const NO_USER_METADATA: &str = "[DEFAULT] reserved_metadata_keys has no effect, because libvirt has no user \
      metadata. If your HA tooling needs a node's cluster, set [compute] cluster";
 
+const DEFAULT_SECRET: &str = "[publisher] telemetry_secret was not set, so the new file has Ceilometer's \
+     default, with which the original signed. Replace it on all hosts after the migration";
+const EMPTY_SECRET: &str = "[publisher] telemetry_secret is empty, which turned signing off. Signing is now \
+     required: set the same secret on all hosts, old and new, or the new collector rejects every sample";
+const TOPIC: &str = "[publisher_notifier] metering_topic is not set. The original's default was metering and \
+     the new one is metering_ha; while old and new hosts share a broker, set the same topic on all of them";
+const NO_GATEWAYS: &str =
+    "[compute] storage_server_address is empty, so this node cannot detect a storage outage";
+const OTHER_PORT: &str = "a udp:// publisher sends to port 4952. If its URL has no port, the original used \
+     [collector] udp_port instead; add that port to the URL";
+const DEFAULT_PIPELINE: &str = "[DEFAULT] pipeline_cfg_file is not set. Ceilometer's default is pipeline.yaml; \
+     if the original used that file, pass it with --pipeline";
+
 /// What to read beside the configuration, and where to write.
 #[derive(Debug, clap::Args)]
 pub struct MigrateArgs {
@@ -52,7 +69,8 @@ pub struct MigrateArgs {
     #[arg(long, value_name = "FILE")]
     pipeline: Option<PathBuf>,
 
-    /// Original upstart job. The configuration files that it names are read instead of --config-file
+    /// Original upstart job. Its configuration files are read instead of --config-file, and its other options are
+    /// converted
     #[arg(long, value_name = "FILE")]
     upstart_job: Option<PathBuf>,
 
@@ -63,12 +81,39 @@ pub struct MigrateArgs {
 
 /// Says what becomes of the original, and writes it if that was asked for.
 pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
-    let texts = files::texts(&with_job(config, args)?)?;
-    let mut purpose = Purpose::Agent;
-    let mut old = load(&texts, purpose, config.strict)?;
-    if old.settings.compute.storage_server_address.is_empty() {
-        purpose = Purpose::Collector;
-        old = load(&texts, purpose, config.strict)?;
+    let mut job = match &args.upstart_job {
+        Some(path) => Job::parse(&files::read(path)?.text),
+        None => Job::default(),
+    };
+    let texts = read_sources(config, args, &mut job)?;
+    // Only the options are of interest here; problems are reported for the daemon that is found.
+    let found = load(&texts, Purpose::Agent, false, "")?;
+    let has_gateways = !found.settings.compute.storage_server_address.is_empty();
+    let purpose = match has_gateways {
+        true => Purpose::Agent,
+        false => job.purpose.unwrap_or(Purpose::Collector),
+    };
+    let is_collector = purpose == Purpose::Collector
+        || job.purpose == Some(Purpose::Collector)
+        || option(&found, "connection").is_some_and(|option| !option.is_default);
+    let is_agent = purpose == Purpose::Agent && job.purpose != Some(Purpose::Collector);
+    let purpose = if is_agent {
+        purpose
+    } else {
+        Purpose::Collector
+    };
+    let secret = option(&found, "telemetry_secret");
+    let lacks_secret = secret.is_none() && option(&found, "telemetry_secret_file").is_none();
+    let defaults = [(is_collector, PORT), (lacks_secret, SECRET)];
+    let defaults: String = defaults.iter().filter(|it| it.0).map(|it| it.1).collect();
+    let mut old = load(&texts, purpose, config.strict, &defaults)?;
+    // The effective URL includes oslo.db's connection_parameters.
+    for option in old
+        .options
+        .iter_mut()
+        .filter(|it| it.spec.name == "connection")
+    {
+        option.value = Secret::new(old.settings.database.connection.expose());
     }
     let kept = kept(&old.options);
     let (path, text) = (PathBuf::from(CONFIGURATION), configuration(&kept));
@@ -77,28 +122,61 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         .map_err(DaemonError::Config)?;
     tell_options(&kept, &old, &new)?;
 
-    let mut decide: Vec<String> = new.warnings.iter().map(Problem::to_string).collect();
+    let mut decide = job.notes;
+    decide.extend(new.warnings.iter().map(Problem::to_string));
+    decide.extend(altered(&kept, &new));
+    if lacks_secret {
+        decide.push(DEFAULT_SECRET.to_owned());
+    } else if secret.is_some_and(|secret| secret.is_default) {
+        decide.push(EMPTY_SECRET.to_owned());
+    }
     let mut daemons = Vec::new();
     let has = |name| kept.iter().any(|option| option.spec.name == name);
-    if purpose == Purpose::Collector || has("connection") {
+    let mut uses_broker = is_collector && old.settings.broker.is_chosen;
+    if is_collector {
         daemons.push(COLLECTOR);
         tell("database", [ask_database(&old.settings.database)?])?;
         if !has("history_interval") {
             decide.push(EVERY_READING.to_owned());
         }
     }
-    if purpose == Purpose::Agent {
+    if is_agent {
         daemons.push(AGENT);
-        let (file, interval) = read_pipeline(&old.settings, args)?;
-        let (path, every) = (file.path.display(), interval.as_secs_f64());
-        tell("pipeline", [format!("{path} needs no changes")])?;
+        let (file, pipeline, warnings) = read_pipeline(&old.settings, args)?;
+        let verdict = match warnings.is_empty() {
+            true => "needs no changes",
+            false => "is copied unchanged, with the warnings below",
+        };
+        tell("pipeline", [format!("{} {verdict}", file.path.display())])?;
         written.push((PIPELINE, file.text));
+        decide.extend(warnings.iter().map(Problem::to_string));
+        let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
+        uses_broker |= publishers
+            .clone()
+            .any(|it| matches!(it, Publisher::Notifier(_)));
+        let has_other_port = option(&found, "udp_port").is_some()
+            && found.settings.collector.udp_port != DEFAULT_UDP_PORT
+            && publishers.any(|it| matches!(it, Publisher::Udp(to) if to.port == DEFAULT_UDP_PORT));
+        let is_default_file =
+            args.pipeline.is_none() && option(&old, "pipeline_cfg_file").is_none();
+        let notes = [
+            (!has_gateways, NO_GATEWAYS),
+            (has_other_port, OTHER_PORT),
+            (is_default_file, DEFAULT_PIPELINE),
+        ];
+        decide.extend(notes.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+        let intervals = pipeline.sources.iter().map(|source| source.interval);
+        let interval = intervals.min().unwrap_or_default();
+        let every = interval.as_secs_f64();
         if interval > SHIPPED_INTERVAL {
             decide.push(format!("{PIPELINE} polls every {every} s. {SOONER}"));
         }
         if has("reserved_metadata_keys") {
             decide.push(NO_USER_METADATA.to_owned());
         }
+    }
+    if uses_broker && option(&old, "metering_topic").is_none() {
+        decide.push(TOPIC.to_owned());
     }
     tell("to review", decide)?;
     match &args.output {
@@ -126,32 +204,79 @@ fn tell_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), D
     tell("corrected or removed", corrected.map(Problem::to_string))
 }
 
-/// The configuration's files, which an upstart job may name.
-fn with_job(config: &ConfigArgs, args: &MigrateArgs) -> Result<ConfigArgs, DaemonError> {
-    let mut config = config.clone();
-    if let Some(job) = &args.upstart_job {
-        let named = config_files(&files::read(job)?.text);
-        if !named.is_empty() {
-            config.config_file = named;
+/// Reads the configuration in the original's order, with the job's command-line options last.
+fn read_sources(
+    config: &ConfigArgs,
+    args: &MigrateArgs,
+    job: &mut Job,
+) -> Result<Vec<ConfigText>, DaemonError> {
+    let read = |config_file: &[PathBuf], config_dir: &[PathBuf]| {
+        files::texts(&ConfigArgs {
+            config_file: config_file.to_vec(),
+            config_dir: config_dir.to_vec(),
+            ..config.clone()
+        })
+    };
+    let mut texts = Vec::new();
+    if !job.sources.iter().any(|it| matches!(it, Source::File(_))) {
+        texts = read(&config.config_file, &[])?;
+        let paths = Vec::from_iter(texts.iter().map(|it| it.path.display().to_string())).join(", ");
+        let note = format!(
+            "the job has no --config-file, so {paths} was read; check that the original used it"
+        );
+        job.notes.extend(args.upstart_job.is_some().then_some(note));
+    }
+    for source in &job.sources {
+        let (Source::File(path) | Source::Directory(path)) = source;
+        if path.to_string_lossy().contains(['$', '`']) {
+            let why = "it depends on the shell; omit --upstart-job and pass --config-file and --config-dir";
+            let what = format!("resolving {} in the upstart job", path.display());
+            return Err(DaemonError::failed(what, why));
         }
+        texts.extend(match source {
+            Source::File(path) => vec![files::read(path)?],
+            Source::Directory(path) => read(&[], std::slice::from_ref(path))?,
+        });
     }
-    Ok(config)
+    texts.extend(read(&[], &config.config_dir)?);
+    texts.extend(args.upstart_job.iter().map(|path| ConfigText {
+        path: path.clone(),
+        text: job.overrides.clone(),
+    }));
+    Ok(texts)
 }
 
-/// What stands behind each `--config-file` of a job, with a blank or a `=` between them.
-fn config_files(job: &str) -> Vec<PathBuf> {
-    let lines = job.lines().filter(|line| !line.trim().starts_with('#'));
-    let words = lines.flat_map(|line| line.split([' ', '\t', '=', '"', '\'']));
-    let mut words = words.filter(|word| !word.is_empty());
-    let mut files = Vec::new();
-    while words.any(|word| word == "--config-file") {
-        files.extend(words.next().map(PathBuf::from));
-    }
-    files
+fn option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
+    loaded
+        .options
+        .iter()
+        .find(|option| option.spec.name == name)
 }
 
-/// Reads the original's files as the original did.
-fn load(texts: &[ConfigText], purpose: Purpose, strict: bool) -> Result<Loaded, DaemonError> {
+/// Names the options whose value does not survive being written and read again.
+fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
+    let is_same = |old: &SetOption, new: &SetOption| {
+        old.spec.title() == new.spec.title() && old.value.expose() == new.value.expose()
+    };
+    let lost = kept
+        .iter()
+        .filter(|old| !new.options.iter().any(|new| is_same(old, new)));
+    lost.map(|old| {
+        format!(
+            "{} has a different value in the new file; copy it by hand",
+            old.spec.title()
+        )
+    })
+    .collect()
+}
+
+/// Reads the original's files on top of those of its `defaults` that differ from ours.
+fn load(
+    texts: &[ConfigText],
+    purpose: Purpose,
+    strict: bool,
+    defaults: &str,
+) -> Result<Loaded, DaemonError> {
     let above = |text: String| {
         // Relative paths start where the first file is.
         let path = texts.first().map(|first| first.path.clone());
@@ -159,10 +284,7 @@ fn load(texts: &[ConfigText], purpose: Purpose, strict: bool) -> Result<Loaded, 
         let files = [&[ConfigText { path, text }], texts].concat();
         config::load(purpose, &files, &[], "", strict)
     };
-    let meaning = match purpose {
-        Purpose::Collector => format!("{MEANING}{PORT}"),
-        _ => MEANING.to_owned(),
-    };
+    let meaning = format!("{MEANING}{defaults}");
     above(meaning.clone())
         .or_else(|_| above(meaning + WEAK))
         .map_err(DaemonError::Config)
@@ -210,11 +332,11 @@ fn configuration(options: &[&SetOption]) -> String {
     text
 }
 
-/// The original's pipeline, which works as it is, and its shortest interval.
+/// The original's pipeline, and its warnings.
 fn read_pipeline(
     settings: &Settings,
     args: &MigrateArgs,
-) -> Result<(ConfigText, Duration), DaemonError> {
+) -> Result<(ConfigText, Pipeline, Vec<Problem>), DaemonError> {
     let path = args.pipeline.as_ref();
     let file = files::read(path.unwrap_or(&settings.pipeline_cfg_file))?;
     let against = Against {
@@ -222,12 +344,11 @@ fn read_pipeline(
         collectors: settings.publisher.collectors.clone(),
         ..Against::default()
     };
-    // What is odd about it is for the agent to say, which knows the meters.
-    let (pipeline, _) =
+    let (pipeline, mut warnings) =
         pipeline::parse(&file.path, &file.text, &against).map_err(DaemonError::Config)?;
-    let intervals = pipeline.sources.iter().map(|source| source.interval);
-    let shortest = intervals.min().unwrap_or_default();
-    Ok((file, shortest))
+    // Only the agent knows its meters; its --check-config is one of the next steps.
+    warnings.retain(|warning| !warning.message.contains("no pollster"));
+    Ok((file, pipeline, warnings))
 }
 
 /// Whether the database can be taken over, as far as can be seen without a change.

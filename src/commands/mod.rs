@@ -13,6 +13,7 @@ pub mod reset_identity;
 pub mod send_sample;
 pub mod simulate_fleet;
 pub mod status;
+mod upstart_job;
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,0 +1,224 @@
+//! Extracts a Ceilometer daemon's command line from an upstart job, without running the job.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use crate::config::Purpose;
+use crate::config::lookup::find_by_any_name;
+use crate::config::spec::{DEFAULT, Form};
+
+/// A longer variable stays unresolved, so that repeated self-references cannot exhaust memory.
+const VARIABLE_BYTES_MAX: usize = 4096;
+
+/// What a job passes to its daemon.
+#[derive(Debug, Default)]
+pub(super) struct Job {
+    /// The daemon, if the job names it.
+    pub(super) purpose: Option<Purpose>,
+    /// Configuration in the order in which oslo.config reads it.
+    pub(super) sources: Vec<Source>,
+    /// The other command-line options, in the syntax of a configuration file.
+    pub(super) overrides: String,
+    /// What could not be converted. These lines contain no values, which may be secrets.
+    pub(super) notes: Vec<String>,
+}
+
+/// The argument of `--config-file` or `--config-dir`.
+#[derive(Debug)]
+pub(super) enum Source {
+    File(PathBuf),
+    Directory(PathBuf),
+}
+
+impl Job {
+    pub(super) fn parse(text: &str) -> Self {
+        let mut job = Job::default();
+        let mut variables = BTreeMap::new();
+        let (mut directory, mut depth) = (PathBuf::new(), 0_usize);
+        let mut commands = Vec::new();
+        for line in text.replace("\\\n", " ").lines() {
+            let line = line.split(" #").next().unwrap_or_default().trim();
+            let (first, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+            if first.starts_with('#') || matches!(first, "description" | "author") {
+                continue;
+            }
+            let words = split(&expand(line, &variables));
+            let has = |wanted: &str| words.iter().any(|word| word == wanted);
+            depth += usize::from(has("if") || has("case"));
+            let is_conditional = depth > 0 || has("&&") || has("||");
+            depth = depth.saturating_sub(usize::from(has("fi") || has("esac")));
+            let assignment = match first {
+                "env" | "export" => rest.trim(),
+                _ => line,
+            };
+            let assignment = assignment.split_once('=');
+            if let Some(file) = words.iter().skip_while(|word| !is_source(word)).nth(1) {
+                job.notes
+                    .push(format!("the job sources {file}, which was not read"));
+            } else if has("exec") {
+                commands.push(words);
+            } else if first == "chdir" {
+                directory = rest.trim().into();
+            } else if let Some((name, value)) = assignment.filter(|(name, _)| is_name(name)) {
+                let value = split(&expand(value, &variables)).join(" ");
+                if name.starts_with("OS_") {
+                    job.notes
+                        .push(format!("the job sets {name}, which was not converted"));
+                } else if is_conditional {
+                    job.notes.push(format!(
+                        "the job sets {name} conditionally, which was not converted"
+                    ));
+                } else if value.len() <= VARIABLE_BYTES_MAX {
+                    variables.insert(name.to_owned(), value);
+                }
+            } else if is_conditional && line.contains("=\"") {
+                let flags = words.iter().filter(|word| word.starts_with("--"));
+                job.notes.extend(flags.map(|flag| {
+                    let flag = flag.split('=').next().unwrap_or_default();
+                    format!("the job adds {flag} conditionally, which was not converted")
+                }));
+            } else if line.contains("--config-") {
+                commands.push(words);
+            }
+        }
+        // Scripts before and after the main process may run other commands.
+        let names_config =
+            |words: &&Vec<String>| words.iter().any(|it| it.starts_with("--config-"));
+        let names_daemon = |words: &&Vec<String>| words.iter().any(|it| daemon(it).is_some());
+        let command = commands.iter().rev();
+        let best = command.clone().filter(names_daemon).find(names_config);
+        let best = best.or(command.clone().find(names_config));
+        match best.or(command.clone().find(names_daemon)) {
+            Some(words) => job.read_command(words),
+            None => job
+                .notes
+                .push("the job's daemon command was not found".to_owned()),
+        }
+        for Source::File(path) | Source::Directory(path) in &mut job.sources {
+            *path = directory.join(&*path);
+        }
+        job
+    }
+
+    fn read_command(&mut self, words: &[String]) {
+        self.purpose = words.iter().rev().find_map(|word| daemon(word));
+        // Earlier options belong to a wrapper such as start-stop-daemon or su.
+        let start = words.iter().position(|word| word == "--");
+        let start = start.or_else(|| words.iter().position(|word| daemon(word).is_some()));
+        let arguments = words.iter().skip(start.map_or(0, |at| at + 1));
+        let arguments = arguments.take_while(|word| !word.contains(['>', '|', '&']));
+        let mut arguments = arguments.peekable();
+        while let Some(argument) = arguments.next() {
+            let (flag, value) = argument.split_once('=').unwrap_or((argument, ""));
+            if flag.starts_with('$') {
+                self.notes
+                    .push(format!("the job's arguments in {flag} are unknown"));
+            }
+            if !flag.starts_with('-') {
+                continue;
+            }
+            let mut values = vec![value];
+            while let Some(value) = arguments.next_if(|word| !word.starts_with('-')) {
+                values.push(value);
+            }
+            values.retain(|value| !value.is_empty());
+            let used = self.read_option(flag, &values);
+            let unknown = values.iter().skip(used).filter(|it| it.starts_with('$'));
+            let notes = unknown.map(|name| format!("the job's arguments in {name} are unknown"));
+            self.notes.extend(notes);
+        }
+    }
+
+    /// Returns how many of the words after the flag belong to it.
+    fn read_option(&mut self, flag: &str, values: &[&str]) -> usize {
+        let name = match flag {
+            "-d" => "debug".to_owned(),
+            "-v" => "verbose".to_owned(),
+            _ => flag.trim_start_matches('-').replace('-', "_"),
+        };
+        let value = values.first().copied().unwrap_or_default();
+        match name.as_str() {
+            "config_file" => self.sources.push(Source::File(value.into())),
+            "config_dir" => self.sources.push(Source::Directory(value.into())),
+            _ => return self.read_override(flag, &name, values),
+        }
+        1
+    }
+
+    fn read_override(&mut self, flag: &str, name: &str, values: &[&str]) -> usize {
+        let find = |name| {
+            let groups = [DEFAULT, "service_credentials"].into_iter();
+            groups
+                .filter_map(|group| find_by_any_name(group, name))
+                .next()
+        };
+        let negated = name.strip_prefix("no").and_then(find);
+        let option = find(name).or(negated).map(|(spec, _)| spec);
+        let (value, used) = match option.map(|spec| spec.form) {
+            Some(Form::Bool) => (negated.is_none().to_string(), 0),
+            Some(Form::List) => (values.join(", "), values.len()),
+            _ => (values.first().copied().unwrap_or_default().to_owned(), 1),
+        };
+        match option.filter(|_| !value.contains(['$', '`'])) {
+            Some(spec) => self.overrides += &format!("[{}]\n{} = {value}\n", spec.group, spec.name),
+            None => self
+                .notes
+                .push(format!("the job's option {flag} was not converted")),
+        }
+        used
+    }
+}
+
+fn daemon(word: &str) -> Option<Purpose> {
+    let name = word
+        .rsplit(['/', '='])
+        .next()?
+        .strip_prefix("ceilometer-")?;
+    match name.trim_end_matches("-ha") {
+        "collector" => Some(Purpose::Collector),
+        "polling" | "agent-compute" => Some(Purpose::Agent),
+        _ => None,
+    }
+}
+
+fn is_source(word: &str) -> bool {
+    matches!(word, "." | "source")
+}
+
+fn is_name_character(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_'
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(is_name_character)
+}
+
+/// Ignores quoting, so that a command nested in `su -c "…"` is split as well.
+fn split(line: &str) -> Vec<String> {
+    let line = line.replace(['"', '\''], "");
+    let words = line
+        .split_whitespace()
+        .map(|word| word.trim_end_matches(';'));
+    words.map(str::to_owned).collect()
+}
+
+/// Replaces `$NAME` and `${NAME}`, and keeps the references that it cannot resolve.
+fn expand(line: &str, variables: &BTreeMap<String, String>) -> String {
+    let mut parts = line.split('$');
+    let mut expanded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
+        let end = part.find(|c| !is_name_character(c)).unwrap_or(part.len());
+        let (name, rest) = braced.unwrap_or(part.split_at(end));
+        match variables
+            .get(name)
+            .filter(|_| expanded.len() <= VARIABLE_BYTES_MAX)
+        {
+            Some(value) => expanded.extend([value, rest]),
+            None => expanded.extend(["$", part]),
+        }
+    }
+    expanded
+}
