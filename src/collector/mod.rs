@@ -13,6 +13,7 @@ mod polling;
 mod probe_targets;
 pub mod readiness;
 pub(crate) mod retention;
+mod secondary_secret;
 mod socket_activation;
 mod writer;
 
@@ -30,7 +31,8 @@ use self::readiness::NOTHING_RECEIVED;
 use self::writer::BatchWriter;
 use crate::clock;
 use crate::config::{
-    CollectorSettings, LearningSettings, LegacySettings, Loaded, Purpose, Settings, TrustSettings,
+    CollectorSettings, LearningSettings, LegacySettings, Loaded, Purpose, RotationSettings,
+    Settings, TrustSettings, notification_brokers,
 };
 use crate::metrics::{self, Metrics};
 use crate::model::{NovaNotification, Secret, Shared};
@@ -64,6 +66,7 @@ pub const METRICS: &[Metrics] = &[
     gnocchi::METRICS,
     observers::METRICS,
     retention::METRICS,
+    secondary_secret::METRICS,
     writer::METRICS,
     events::METRICS,
     notifications::METRICS,
@@ -207,7 +210,7 @@ impl Collector {
         database.set_history(settings.database.history());
         let database = Arc::new(database);
         polling::headroom(Arc::clone(&database)).await;
-        let gnocchi = gnocchi::spawn(settings, Arc::clone(&database)).await;
+        let gnocchi = gnocchi::spawn(configuration, Arc::clone(&database)).await;
         tokio::spawn(polling::fleet(Arc::clone(&database)));
         let (owners, legacy_hosts) = polling::authentication(Arc::clone(&database)).await;
         let heartbeat = Heartbeat::of(&settings.host).map_err(|error| {
@@ -256,14 +259,14 @@ impl Collector {
             transport = Some(heartbeat::HeartbeatTransport::Queue(inlet.clone()));
         }
         let (stop_consuming, stopped) = watch::channel(false);
-        let listener = listen(settings, &database, stopped.clone());
+        let listeners = listen(configuration, &database, &stopped);
         let mut consumers = consume(
             settings,
             &live.verifier,
             &health.receivers,
             (inlet, live.owners.clone(), stopped),
         );
-        consumers.extend(listener);
+        consumers.extend(listeners);
         let retention = retention::spawn(Arc::clone(&database));
         let heartbeat = transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
@@ -370,25 +373,30 @@ fn consume(
 
 /// Listens to Nova's notifications, if topics are named.
 fn listen(
-    settings: &Settings,
+    configuration: &Configuration,
     database: &Arc<Database>,
-    stopped: watch::Receiver<bool>,
-) -> Option<JoinHandle<()>> {
-    let topics = settings.collector.notification_topics.clone();
+    stopped: &watch::Receiver<bool>,
+) -> Vec<JoinHandle<()>> {
+    let settings = &configuration.settings;
+    let topics = &settings.collector.notification_topics;
     if topics.is_empty() {
-        return None;
+        return Vec::new();
     }
-    let listener = NotificationListener {
-        name: format!("ceilometer-collector-ha {} notifications", settings.host),
-        settings: Arc::new(settings.broker.clone()),
-        topics,
-    };
-    let database = Arc::clone(database);
-    let store = move |notifications: Vec<NovaNotification>| {
-        let database = Arc::clone(&database);
-        async move { database.store_notifications(&notifications).await }
-    };
-    Some(tokio::spawn(listener.run(store, stopped)))
+    let brokers = notification_brokers(settings, &configuration.texts).into_iter();
+    let tasks = brokers.map(|broker| {
+        let listener = NotificationListener {
+            name: format!("ceilometer-collector-ha {} notifications", settings.host),
+            settings: Arc::new(broker),
+            topics: topics.clone(),
+        };
+        let database = Arc::clone(database);
+        let store = move |notifications: Vec<NovaNotification>| {
+            let database = Arc::clone(&database);
+            async move { database.store_notifications(&notifications).await }
+        };
+        tokio::spawn(listener.run(store, stopped.clone()))
+    });
+    tasks.collect()
 }
 
 /// What messages are held to.
@@ -412,7 +420,10 @@ fn verifier(
         clock_tolerance: *clock_tolerance,
     };
     let accept = LegacySettings::from_draft(&configuration.texts).accept_legacy_agents;
-    Verifier::with(secret.clone(), policy, owners).accepting_legacy(accept, legacy_hosts)
+    let secondary = RotationSettings::from_draft(&configuration.texts).secondary_secret;
+    Verifier::with(secret.clone(), policy, owners)
+        .accepting_legacy(accept, legacy_hosts)
+        .with_secondary(secondary, secondary_secret::record_use)
 }
 
 fn learns_hosts(configuration: &Configuration) -> bool {

@@ -30,8 +30,14 @@ const OF_URL: &[OptionSpec] = &[
 
 /// Reads all that is said about the broker.
 pub(super) fn read(values: &mut Values<'_>) -> BrokerSettings {
-    let url = &TransportSettings::transport_url;
-    let transport = transport::parse(values.get(url).expose()).unwrap_or_else(|expected| {
+    let option = &TransportSettings::transport_url;
+    let url = values.get(option);
+    read_url(values, option, url.expose())
+}
+
+/// Combines `text`, a value of the option `url`, with the driver's options.
+pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) -> BrokerSettings {
+    let transport = transport::parse(text).unwrap_or_else(|expected| {
         let message = format!("invalid URL, expected {expected}");
         values.report(Error, url, message);
         Transport::default()
@@ -46,7 +52,7 @@ pub(super) fn read(values: &mut Values<'_>) -> BrokerSettings {
         values.report(Warning, url, message);
     }
     for (name, value) in &transport.options {
-        set_by_url(name, value, values);
+        set_by_url(url, name, value, values);
     }
     let rabbit = RabbitSettings::read(values);
     let silence = Duration::from_secs(rabbit.heartbeat_timeout_threshold);
@@ -82,8 +88,7 @@ pub(super) fn is_chosen(values: &Values<'_>) -> bool {
 
 /// Lets an option of the URL take the place of what the files say. Its value is never repeated: it
 /// stands beside a password.
-fn set_by_url(name: &str, value: &str, values: &mut Values<'_>) {
-    let url = &TransportSettings::transport_url;
+fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
     if let Some(option) = OF_URL.iter().find(|option| option.name == name) {
         if let Err(expected) = values.set_by(url, option, value) {
             let message = format!("invalid URL parameter {name}, expected {expected}");

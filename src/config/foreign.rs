@@ -63,6 +63,30 @@ pub static EXPECTED: &[Expected] = &[
         instead: "certificates are always verified; set cafile for a private CA",
     },
     Expected {
+        group: "service_credentials",
+        name: "project_id",
+        harmless: &[],
+        instead: "the project is selected by project_name",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "user_id",
+        harmless: &[],
+        instead: "the user is selected by username",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "default_domain_name",
+        harmless: &["Default", "default"],
+        instead: "set user_domain_name and project_domain_name",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "valid_interfaces",
+        harmless: &[],
+        instead: "Gnocchi's endpoint is selected by interface",
+    },
+    Expected {
         group: "oslo_messaging_rabbit",
         name: "rabbit_login_method",
         harmless: &["PLAIN"],

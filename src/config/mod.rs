@@ -23,6 +23,7 @@ mod lint;
 pub mod lookup;
 mod names;
 pub(crate) mod nearest;
+mod notification_brokers;
 pub mod options;
 mod origin;
 mod problem;
@@ -66,6 +67,8 @@ pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declar
 
 pub(crate) use connection::{host_in, joined};
 pub(crate) use dns_name::is_dns_name;
+pub(crate) use notification_brokers::notification_brokers;
+pub(crate) use options::{CatalogSettings, RotationSettings};
 pub(crate) use problem::settle;
 
 /// The longest file that is read, in bytes. A whole commented `ceilometer.conf` has 100 KB; a longer
@@ -150,6 +153,7 @@ const OF_COLLECTORS: &[&str] = &[
     "[collector]",
     "[DEFAULT] meter_dispatchers",
     "[dispatcher_gnocchi]",
+    "[notification]",
     "[service_credentials]",
 ];
 

@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use super::command::{CommandLine, PluginSpec};
 use super::quorum::Quorum;
-use super::rules::{database_url, gateways, http_url, interface, sources};
+use super::rules::{database_url, gateways, http_url, interface, keystone_url, sources};
 use super::spec::Form::Multi;
 use super::spec::Reload::Restart;
 use super::spec::{
-    DEFAULT, Defaults, OptionSpec, OptionType, Reader, TypedOption, Wrong, later, options, wrong,
+    DEFAULT, Defaults, OptionSpec, OptionType, Reader, TRANSPORT_URL, TypedOption, Wrong, later,
+    options, wrong,
 };
 use super::transport::BrokerSettings;
 use super::value::{one_of, words};
@@ -385,6 +386,24 @@ options! {
         accept_legacy_agents: Option<bool>;
     }
 
+    /// Rotation of the shared secret.
+    #[non_exhaustive]
+    RotationSettings in "collector" {
+        /// Also accept messages signed with this secret while telemetry_secret is rotated. See
+        /// docs/guide/security.md.
+        secondary_secret: Option<Secret>;
+        /// File containing secondary_secret; set only one of the two.
+        secondary_secret_file: Option<PathBuf>;
+    }
+
+    /// Where Nova's notifications come from.
+    #[non_exhaustive]
+    NotificationSettings in "notification" {
+        /// Further brokers or virtual hosts on which to listen for [collector] notification_topics, in the format
+        /// of transport_url.
+        messaging_urls: Vec<Secret>, form: Multi, takes: TRANSPORT_URL, reload: Restart;
+    }
+
     /// Database connection and retention.
     DatabaseSettings in "database" {
         /// sqlite:////PATH or mysql+pymysql://USER:PASSWORD@HOST/DATABASE; see docs/reference/database.md for
@@ -410,7 +429,7 @@ options! {
 
     /// Where Gnocchi is, and what it gets.
     GnocchiSettings in "dispatcher_gnocchi" {
-        /// Gnocchi endpoint, such as http://controller:8041. Required for the gnocchi dispatcher.
+        /// Gnocchi endpoint, such as http://controller:8041. Default: the metric service in Keystone's catalog.
         url: String, takes: "HTTP(S) URL", rule: http_url, reload: Restart;
         /// Archive policy for new metrics. If missing, it is created like medium: a point per minute for a week,
         /// per hour for a year.
@@ -424,8 +443,8 @@ options! {
 
     /// Keystone credentials, for Gnocchi.
     CredentialSettings in "service_credentials" {
-        /// Keystone v3 endpoint. Required for the gnocchi dispatcher.
-        auth_url: String, takes: "HTTP(S) URL", rule: http_url, reload: Restart,
+        /// Keystone endpoint; version 3 is used even if the URL names another. Required for the gnocchi dispatcher.
+        auth_url: String, takes: "HTTP(S) URL", rule: keystone_url, reload: Restart,
             deprecated: &[("service_credentials", "os_auth_url")];
         /// User allowed to create Gnocchi resources and metrics.
         username: String = "ceilometer", reload: Restart,
@@ -455,6 +474,17 @@ options! {
         application_credential_secret: Secret, reload: Restart;
         /// PEM CA bundle for Keystone and Gnocchi; replaces the system CAs.
         cafile: Option<PathBuf>, reload: Restart, deprecated: &[("service_credentials", "os_cacert")];
+    }
+
+    /// Which of Gnocchi's endpoints in Keystone's catalog is used.
+    #[non_exhaustive]
+    CatalogSettings in "service_credentials" {
+        /// Gnocchi's catalog interface: public, internal or admin, with or without the suffix URL.
+        interface: String = "public", reload: Restart,
+            deprecated: &[("service_credentials", "os_endpoint_type")];
+        /// Gnocchi's region. Required if the catalog has Gnocchi in several regions.
+        region_name: Option<String>, reload: Restart,
+            deprecated: &[("service_credentials", "os_region_name")];
     }
 
     /// The pages and the API of compute-ha serve.

@@ -74,3 +74,21 @@ pub(super) fn http_url(text: &str, _: &Path) -> Result<String, Wrong> {
         false => Err(wrong("a URL such as http://controller:8041")),
     }
 }
+
+/// Keystone's URL, with any API version and token path replaced by `/v3`; or nothing.
+pub(super) fn keystone_url(text: &str, base: &Path) -> Result<String, Wrong> {
+    let url = http_url(text, base).map_err(|_| wrong("a URL such as http://controller:5000/v3"))?;
+    let is_version = |segment: &str| {
+        let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
+        number.starts_with(['2', '3']) && number.chars().all(|c| c.is_ascii_digit() || c == '.')
+    };
+    let root = url.strip_suffix("/tokens");
+    let root = root.map_or(&*url, |root| root.strip_suffix("/auth").unwrap_or(root));
+    Ok(match root.rsplit_once('/') {
+        // A host may be named v3.
+        Some((root, last)) if is_version(last) && !root.ends_with(":/") => {
+            format!("{}/v3", root.trim_end_matches('/'))
+        }
+        _ => url,
+    })
+}

@@ -6,19 +6,19 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::broker;
 use super::connection::{Connection, joined, server};
 use super::layers::PARAMETERS;
 use super::options::{
     CollectorSettings, ComputeSettings, ConsumeNotifier, CredentialSettings, DashboardSettings,
-    DatabaseSettings, Dispatcher, GnocchiSettings, Hypervisor, LibvirtSettings, LogSettings,
-    NotifierSettings, PluginSettings, PublisherSettings, RatioMeaning, Settings, TrustSettings,
+    DatabaseSettings, Dispatcher, Hypervisor, LibvirtSettings, LogSettings, NotifierSettings,
+    PluginSettings, PublisherSettings, RatioMeaning, RotationSettings, Settings, TrustSettings,
 };
 use super::problem::Severity::{Error, Warning};
 use super::quorum::Quorum;
 use super::spec::OptionSpec;
 use super::values::Values;
 use super::weak_secret::{Weakness, weakness};
+use super::{broker, notification_brokers};
 use crate::model::Secret;
 
 /// The shortest time that a probe is given to come back: below it, a busy scheduler on either side
@@ -203,7 +203,8 @@ pub(super) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     check_plugins(&settings.plugins, values);
     check_collector(&mut settings.collector, values);
     check_database(&mut settings.database, values);
-    check_secret(&settings.publisher, values);
+    check_secrets(&settings.publisher, values);
+    notification_brokers::check(&settings, values);
     check_collectors(&mut settings.publisher, values);
     check_gnocchi(&settings, values);
     check_dashboard(&settings.dashboard, values);
@@ -379,12 +380,34 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     }
 }
 
-fn check_secret(publisher: &PublisherSettings, values: &mut Values<'_>) {
-    let option = &PublisherSettings::telemetry_secret;
-    let secret = publisher
+fn check_secrets(publisher: &PublisherSettings, values: &mut Values<'_>) {
+    let primary = publisher
         .telemetry_secret
         .as_ref()
         .map_or("", Secret::expose);
+    check_secret(
+        &PublisherSettings::telemetry_secret,
+        primary,
+        publisher,
+        values,
+    );
+    let option = &RotationSettings::secondary_secret;
+    match RotationSettings::read(values).secondary_secret {
+        Some(secret) if secret.expose() == primary => {
+            let message = "equals [publisher] telemetry_secret, so only one secret is accepted";
+            values.report(Warning, option, message);
+        }
+        Some(secret) => check_secret(option, secret.expose(), publisher, values),
+        None => {}
+    }
+}
+
+fn check_secret(
+    option: &OptionSpec,
+    secret: &str,
+    publisher: &PublisherSettings,
+    values: &mut Values<'_>,
+) {
     let count = secret.chars().count();
     let is_set = values.set.iter().any(|set| set.spec.key() == option.key());
     if let Some(weakness) = weakness(secret).filter(|_| is_set) {
@@ -407,18 +430,11 @@ fn check_secret(publisher: &PublisherSettings, values: &mut Values<'_>) {
 }
 
 fn check_gnocchi(settings: &Settings, values: &mut Values<'_>) {
-    let needed = [
-        (&GnocchiSettings::url, &settings.gnocchi.url),
-        (
-            &CredentialSettings::auth_url,
-            &settings.credentials.auth_url,
-        ),
-    ];
-    for (option, _) in needed.into_iter().filter(|(_, url)| url.is_empty()) {
-        if settings.meter_dispatchers.contains(&Dispatcher::Gnocchi) {
-            let message = format!("the gnocchi dispatcher requires {}", option.title());
-            values.report(Error, &Settings::meter_dispatchers, message);
-        }
+    let is_used = settings.meter_dispatchers.contains(&Dispatcher::Gnocchi);
+    if is_used && settings.credentials.auth_url.is_empty() {
+        let needed = CredentialSettings::auth_url.title();
+        let message = format!("the gnocchi dispatcher requires {needed}");
+        values.report(Error, &Settings::meter_dispatchers, message);
     }
 }
 

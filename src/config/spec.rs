@@ -9,6 +9,9 @@ use std::path::Path;
 /// The section that every file has.
 pub const DEFAULT: &str = "DEFAULT";
 
+/// The type of an option whose values contain broker passwords.
+pub(super) const TRANSPORT_URL: &str = "transport URL";
+
 /// One option.
 #[derive(Debug, Clone)]
 pub struct OptionSpec {
@@ -237,6 +240,12 @@ impl OptionSpec {
             return Err(wrong("one line; indented lines continue the value"));
         }
         (self.write)(&(self.rule)(text, base)?, self, base)
+    }
+
+    /// Whether a value may contain a secret.
+    pub(super) fn is_secret(&self) -> bool {
+        // An option has one form, and a repeatable URL needs `Multi`.
+        self.form.is_secret() || self.takes == TRANSPORT_URL
     }
 
     /// By what it is told from all others.

@@ -52,6 +52,7 @@ impl<'a> Expansion<'a> {
     ) -> Result<String, String> {
         match origin {
             Some(Origin::Credential(_) | Origin::SecretFile(_)) => Ok(text.to_owned()),
+            _ if spec.is_secret() => self.expand(spec.group, Form::Secret, text),
             _ => self.expand(spec.group, spec.form, text),
         }
     }
@@ -104,7 +105,7 @@ impl<'a> Expansion<'a> {
 
     /// A value as oslo.config puts it into a text: numbers and truths as Python writes them.
     fn value_of(&mut self, spec: &OptionSpec) -> Result<String, String> {
-        self.refers_to_secret |= spec.form.is_secret();
+        self.refers_to_secret |= spec.is_secret();
         let placed = self.draft.setting(spec).last();
         let text = placed.map_or(spec.default, |placed| &placed.text);
         let origin = placed.map(|placed| &placed.origin);

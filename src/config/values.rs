@@ -128,6 +128,7 @@ impl Draft {
             let problem = match written {
                 Ok(one)
                     if spec.words.is_empty()
+                        && !spec.is_secret()
                         && all.iter().any(|other| name(other) == name(&one)) =>
                 {
                     format!("duplicate name {:?}", name(&one))
@@ -180,7 +181,7 @@ fn first_word(text: &str) -> &str {
 
 fn wrong_value(spec: &OptionSpec, found: &str, expected: &str) -> String {
     let count = found.chars().count();
-    if spec.form.is_secret() {
+    if spec.is_secret() {
         format!("invalid value ({count} characters, not shown), expected {expected}")
     } else if found.is_empty() {
         format!("empty value, expected {expected}")

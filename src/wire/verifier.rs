@@ -41,12 +41,22 @@ pub struct Policy {
 /// What messages are verified by.
 #[derive(Debug, Clone)]
 pub struct Verifier {
-    secret: Secret,
+    primary: SharedSecret,
+    secondary: Option<(SharedSecret, OnUse)>,
     policy: Arc<Policy>,
-    ready: Arc<RwLock<HashMap<String, HostKey>>>,
     owners: KeyOwners,
     accept_legacy: Option<bool>,
     legacy_hosts: LegacyHosts,
+}
+
+/// Called with the observer, if any, of each message that is signed with the secondary secret.
+type OnUse = fn(Option<&str>);
+
+/// A secret with its own cache of host keys, so that a MAC derived from one secret is never valid with the other.
+#[derive(Debug, Clone)]
+struct SharedSecret {
+    secret: Secret,
+    ready: Arc<RwLock<HashMap<String, HostKey>>>,
 }
 
 impl Verifier {
@@ -58,9 +68,9 @@ impl Verifier {
     /// The same, and asks more. `owners` outlive a verifier, as when the configuration is loaded again.
     pub fn with(secret: Secret, policy: Policy, owners: &KeyOwners) -> Self {
         Verifier {
-            secret,
+            primary: SharedSecret::new(secret),
+            secondary: None,
             policy: Arc::new(policy),
-            ready: Arc::default(),
             owners: owners.clone(),
             accept_legacy: None,
             legacy_hosts: LegacyHosts::default(),
@@ -76,11 +86,34 @@ impl Verifier {
         }
     }
 
+    /// Also accepts signatures and derived MACs of a second secret.
+    pub(crate) fn with_secondary(self, secret: Option<Secret>, on_use: OnUse) -> Self {
+        Verifier {
+            secondary: secret.map(|secret| (SharedSecret::new(secret), on_use)),
+            ..self
+        }
+    }
+
+    /// The secret that signed the message.
+    fn signer<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<&SharedSecret, Refusal> {
+        match (
+            signature::verify(message, &self.primary.secret),
+            &self.secondary,
+        ) {
+            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
+                signature::verify(message, &secondary.secret)?;
+                on_use(entry(message, "ha_observer").and_then(Value::as_str));
+                Ok(secondary)
+            }
+            (result, _) => result.map(|()| &self.primary),
+        }
+    }
+
     /// How well the origin of a message is proven, if it is. The signature comes first: only those who know the fleet's
     /// secret can make anybody derive keys, and who is no host of ours is told from one that speaks for another. But it could
     /// as well be that of another message, cut into other entries; so who names an observer has to have a proof.
     pub(super) fn check<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<Proof, Refusal> {
-        signature::verify(message, &self.secret)?;
+        let signer = self.signer(message)?;
         let Some(observer) = entry(message, "ha_observer") else {
             return Ok(Proof::SharedSecret);
         };
@@ -93,7 +126,7 @@ impl Verifier {
             };
         };
         let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
-        match self.check_claim(observer, &claimed, message) {
+        match self.check_claim(signer, observer, &claimed, message) {
             Err(Refusal::BadProof) => return self.check_legacy_claim(observer, &claimed, message),
             result => result?,
         }
@@ -128,6 +161,7 @@ impl Verifier {
 
     fn check_claim<K: AsRef<str>>(
         &self,
+        signer: &SharedSecret,
         observer: &str,
         claimed: &Claimed,
         message: &[(K, Value)],
@@ -136,11 +170,11 @@ impl Verifier {
         if self.policy.keys.is_retired(observer, number) {
             return Err(Refusal::ExpiredKey);
         }
-        if let Some(is_right) = self.check_with_ready(observer, claimed, message) {
+        if let Some(is_right) = signer.check_with_ready(observer, claimed, message) {
             return is_right.then_some(()).ok_or(Refusal::BadProof);
         }
         let key = match number {
-            keys::SHARED => HostKey::shared(&self.secret, observer).ok_or(Refusal::BadProof)?,
+            keys::SHARED => HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?,
             _ => (self.policy.keys.find(observer, number)).ok_or(Refusal::UnknownKey)?,
         };
         if !claimed.is_by(&key, message) {
@@ -149,7 +183,7 @@ impl Verifier {
         if number != keys::SHARED {
             self.owners.add([observer]);
         }
-        self.keep_ready(key);
+        signer.keep_ready(key);
         Ok(())
     }
 
@@ -158,26 +192,6 @@ impl Verifier {
         let policy = &*self.policy;
         let is_known = policy.keys.is_empty() || self.owners.are_loaded();
         policy.require_proof || !is_known || self.owners.have(observer)
-    }
-
-    /// Whether the claim is right, if its key is at hand.
-    fn check_with_ready<K: AsRef<str>>(
-        &self,
-        observer: &str,
-        claimed: &Claimed,
-        message: &[(K, Value)],
-    ) -> Option<bool> {
-        let ready = self.ready.read();
-        let key = ready.get(observer)?;
-        (key.number() == claimed.number).then(|| claimed.is_by(key, message))
-    }
-
-    fn keep_ready(&self, key: HostKey) {
-        let mut ready = self.ready.write();
-        if ready.len() >= KEYS_READY_MAX {
-            ready.clear();
-        }
-        ready.insert(key.host().to_owned(), key);
     }
 
     /// Whether a message that was read may say what it says, by the way it came.
@@ -222,6 +236,35 @@ impl Verifier {
             received.evidence.standing = standing(at, now, tolerance);
         }
         Ok(())
+    }
+}
+
+impl SharedSecret {
+    fn new(secret: Secret) -> Self {
+        SharedSecret {
+            secret,
+            ready: Arc::default(),
+        }
+    }
+
+    /// Whether the claim is right, if its key is at hand.
+    fn check_with_ready<K: AsRef<str>>(
+        &self,
+        observer: &str,
+        claimed: &Claimed,
+        message: &[(K, Value)],
+    ) -> Option<bool> {
+        let ready = self.ready.read();
+        let key = ready.get(observer)?;
+        (key.number() == claimed.number).then(|| claimed.is_by(key, message))
+    }
+
+    fn keep_ready(&self, key: HostKey) {
+        let mut ready = self.ready.write();
+        if ready.len() >= KEYS_READY_MAX {
+            ready.clear();
+        }
+        ready.insert(key.host().to_owned(), key);
     }
 }
 
@@ -306,7 +349,7 @@ mod tests {
             assert_eq!(verifier.check(&message), Err(Refusal::BadProof));
             assert!(!verifier.owners.have(host));
         }
-        assert!(verifier.ready.read().is_empty());
+        assert!(verifier.primary.ready.read().is_empty());
     }
 
     /// A message as release 3bc7489 sends it, with or without host key 1.
@@ -358,6 +401,26 @@ mod tests {
     }
 
     #[test]
+    fn the_mac_must_derive_from_the_secret_that_signed() {
+        let verifier =
+            Verifier::new(Secret::new("new")).with_secondary(Some(Secret::new("old")), |_| {});
+        for (signer, prover, expected) in [
+            ("new", "new", Ok(Proof::SharedSecret)),
+            ("old", "old", Ok(Proof::SharedSecret)),
+            ("new", "old", Err(Refusal::BadProof)),
+            ("old", "new", Err(Refusal::BadProof)),
+            ("other", "new", Err(Refusal::BadSignature)),
+        ] {
+            let mut message = vec![("ha_observer", Value::from("a"))];
+            let key = HostKey::shared(&Secret::new(prover), "a").unwrap();
+            message.push((proof::KEY, proof::make(&message, &key).into()));
+            let signature = signature::sign(&message, &Secret::new(signer));
+            message.push((signature::KEY, signature.into()));
+            assert_eq!(verifier.check(&message), expected, "{signer} {prover}");
+        }
+    }
+
+    #[test]
     fn keys_are_kept_ready_within_bounds() {
         let keys: String = (1..=6)
             .map(|number| format!("key a {number} {}\n", hex(number)))
@@ -370,11 +433,13 @@ mod tests {
                 assert_eq!(verifier.check(&message), Ok(proof));
             }
         }
-        assert_eq!(verifier.ready.read().len(), 1);
+        assert_eq!(verifier.primary.ready.read().len(), 1);
         for number in 0..KEYS_READY_MAX {
-            verifier.keep_ready(HostKey::new(&format!("h{number}"), 1, [0; 32]));
+            verifier
+                .primary
+                .keep_ready(HostKey::new(&format!("h{number}"), 1, [0; 32]));
         }
-        assert!(verifier.ready.read().len() <= KEYS_READY_MAX);
+        assert!(verifier.primary.ready.read().len() <= KEYS_READY_MAX);
     }
 
     #[test]

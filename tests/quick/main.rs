@@ -23,6 +23,7 @@ mod docs;
 mod fuzz;
 mod house;
 mod migrate;
+mod ordinary_input;
 mod packaging;
 mod pipeline;
 mod spool;

@@ -17,6 +17,20 @@ use super::{run, run_unchecked, wait_until};
 const SERVE: &str = "import importlib, sys, waitress; module, address = sys.argv[1:]; sys.argv = ['test']; \
      waitress.serve(importlib.import_module(module).application, listen=address)";
 
+/// Registers Gnocchi's endpoints: `KEYSTONE USER PASSWORD GNOCCHI`.
+const REGISTER: &str = "
+import sys
+from keystoneauth1 import identity, session
+keystone, user, password, url = sys.argv[1:]
+client = session.Session(identity.V3Password(keystone, password, username=user, project_name='service',
+                                             user_domain_id='default', project_domain_id='default'))
+create = lambda kind, **body: client.post(f'{keystone}/{kind}s', json={kind: body}).json()[kind]['id']
+service = create('service', type='metric')
+create('region', id='there')
+for interface, region, path in ('internal', 'there', '/x'), ('public', 'here', '/x'), ('internal', 'here', '/'):
+    create('endpoint', service_id=service, interface=interface, region_id=region, url=url + path)
+";
+
 /// How long a token holds, in seconds: less than a collector takes from a failure to the next try.
 const TOKEN_SECONDS: u32 = 8;
 
@@ -67,6 +81,19 @@ impl Gnocchi {
     /// Where Keystone is.
     pub fn keystone_url(&self) -> String {
         keystone_url(self.ip)
+    }
+
+    /// Adds Gnocchi to Keystone's catalog. Only the internal endpoint in the region `here` works.
+    pub fn register(&self) {
+        let [user, password] = USER;
+        run(python("python", self.folder.path()).args([
+            "-c",
+            REGISTER,
+            &self.keystone_url(),
+            user,
+            password,
+            &self.url(),
+        ]));
     }
 
     /// Kills Gnocchi.

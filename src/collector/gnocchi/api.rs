@@ -5,11 +5,12 @@ use rustls_connector::RustlsConnector;
 use serde_json::Value;
 use thiserror::Error;
 
+use super::catalog::{self, CatalogError};
 use super::http::{self, Response};
 use super::{ceilometer, message};
 use crate::broker::{BrokerError, tls_connector};
 use crate::clock;
-use crate::config::{BrokerTls, CredentialSettings, GnocchiSettings, Settings};
+use crate::config::{BrokerTls, CatalogSettings, CredentialSettings, GnocchiSettings, Settings};
 use crate::log::now_and_then;
 use crate::storage::{StoreError, StoredSample};
 
@@ -28,6 +29,9 @@ pub(super) enum SendError {
     /// The certificates couldn't be read.
     #[error(transparent)]
     Tls(#[from] BrokerError),
+    /// Keystone's catalog does not identify Gnocchi.
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
     /// There was no answer.
     #[error("request to {url} failed")]
     NoResponse {
@@ -65,6 +69,7 @@ impl SendError {
 pub(super) struct Gnocchi {
     settings: GnocchiSettings,
     credentials: CredentialSettings,
+    catalog: CatalogSettings,
     /// None until it is logged in.
     session: Option<Session>,
     /// The id of the project whose samples aren't sent.
@@ -79,13 +84,16 @@ pub(super) struct Gnocchi {
 struct Session {
     tls: Option<RustlsConnector>,
     token: String,
+    /// Gnocchi's root URL.
+    endpoint: String,
 }
 
 impl Gnocchi {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &Settings, catalog: CatalogSettings) -> Self {
         Gnocchi {
             settings: settings.gnocchi.clone(),
             credentials: settings.credentials.clone(),
+            catalog,
             session: None,
             filtered: None,
             has_policy: false,
@@ -223,7 +231,6 @@ impl Gnocchi {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Response, SendError> {
-        let url = format!("{}{path}", self.settings.url);
         loop {
             let kept = self.session.take();
             let is_new = kept.is_none();
@@ -231,6 +238,7 @@ impl Gnocchi {
                 Some(session) => session,
                 None => self.login().await?,
             };
+            let url = format!("{}{path}", session.endpoint);
             let (tls, token) = (session.tls.as_ref(), session.token.as_str());
             let answer = ask(tls, (method.clone(), &url), token, body).await;
             match &answer {
@@ -239,6 +247,8 @@ impl Gnocchi {
                         return answer;
                     }
                 }
+                // The endpoint may have moved, so the next login reads the catalog again.
+                Err(SendError::NoResponse { .. }) if self.settings.url.is_empty() => return answer,
                 _ => {
                     self.session = Some(session);
                     return answer;
@@ -251,17 +261,27 @@ impl Gnocchi {
         let CredentialSettings {
             auth_url, cafile, ..
         } = &self.credentials;
-        let is_secured = [auth_url, &self.settings.url];
-        let is_secured = is_secured.iter().any(|url| url.starts_with("https:"));
-        let files = is_secured.then(|| BrokerTls {
-            ca: cafile.clone(),
-            identity: None,
-        });
-        let tls = tls_connector(files.as_ref()).await?;
+        let connector = async |url: &str| {
+            let files = url.starts_with("https:").then(|| BrokerTls {
+                ca: cafile.clone(),
+                identity: None,
+            });
+            tls_connector(files.as_ref()).await
+        };
+        let configured = Some(&*self.settings.url).filter(|url| !url.is_empty());
+        let query = configured.map_or("", |_| "?nocatalog");
         let url = auth_url.trim_end_matches("/v3");
-        let url = format!("{url}/v3/auth/tokens?nocatalog");
+        let url = format!("{url}/v3/auth/tokens{query}");
         let login = message::login(&self.credentials);
+        let tls = connector(&url).await?;
         let answer = ask(tls.as_ref(), (Method::POST, &url), "", Some(&login)).await?;
+        let endpoint = match configured {
+            Some(url) => url,
+            None => catalog::endpoint(&answer.body, &self.catalog)?,
+        };
+        let endpoint = endpoint.trim_end_matches('/');
+        let endpoint = endpoint.strip_suffix("/v1").unwrap_or(endpoint).to_owned();
+        let tls = connector(&endpoint).await?;
         let GnocchiSettings {
             filter_project,
             filter_service_activity,
@@ -273,7 +293,11 @@ impl Gnocchi {
         let token = token.and_then(|token| token.to_str().ok());
         // Without one, Gnocchi says that it wants one.
         let token = token.unwrap_or_default().to_owned();
-        Ok(Session { tls, token })
+        Ok(Session {
+            tls,
+            token,
+            endpoint,
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 //! resumes from there.
 
 mod api;
+mod catalog;
 mod ceilometer;
 mod http;
 mod message;
@@ -15,9 +16,10 @@ use tokio::task::JoinHandle;
 
 use self::api::{Gnocchi, SendError};
 use crate::clock;
-use crate::config::{Dispatcher, Settings};
+use crate::config::{CatalogSettings, Dispatcher};
 use crate::log::{Chain, now_and_then};
 use crate::metrics::metrics;
+use crate::program::Configuration;
 use crate::storage::Database;
 
 metrics! {
@@ -46,7 +48,11 @@ const PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// Sends what is stored from now on, or where it was sent before, from there on; until the task is aborted.
-pub(super) async fn spawn(settings: &Settings, database: Arc<Database>) -> Option<JoinHandle<()>> {
+pub(super) async fn spawn(
+    configuration: &Configuration,
+    database: Arc<Database>,
+) -> Option<JoinHandle<()>> {
+    let settings = &configuration.settings;
     if !settings.meter_dispatchers.contains(&Dispatcher::Gnocchi) {
         return None;
     }
@@ -54,7 +60,7 @@ pub(super) async fn spawn(settings: &Settings, database: Arc<Database>) -> Optio
     let _ = database.claim_gnocchi(None).await;
     let sender = Sender {
         database,
-        gnocchi: Gnocchi::new(settings),
+        gnocchi: Gnocchi::new(settings, CatalogSettings::from_draft(&configuration.texts)),
         settled: 0,
         size: BATCH_SAMPLES_MAX,
     };

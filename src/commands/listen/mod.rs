@@ -11,7 +11,7 @@ use clap::ValueEnum;
 
 use self::message::{InspectedMessage, Tally};
 use crate::clock;
-use crate::config::{Loaded, Purpose, Settings};
+use crate::config::{Loaded, Purpose, RotationSettings, Settings};
 use crate::model::Value;
 use crate::program::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
 use crate::wire::{KeyOwners, Policy, Refusal, Verifier, Via};
@@ -66,7 +66,9 @@ struct Listener<'a> {
 
 /// Listens until it has heard enough: 0 if it heard something and a collector would take all of it.
 pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
-    let Loaded { settings, .. } = files::load_settings(args, Purpose::Wire)?;
+    let Loaded {
+        settings, texts, ..
+    } = files::load_settings(args, Purpose::Wire)?;
     if args.check_config {
         return output::say!("the configuration is valid");
     }
@@ -79,9 +81,10 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
             over.stop();
         });
     }
+    let secondary = RotationSettings::from_draft(&texts).secondary_secret;
     let mut listener = Listener {
         args: listen,
-        verifier: verifier(&settings)?,
+        verifier: verifier(&settings)?.with_secondary(secondary, |_| {}),
         tally: Tally::default(),
         stop,
     };

@@ -4,14 +4,16 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::iter;
 use std::sync::Arc;
+use std::time::Duration;
 
+use lapin::ErrorKind;
 use lapin::message::Delivery;
 use tokio::sync::watch;
 
 use super::consumer::{PAUSE_LIMIT, stopped};
 use super::queues;
 use super::session::Subscription;
-use crate::broker::{Backoff, Broker, Link};
+use crate::broker::{Backoff, Broker, BrokerError, Link};
 use crate::clock;
 use crate::config::BrokerSettings;
 use crate::log::{Chain, now_and_then};
@@ -21,6 +23,12 @@ use crate::wire::nova;
 
 /// Notifications that the broker may hand out before the first is stored: few, since each may be long.
 const PREFETCH: u16 = 20;
+
+/// The longest pause between attempts on a virtual host that has no `nova` exchange.
+const NO_EXCHANGE_PAUSE_LIMIT: Duration = Duration::from_secs(60);
+
+/// AMQP's reply code for a missing exchange.
+const NOT_FOUND: u16 = 404;
 
 metrics! {
     /// What is counted of them.
@@ -56,6 +64,8 @@ impl NotificationListener {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
         let (declared, queues) = queues::notifications(&self.topics, &self.settings.declared);
+        let mut waiting_for_nova: Option<Backoff> = None;
+        let vhost = self.settings.virtual_host.as_str();
         loop {
             let listening = async {
                 let link = broker.connect_and_declare(&declared, &queues).await?;
@@ -68,19 +78,34 @@ impl NotificationListener {
                 () = stopped(&mut stop) => return,
                 ended = listening => ended,
             };
-            if let Err(error) = ended
-                && let Some(kept_back) = now_and_then("notifications_away", "", clock::now())
+            let Err(error) = ended;
+            // A copied ceilometer.conf also lists the virtual hosts of other services, so this is logged only once.
+            if is_missing_exchange(&error) {
+                if waiting_for_nova.is_none() {
+                    tracing::warn!(
+                        vhost,
+                        "no nova exchange on this virtual host; waiting for Nova to create it"
+                    );
+                    waiting_for_nova = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
+                }
+            } else {
+                waiting_for_nova = None;
+            }
+            if waiting_for_nova.is_none()
+                && let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now())
             {
                 tracing::warn!(
+                    vhost,
                     kept_back,
                     "cannot consume Nova notifications: {}; retrying",
                     Chain(&*error)
                 );
             }
+            let pause = waiting_for_nova.as_mut().unwrap_or(&mut backoff).pause();
             tokio::select! {
                 biased;
                 () = stopped(&mut stop) => return,
-                () = tokio::time::sleep(backoff.pause()) => {}
+                () = tokio::time::sleep(pause) => {}
             }
         }
     }
@@ -96,7 +121,11 @@ impl NotificationListener {
         F: Future<Output = Result<(), E>>,
     {
         let mut from = Subscription::begin(link, queues::NOTIFICATIONS, PREFETCH).await?;
-        tracing::info!(broker = link.member(), "listening to Nova's notifications");
+        tracing::info!(
+            broker = link.member(),
+            vhost = self.settings.virtual_host,
+            "listening to Nova's notifications"
+        );
         loop {
             let first = from.next(link).await?;
             let mut last = first.delivery_tag;
@@ -115,6 +144,14 @@ impl NotificationListener {
             backoff.worked();
         }
     }
+}
+
+fn is_missing_exchange(error: &Interrupted) -> bool {
+    let Some(BrokerError::Failed { source, .. }) = error.downcast_ref() else {
+        return false;
+    };
+    matches!(source.kind(), ErrorKind::ProtocolError(reply)
+        if reply.get_id() == NOT_FOUND && reply.get_message().as_str().contains("no exchange"))
 }
 
 /// Retries until the notifications are stored. They stay unacknowledged meanwhile: returning them to the broker after

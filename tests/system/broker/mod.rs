@@ -7,5 +7,6 @@ mod connection;
 mod consumer;
 mod leaks;
 mod notifier;
+mod nova_events;
 mod spool;
 mod spool_releases;

@@ -14,14 +14,15 @@ fn samples_in(gnocchi: &Gnocchi) -> f64 {
     hours.map(|hour| hour["value"].as_f64().unwrap()).sum()
 }
 
-fn collector(site: &Site, gnocchi: &Gnocchi) -> Process {
+/// Without a `url`, the collector looks in Keystone's catalog.
+fn collector(site: &Site, gnocchi: &Gnocchi, url: &str) -> Process {
     let [user, password] = USER;
     site.collector_with(&format!(
         "[DEFAULT]\nmeter_dispatchers = gnocchi\n\
-         [dispatcher_gnocchi]\nurl = {}\narchive_policy = made-by-us\n\
-         [service_credentials]\nauth_url = {}\nusername = {user}\npassword = {password}",
-        gnocchi.url(),
-        gnocchi.keystone_url(),
+         [dispatcher_gnocchi]\nurl = {url}\narchive_policy = made-by-us\n\
+         [service_credentials]\nauth_url = {}\nusername = {user}\npassword = {password}\n\
+         interface = internalURL\nregion_name = here",
+        gnocchi.keystone_url().replace("/v3", "/v2.0/"),
     ))
 }
 
@@ -29,7 +30,8 @@ fn collector(site: &Site, gnocchi: &Gnocchi) -> Process {
 fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
     let site = Site::new();
     let mut gnocchi = Gnocchi::start(site.ip);
-    let collector = collector(&site, &gnocchi);
+    gnocchi.register();
+    let collector = collector(&site, &gnocchi, "");
     let send = |numbers: std::ops::RangeInclusive<u64>| {
         let last = *numbers.end();
         numbers.for_each(|seq| site.send(&signed(&reading("node-1", seq))));
@@ -91,7 +93,7 @@ mod long {
         let site = Site::new();
         let gnocchi = Gnocchi::start_with_token_lifetime(site.ip, 3600);
         let defined = as_ceilometer(&gnocchi, "upgrade");
-        let collector = collector(&site, &gnocchi);
+        let collector = collector(&site, &gnocchi, &gnocchi.url());
         site.store_one(&reading("node-1", 1));
         let mut shared: Vec<Meter> = figures::METERS.to_vec();
         shared.extend([

@@ -7,3 +7,4 @@ mod history;
 mod keys;
 mod listening;
 mod overload;
+mod secret_rotation;

@@ -1,0 +1,24 @@
+//! Reports use of the secondary secret, so that the operator can see when a rotation is complete.
+
+use crate::clock;
+use crate::log::now_and_then;
+use crate::metrics::metrics;
+
+metrics! {
+    /// Use of the secondary secret.
+    METRICS:
+    MESSAGES = Counter::new("ceilometer_ha_secondary_secret_messages_total", &[],
+        "Messages signed with [collector] secondary_secret; remove that secret once this stops increasing");
+}
+
+/// Counts one message. Plain Ceilometer samples have no observer.
+pub(super) fn record_use(observer: Option<&str>) {
+    MESSAGES.inc(&[]);
+    if let Some(kept_back) = now_and_then("secondary_secret", "", clock::now()) {
+        tracing::info!(
+            observer,
+            kept_back,
+            "received a message signed with the secondary secret"
+        );
+    }
+}

@@ -1,0 +1,80 @@
+//! Selects the brokers that carry Nova's notifications.
+//!
+//! Pure: no I/O and no clock.
+
+use super::broker;
+use super::draft::Draft;
+use super::options::{NotificationSettings, Settings};
+use super::problem::Severity::{Note, Warning};
+use super::problem::{Problem, Severity};
+use super::transport::BrokerSettings;
+use super::values::Values;
+
+/// Each URL costs a connection. Deployments list one per OpenStack service; further ones are ignored with a warning.
+const URLS_MAX: usize = 32;
+
+/// Those of `messaging_urls` and, if one is configured, the broker for samples.
+pub(crate) fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
+    let (mut brokers, _) = read(draft);
+    if settings.broker.is_chosen || brokers.is_empty() {
+        brokers.insert(0, settings.broker.clone());
+    }
+    let mut distinct: Vec<BrokerSettings> = Vec::new();
+    for broker in brokers {
+        if !distinct.contains(&broker) {
+            distinct.push(broker);
+        }
+    }
+    distinct
+}
+
+/// Reports the URLs that will not be used.
+pub(super) fn check(settings: &Settings, values: &mut Values<'_>) {
+    let option = &NotificationSettings::messaging_urls;
+    let draft = values.draft;
+    let is_unset = draft.setting(option).iter().all(|url| url.text.is_empty());
+    if is_unset || !draft.purpose.uses(&option.title()) {
+        return;
+    }
+    if settings.collector.notification_topics.is_empty() {
+        let message = "has no effect unless [collector] notification_topics is set";
+        return values.report(Note, option, message);
+    }
+    values.problems.extend(read(draft).1);
+}
+
+/// An unusable URL is only a warning, because the file may be shared with a Ceilometer that has other drivers.
+fn read(draft: &Draft) -> (Vec<BrokerSettings>, Vec<Problem>) {
+    let option = &NotificationSettings::messaging_urls;
+    let (mut brokers, mut problems) = (Vec::new(), Vec::new());
+    let urls = draft.written(option).unwrap_or_default();
+    for (index, (url, raw)) in urls.iter().zip(draft.setting(option)).enumerate() {
+        let mut warn = |message: String| {
+            let problem = Problem::new(Warning, message);
+            problems.push(problem.set_at(Some(&raw.origin), option.title()));
+        };
+        if index == URLS_MAX {
+            warn(format!("only the first {URLS_MAX} URLs are used"));
+            break;
+        }
+        if url.text.is_empty() {
+            continue;
+        }
+        // A URL's parameters override options, so each URL starts from fresh values.
+        let mut values = Values::read(draft);
+        values.problems.clear();
+        let broker = broker::read_url(&mut values, option, &url.text);
+        let is_error = |problem: &Problem| problem.severity == Severity::Error;
+        if !values.problems.iter().any(is_error) {
+            brokers.push(BrokerSettings {
+                is_chosen: true,
+                ..broker
+            });
+        }
+        for problem in values.problems {
+            let effect = if is_error(&problem) { "ignored: " } else { "" };
+            warn(format!("{effect}{}", problem.message));
+        }
+    }
+    (brokers, problems)
+}
