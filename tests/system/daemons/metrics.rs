@@ -315,7 +315,7 @@ fn nothing_that_a_peer_sends_makes_a_series() {
     let before = series(&site.scrape(Daemon::Collector));
     assert_eq!(
         before.len(),
-        139,
+        140,
         "docs/reference/metrics.md says how many there are"
     );
     for n in 0..HOSTS {
