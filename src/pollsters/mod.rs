@@ -9,6 +9,7 @@ pub(crate) mod host_info;
 pub mod hosts;
 pub mod ipmi;
 pub mod libvirt;
+pub(crate) mod mounts;
 pub mod ping;
 pub mod plugins;
 pub mod schedule;

@@ -6,7 +6,6 @@ mod agent;
 mod clock;
 mod gateways;
 mod libvirt;
-mod mounts;
 mod mtu;
 mod pings;
 mod publishers;

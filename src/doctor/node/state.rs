@@ -8,11 +8,11 @@ use std::time::Duration;
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
 
 use super::Node;
-use super::mounts::Mount;
 use super::user::{AgentUser, MAKE_FILES, READ};
 use crate::agent::state;
 use crate::doctor::{About, Check, Finding};
 use crate::pipeline::{Policy, Publisher};
+use crate::pollsters::mounts::Mount;
 use crate::program::workers::within;
 use crate::publisher::spool::disk::{Used, folder_of, used};
 

@@ -66,8 +66,24 @@ pub struct Domain {
     pub disks: Vec<String>,
     /// Its interfaces that have a name and an address.
     pub interfaces: Vec<Interface>,
+    /// Its writable disks, without the config drive.
+    pub(super) disk_sources: Vec<DiskSource>,
     /// What is said about it wherever it runs, in whichever state.
     metadata: Metadata,
+}
+
+/// Where libvirt finds a disk.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum DiskSource {
+    File(String),
+    Block(String),
+    Network {
+        protocol: String,
+        host: Option<String>,
+        name: String,
+    },
+    /// Another type of disk, or one with an incomplete source.
+    Other(String),
 }
 
 /// What Nova wrote into the domain about its instance, beside what is metadata alone.
@@ -155,6 +171,7 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
         name,
         nova,
         disks: devices(root, "disk").filter_map(disk).collect(),
+        disk_sources: devices(root, "disk").filter_map(disk_source).collect(),
         interfaces: devices(root, "interface").filter_map(interface).collect(),
         metadata,
     })
@@ -326,6 +343,35 @@ fn devices<'a>(root: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = N
 fn disk(node: Node<'_, '_>) -> Option<String> {
     child(node, "source")?;
     attribute(child(node, "target")?, "dev").filter(|device| !device.is_empty())
+}
+
+fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
+    let source = child(disk, "source");
+    let mut locations = ["file", "dev", "name"].into_iter();
+    let location = locations.find_map(|key| attribute(source?, key));
+    // Nova attaches a vfat config drive as a writable disk.
+    let is_config_drive = location.as_deref().is_some_and(|location| {
+        location
+            .trim_end_matches(".rescue")
+            .ends_with("disk.config")
+    });
+    if is_config_drive
+        || matches!(disk.attribute("device"), Some("cdrom" | "floppy"))
+        || child(disk, "readonly").is_some()
+    {
+        return None;
+    }
+    let kind = attribute(disk, "type").unwrap_or_else(|| "file".to_owned());
+    Some(match (kind.as_str(), source.zip(location)) {
+        ("file", Some((_, path))) => DiskSource::File(path),
+        ("block", Some((_, path))) => DiskSource::Block(path),
+        ("network", Some((source, name))) => DiskSource::Network {
+            protocol: attribute(source, "protocol").unwrap_or(kind),
+            host: child(source, "host").and_then(|host| attribute(host, "name")),
+            name,
+        },
+        _ => DiskSource::Other(kind),
+    })
 }
 
 fn interface(node: Node<'_, '_>) -> Option<Interface> {

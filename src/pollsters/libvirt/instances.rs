@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::super::{Context, Pollster, failed};
+use super::disks::Resolver;
 use super::inventory::Inventory;
 use super::link::LibvirtLink;
 use super::read_definition;
@@ -98,6 +99,7 @@ impl Instances {
 
     /// Reads the definitions that are due, as long as the round has time and libvirt answers.
     fn read_definitions(&mut self, now: Instant) {
+        let resolver = Resolver::new();
         while clock::now().saturating_duration_since(now) < self.timeout {
             let uuids = self.inventory.to_read(now, CHUNK);
             if uuids.is_empty() {
@@ -117,6 +119,8 @@ impl Instances {
             // Who has none has vanished meanwhile.
             for (uuid, xml) in definitions {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
+                    let disks = resolver.describe(&definition.disk_sources);
+                    self.inventory.set_disks(uuid, disks);
                     self.inventory.define(uuid, definition);
                 }
             }

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::domain::Domain;
 use super::report::{DomainEvent, DomainState};
 use super::state::{lifecycle, reason_name};
-use crate::model::{Metadata, Meter, Sample, UtcTime, Volume, metadata, meters};
+use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters};
 
 /// How often `instance` and `power.state` are told although nothing changed.
 const REPEAT: Duration = Duration::from_secs(600);
@@ -37,6 +37,10 @@ struct Instance {
     /// State and reason; None until libvirt was asked.
     state: Option<(i64, i64)>,
     definition: Option<Domain>,
+    /// What its disks are stored on, once its definition was read.
+    disks: Option<Vec<String>>,
+    /// Whether `disks` changed since it was last reported.
+    has_new_disks: bool,
     /// When its definition was last asked for.
     read_at: Option<Instant>,
     /// When `instance` and `power.state` were last told, with which state and metadata.
@@ -69,6 +73,9 @@ impl Inventory {
         let uuids: Vec<Uuid> = self.instances.keys().copied().collect();
         let mut samples = self.changes(uuids, now, at);
         let before = samples.len();
+        for instance in self.instances.values_mut() {
+            instance.has_new_disks = false;
+        }
         let states = self.instances.values();
         samples.extend(states.filter_map(|instance| instance.state_sample(&self.host, None, at)));
         let count = i64::try_from(samples.len() - before).unwrap_or(i64::MAX);
@@ -96,6 +103,14 @@ impl Inventory {
         }
     }
 
+    /// Records what an instance's disks are stored on.
+    pub(super) fn set_disks(&mut self, uuid: Uuid, disks: Vec<String>) {
+        if let Some(instance) = self.instances.get_mut(&uuid) {
+            instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
+            instance.disks = Some(disks);
+        }
+    }
+
     /// Something happened to an instance: the reading about it, if its state can be told.
     pub fn happened(
         &mut self,
@@ -109,7 +124,8 @@ impl Inventory {
         let words = match event {
             DomainEvent::Lifecycle(event, detail) => {
                 let (name, detail, state) = lifecycle(event, detail);
-                if name == "defined" {
+                // A start applies pending changes, and its volumes are attached only then.
+                if matches!(name, "defined" | "started") {
                     instance.read_at = None;
                 }
                 instance.state = state.or(instance.state);
@@ -125,12 +141,12 @@ impl Inventory {
     }
 
     /// What libvirt says about one instance when asked after an event: the reading about it, if it
-    /// is another state than the last one that was told.
+    /// has another state or other disks than last reported.
     pub fn verify(&mut self, seen: &DomainState, at: UtcTime) -> Option<Sample> {
         let uuid = seen.uuid;
         let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
         let state = Some((seen.state, seen.reason));
-        let is_news = instance.state != state;
+        let is_news = std::mem::take(&mut instance.has_new_disks) || instance.state != state;
         instance.state = state;
         let sample = instance.state_sample(&self.host, None, at);
         sample.filter(|_| is_news)
@@ -210,6 +226,10 @@ impl Instance {
                 metadata.insert(key.to_owned(), text.into());
             }
         }
+        if let Some(disks) = &self.disks {
+            let disks = disks.iter().map(|disk| disk.as_str().into());
+            metadata.insert("disks".to_owned(), Value::List(disks.collect()));
+        }
         Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
     }
 
@@ -235,7 +255,6 @@ mod tests {
     use super::super::state::{io_error_reason, watchdog_action};
     use super::*;
     use crate::clock;
-    use crate::model::Value;
     use proptest::prelude::*;
     use virt_sys as sys;
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 pub mod conversion;
+mod disks;
 pub mod domain;
 pub mod hypervisor;
 pub mod instances;

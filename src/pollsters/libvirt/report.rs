@@ -35,7 +35,7 @@ pub enum DomainEvent {
     Lifecycle(i32, i32),
     /// Something that has no number, by its name, with a detail that may be empty.
     Named(&'static str, &'static str),
-    /// Its metadata was edited.
+    /// Its metadata was edited, or a device was added or removed.
     MetadataChanged,
 }
 

@@ -1,6 +1,7 @@
 //! Instance sampling through libvirt.
 
 mod ceilometer;
+mod disks;
 mod faults;
 mod hypervisor;
 mod instances;

@@ -125,11 +125,20 @@ unsafe extern "C" fn metadata(
     unsafe { tell_of(domain, DomainEvent::MetadataChanged, opaque) };
 }
 
+unsafe extern "C" fn device(
+    _: Connection,
+    domain: Domain,
+    _alias: *const c_char,
+    opaque: *mut c_void,
+) {
+    unsafe { tell_of(domain, DomainEvent::MetadataChanged, opaque) };
+}
+
 /// A callback as registering takes it, whatever its event.
 type Callback = sys::virConnectDomainEventGenericCallback;
 
 /// Every event that is listened to.
-pub(super) fn event_callbacks() -> [(c_int, Callback); 6] {
+pub(super) fn event_callbacks() -> [(c_int, Callback); 8] {
     [
         (sys::VIR_DOMAIN_EVENT_ID_LIFECYCLE, lifecycle as *const ()),
         (sys::VIR_DOMAIN_EVENT_ID_REBOOT, reboot as *const ()),
@@ -146,6 +155,8 @@ pub(super) fn event_callbacks() -> [(c_int, Callback); 6] {
             sys::VIR_DOMAIN_EVENT_ID_METADATA_CHANGE,
             metadata as *const (),
         ),
+        (sys::VIR_DOMAIN_EVENT_ID_DEVICE_ADDED, device as *const ()),
+        (sys::VIR_DOMAIN_EVENT_ID_DEVICE_REMOVED, device as *const ()),
     ]
     .map(|(event, callback)| {
         // SAFETY: libvirt casts each back to the type that belongs to its event, which is the type that

@@ -11,25 +11,37 @@ const DEVICES_OF_NETWORKS: &[&str] = &["/dev/drbd", "/dev/nbd", "/dev/rbd"];
 
 /// A mounted file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Mount {
+pub(crate) struct Mount {
     /// Its type.
-    pub(super) kind: String,
+    pub(crate) kind: String,
     /// Where it comes from.
-    pub(super) source: String,
+    pub(crate) source: String,
+    /// Its device number, as `MAJOR:MINOR`.
+    pub(crate) device: String,
     point: PathBuf,
 }
 
 impl Mount {
     /// The one that a path is on; of several on one point, the last one hides the others.
-    pub(super) fn of(path: &Path, mountinfo: &str) -> Option<Self> {
-        let mounts = mountinfo.lines().filter_map(Mount::read);
+    pub(crate) fn of(path: &Path, mountinfo: &str) -> Option<Self> {
+        Mount::among(path, &Mount::all(mountinfo)).cloned()
+    }
+
+    /// Every mount in the table.
+    pub(crate) fn all(mountinfo: &str) -> Vec<Self> {
+        mountinfo.lines().filter_map(Mount::read).collect()
+    }
+
+    /// Like [`Mount::of`], for a parsed table.
+    pub(crate) fn among<'m>(path: &Path, mounts: &'m [Self]) -> Option<&'m Self> {
         mounts
+            .iter()
             .filter(|mount| path.starts_with(&mount.point))
             .max_by_key(|mount| mount.point.components().count())
     }
 
     /// Whether its files are reached over a network.
-    pub(super) fn is_over_a_network(&self) -> bool {
+    pub(crate) fn is_over_a_network(&self) -> bool {
         match self.kind.trim_start_matches("fuse.") {
             "9p" | "afs" | "beegfs" | "ceph" | "ceph-fuse" | "cifs" | "gfs2" | "glusterfs"
             | "gpfs" | "lustre" | "nfs" | "nfs4" | "ocfs2" | "smb3" | "sshfs" => true,
@@ -46,6 +58,7 @@ impl Mount {
         Some(Mount {
             kind: system.next()?.to_owned(),
             source: unescaped(system.next()?),
+            device: of_mount.split(' ').nth(2)?.to_owned(),
             point: unescaped(of_mount.split(' ').nth(4)?).into(),
         })
     }

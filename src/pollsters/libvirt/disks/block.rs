@@ -1,0 +1,147 @@
+//! Traces a block device through sysfs to the disks or remote targets behind it.
+//!
+//! The agent's sandbox hides the device nodes and udev's links, so their names are interpreted instead.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::Backing;
+
+/// The most layers of device-mapper and RAID devices that are followed.
+const LAYERS_MAX: usize = 8;
+
+/// The block devices in sysfs.
+pub(super) struct BlockDevices {
+    sys: PathBuf,
+    /// Kernel names by the last part of udev's links.
+    aliases: OnceCell<BTreeMap<String, String>>,
+}
+
+impl BlockDevices {
+    pub(super) fn new(sys: PathBuf) -> Self {
+        BlockDevices {
+            sys,
+            aliases: OnceCell::new(),
+        }
+    }
+
+    /// What is behind a device number, given as `MAJOR:MINOR`.
+    pub(super) fn by_number(&self, number: &str) -> Vec<Backing> {
+        self.trace(&self.sys.join("dev/block").join(number), LAYERS_MAX)
+    }
+
+    /// What is behind a path in `/dev`.
+    pub(super) fn by_path(&self, path: &str) -> Vec<Backing> {
+        let parts: Vec<&str> = path.split('/').collect();
+        let alias = |alias: &str| self.aliases().get(alias).cloned();
+        let name = match parts[..] {
+            // ip-PORTAL-iscsi-IQN-lun-N, perhaps after a PCI address
+            ["", "dev", "disk", "by-path", link] => {
+                let rest = link.split_once("-iscsi-").map(|(_, rest)| rest);
+                match rest.and_then(|rest| rest.rsplit_once("-lun-")) {
+                    Some((target, _)) => return vec![Backing::Iscsi(target.to_owned())],
+                    None => None,
+                }
+            }
+            ["", "dev", "rbd", pool, _, ..] => return vec![Backing::Rbd(pool.to_owned())],
+            ["", "dev", "disk", "by-id", link] => alias(link),
+            ["", "dev", "mapper", name] => alias(&format!("dm-name-{name}")),
+            ["", "dev", group, volume] => {
+                let [group, volume] = [group, volume].map(|name| name.replace('-', "--"));
+                alias(&format!("dm-name-{group}-{volume}"))
+            }
+            ["", "dev", name] => Some(name.to_owned()),
+            _ => None,
+        };
+        match name {
+            Some(name) => self.trace(&self.sys.join("class/block").join(name), LAYERS_MAX),
+            None => Backing::unknown("block"),
+        }
+    }
+
+    fn aliases(&self) -> &BTreeMap<String, String> {
+        self.aliases.get_or_init(|| {
+            let mut aliases = BTreeMap::new();
+            for device in entries(&self.sys.join("class/block")) {
+                let wwid = read(&device.join("device/wwid"));
+                let naa = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa."));
+                let links = [
+                    read(&device.join("dm/name")).map(|name| format!("dm-name-{name}")),
+                    read(&device.join("dm/uuid")).map(|uuid| format!("dm-uuid-{uuid}")),
+                    naa.map(|naa| format!("scsi-3{naa}")),
+                    naa.map(|naa| format!("wwn-0x{naa}")),
+                ];
+                let links = links.into_iter().flatten();
+                aliases.extend(links.map(|link| (link, name_of(&device).to_owned())));
+            }
+            aliases
+        })
+    }
+
+    fn trace(&self, link: &Path, layers_left: usize) -> Vec<Backing> {
+        let (Ok(mut device), Some(left)) = (link.canonicalize(), layers_left.checked_sub(1)) else {
+            return Backing::unknown("block");
+        };
+        if device.join("partition").exists() {
+            device.pop();
+        }
+        let name = name_of(&device);
+        let lower = entries(&device.join("slaves"));
+        // DRBD has a lower device too, but replicates it.
+        if !lower.is_empty() && (name.starts_with("dm-") || name.starts_with("md")) {
+            return lower.iter().flat_map(|it| self.trace(it, left)).collect();
+        }
+        let backing = self.disk(&device);
+        backing.map_or_else(|| Backing::unknown("block"), |backing| vec![backing])
+    }
+
+    /// Classifies a disk by its place in the device tree.
+    fn disk(&self, device: &Path) -> Option<Backing> {
+        let name = name_of(device);
+        let below_sys = device.strip_prefix(&self.sys).ok()?;
+        let ancestor = |prefix: &str| {
+            let mut names = below_sys.ancestors().map(name_of);
+            names.find(|name| name.starts_with(prefix))
+        };
+        let class = |class: &str, entry: &str| self.sys.join("class").join(class).join(entry);
+        if let Some(session) = ancestor("session") {
+            return read(&class("iscsi_session", session).join("targetname")).map(Backing::Iscsi);
+        }
+        if let Some(id) = name.strip_prefix("rbd") {
+            return read(&self.sys.join(format!("bus/rbd/devices/{id}/pool"))).map(Backing::Rbd);
+        }
+        if ancestor("rport-").is_some() {
+            return Some(Backing::Unknown("fc".to_owned()));
+        }
+        let is_local = if name.starts_with("nvme") {
+            // With native multipath, the parent is a subsystem that links to its controllers.
+            let parent = device.parent()?;
+            let controllers = entries(parent).into_iter().chain([parent.to_owned()]);
+            let transports: Vec<String> = controllers
+                .filter_map(|controller| read(&controller.join("transport")))
+                .collect();
+            !transports.is_empty() && transports.iter().all(|transport| transport == "pcie")
+        } else {
+            let is_srp = ancestor("host").is_some_and(|host| class("srp_host", host).exists());
+            ancestor("virtual").is_none() && !is_srp
+        };
+        is_local.then(|| Backing::Local(name.to_owned()))
+    }
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+fn name_of(path: &Path) -> &str {
+    let name = path.file_name().and_then(|name| name.to_str());
+    name.unwrap_or_default()
+}
+
+fn read(attribute: &Path) -> Option<String> {
+    let text = fs::read_to_string(attribute).ok()?;
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}

@@ -1,0 +1,199 @@
+//! Resolves disks against a mount table and a sysfs tree made for the test.
+
+use std::os::unix::fs::symlink;
+
+use tempfile::TempDir;
+
+use super::super::domain;
+use super::*;
+
+const PCI: &str = "pci0000:00/0000:00:1f.2";
+
+/// A host whose files are in a temporary directory.
+struct Host {
+    root: PathBuf,
+    _directory: TempDir,
+}
+
+impl Host {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let host = Host {
+            root: directory.path().canonicalize().unwrap(),
+            _directory: directory,
+        };
+        for device in [
+            format!("{PCI}/ata1/host0/target0:0:0/0:0:0:0/block/sda/sda1"),
+            "platform/host3/session7/target3:0:0/3:0:0:1/block/sdb".to_owned(),
+            format!("{PCI}/host4/rport-4:0-1/target4:0:0/4:0:0:1/block/sdc"),
+            "virtual/nvme-subsystem/nvme-subsys0/nvme0n1".to_owned(),
+            "virtual/nvme-subsystem/nvme-subsys1/nvme1n1".to_owned(),
+            "virtual/block/dm-0".to_owned(),
+            "virtual/block/dm-1".to_owned(),
+            "virtual/block/drbd0".to_owned(),
+            "rbd/2/block/rbd2".to_owned(),
+        ] {
+            let name = device.rsplit('/').next().unwrap();
+            host.write(&format!("sys/devices/{device}/size"), "1");
+            host.link(
+                &format!("sys/class/block/{name}"),
+                &format!("sys/devices/{device}"),
+            );
+        }
+        for (path, text) in [
+            ("class/block/sda1/partition", "1"),
+            ("class/block/sdb/device/wwid", "naa.600a"),
+            ("class/block/dm-0/dm/name", "nova--vg-disk"),
+            ("class/block/dm-1/dm/name", "mpatha"),
+            ("class/block/dm-1/dm/uuid", "mpath-3600a"),
+            (
+                "class/iscsi_session/session7/targetname",
+                "iqn.2010-10.org:v1",
+            ),
+            ("bus/rbd/devices/2/pool", "mapped"),
+            (
+                "devices/virtual/nvme-subsystem/nvme-subsys0/nvme0/transport",
+                "pcie",
+            ),
+            (
+                "devices/virtual/nvme-subsystem/nvme-subsys1/nvme1/transport",
+                "tcp",
+            ),
+        ] {
+            host.write(&format!("sys/{path}"), text);
+        }
+        for (link, device) in [
+            ("class/block/dm-0/slaves/sda1", "sda1"),
+            ("class/block/drbd0/slaves/sda1", "sda1"),
+            ("class/block/dm-1/slaves/sdb", "sdb"),
+            ("dev/block/8:1", "sda1"),
+            ("dev/block/8:16", "sdb"),
+        ] {
+            host.link(&format!("sys/{link}"), &format!("sys/class/block/{device}"));
+        }
+        host
+    }
+
+    fn create(&self, path: &str) -> PathBuf {
+        let path = self.root.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        path
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        fs::write(self.create(path), format!("{text}\n")).unwrap();
+    }
+
+    fn link(&self, path: &str, target: &str) {
+        symlink(self.root.join(target), self.create(path)).unwrap();
+    }
+
+    /// The list for a domain with these `<disk>` elements.
+    fn describe(&self, disks: &str) -> Vec<String> {
+        let root = self.root.display();
+        let table = format!(
+            "1 0 8:1 / / rw - ext4 /dev/root rw\n\
+             2 1 0:44 / {root}/nfs rw - nfs4 10.0.0.1:/nova rw\n\
+             3 1 0:45 / {root}/cephfs rw - ceph admin@fsid.fs=/ rw,secret=s3cret\n\
+             4 1 8:16 / {root}/san rw - xfs /dev/sdb rw\n"
+        );
+        let resolver = Resolver {
+            mounts: Mount::all(&table).into(),
+            devices: BlockDevices::new(self.root.join("sys")),
+        };
+        let xml =
+            format!("<domain><uuid>u</uuid><name>n</name><devices>{disks}</devices></domain>");
+        resolver.describe(&domain::parse(&xml).unwrap().disk_sources)
+    }
+}
+
+#[test]
+fn files_are_local_only_if_found_on_a_local_disk() {
+    let host = Host::new();
+    host.write("local/disk", "");
+    host.link("to-nfs", "nfs/instances");
+    host.link("to-local", "local");
+    host.link("loop", "loop");
+    // A link that would be followed if the mount were accessed.
+    host.link("nfs/instances", "local");
+    for (path, expected) in [
+        ("local/disk", "local:sda"),
+        ("to-local/disk", "local:sda"),
+        ("to-local/../nfs/disk", "nfs:10.0.0.1:/nova"),
+        ("nfs/instances/disk", "nfs:10.0.0.1:/nova"),
+        ("to-nfs/disk", "nfs:10.0.0.1:/nova"),
+        ("cephfs/disk", "unknown:ceph"),
+        ("san/disk", "iscsi:iqn.2010-10.org:v1"),
+        ("only-in-a-container/disk", "unknown:file"),
+        ("loop/disk", "unknown:file"),
+    ] {
+        let root = host.root.display();
+        let disk = format!("<disk type='file'><source file='{root}/{path}'/></disk>");
+        assert_eq!(host.describe(&disk), [expected], "{path}");
+    }
+}
+
+#[test]
+fn block_devices_are_traced_to_their_disks_or_targets() {
+    let host = Host::new();
+    let iscsi = "iscsi:iqn.2010-10.org:v1";
+    for (path, expected) in [
+        ("sda1", "local:sda"),
+        ("nova-vg/disk", "local:sda"),
+        ("nvme0n1", "local:nvme0n1"),
+        ("sdb", iscsi),
+        ("dm-1", iscsi),
+        ("mapper/mpatha", iscsi),
+        ("disk/by-id/dm-uuid-mpath-3600a", iscsi),
+        ("disk/by-id/scsi-3600a", iscsi),
+        (
+            "disk/by-path/ip-10.0.0.1:3260-iscsi-iqn.2010-10.org:v1-lun-1",
+            iscsi,
+        ),
+        ("rbd2", "rbd:mapped"),
+        ("rbd/volumes/volume-1", "rbd:volumes"),
+        ("sdc", "unknown:fc"),
+        ("nvme1n1", "unknown:block"),
+        ("drbd0", "unknown:block"),
+        ("sdz", "unknown:block"),
+        (
+            "disk/by-path/pci-0000:05:00.0-fc-0x5006-lun-1",
+            "unknown:block",
+        ),
+    ] {
+        let disk = format!("<disk type='block'><source dev='/dev/{path}'/></disk>");
+        assert_eq!(host.describe(&disk), [expected], "{path}");
+    }
+}
+
+#[test]
+fn network_disks_are_listed_once_without_read_only_media() {
+    let disks = "
+        <disk type='network'><auth username='nova'/><source protocol='rbd' name='vms/a_disk'/></disk>
+        <disk type='network'><source protocol='rbd' name='vms/a_disk.eph0'/></disk>
+        <disk type='network' device='lun'><source protocol='iscsi' name='iqn.2010-10.org:v2/1'/></disk>
+        <disk type='network'><source protocol='nfs' name='/export/a'><host name='fd00::1'/></source></disk>
+        <disk type='network'><source protocol='https' name='user:password@host/a'/></disk>
+        <disk type='volume'><source pool='default' volume='a'/></disk>
+        <disk type='network'><source protocol='rbd' name='config/a_disk.config'/></disk>
+        <disk type='network' device='cdrom'><source protocol='rbd' name='isos/a'/></disk>
+        <disk type='network'><source protocol='rbd' name='images/a'/><readonly/></disk>";
+    let expected = [
+        "iscsi:iqn.2010-10.org:v2",
+        "nfs:[fd00::1]:/export",
+        "rbd:vms",
+        "unknown:https",
+        "unknown:volume",
+    ];
+    assert_eq!(Host::new().describe(disks), expected);
+}
+
+#[test]
+fn a_truncated_list_says_so() {
+    let disk =
+        |n| format!("<disk type='network'><source protocol='rbd' name='pool-{n}/a'/></disk>");
+    let list = Host::new().describe(&(0..200).map(disk).collect::<String>());
+    let (last, kept) = list.split_last().unwrap();
+    assert_eq!(last, "unknown:truncated");
+    assert!(kept.len() > 10 && kept.concat().len() <= LIST_BYTES_MAX);
+}

@@ -1,0 +1,38 @@
+//! The `disks` metadata of `instance.state`, with a real libvirt.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::support::guest::Guest;
+use crate::support::hypervisor::Hypervisor;
+use crate::support::node::{HOUR, Node};
+use crate::support::{query, wait_for_value};
+
+#[track_caller]
+fn wait_for_disks(node: &Node, disks: &[&str]) {
+    let sql = "SELECT metadata ->> 'disks' AS disks FROM ha_present WHERE meter = 'instance.state'";
+    let expected = vec![json!({"disks": json!(disks).to_string()})];
+    wait_for_value("the disks", &expected, || query(&node.site.database(), sql));
+}
+
+#[test]
+fn disks_follow_hot_plug_and_a_file_in_a_container_is_not_called_local() {
+    let hypervisor = Hypervisor::new();
+    let scsi = "<controller type='scsi' model='virtio-scsi'/></devices>";
+    let xml = Guest::idle("guest").xml(None, "/dev/null");
+    let file = hypervisor.path("guest.xml").display().to_string();
+    fs::write(&file, xml.replace("</devices>", scsi)).unwrap();
+    hypervisor.virsh(&["create", &file]);
+    let node = Node::new(&hypervisor.read_only_uri(), 10.0, HOUR);
+    let _agent = node.agent();
+    wait_for_disks(&node, &[]);
+
+    // The image exists only in libvirt's mount namespace.
+    let image = "/var/lib/libvirt/hot-plugged.img";
+    hypervisor.inside(&["truncate", "--size=1M", image]);
+    hypervisor.virsh(&["attach-disk", "guest", image, "sda", "--live"]);
+    wait_for_disks(&node, &["unknown:file"]);
+    hypervisor.virsh(&["detach-disk", "guest", "sda", "--live"]);
+    wait_for_disks(&node, &[]);
+}
