@@ -1,4 +1,4 @@
-//! The `udp://host:port` publisher: sends signed messages in datagrams that fit the path MTU.
+//! The `udp://host:port` publisher: sends signed messages in small datagrams.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -15,12 +15,9 @@ use crate::metrics::metrics;
 use crate::model::{Reading, Shared};
 use crate::wire::{self, Datagram, Signing};
 
-/// What a datagram may hold where the path's MTU can't be learnt: IPv6 promises 1280 bytes, less
-/// 48 of headers.
-const PAYLOAD_DEFAULT: usize = 1232;
-/// The most that is put into one datagram, however wide the path: one that is lost should cost
-/// little.
-const PAYLOAD_MAX: usize = 8192;
+/// The most bytes packed into one datagram. It fits IPv6's minimum MTU, so readings still arrive when a switch or
+/// tunnel silently drops packets that the local MTU allows.
+const PAYLOAD_MAX: usize = 1200;
 const IPV4_AND_UDP: usize = 28;
 
 metrics! {
@@ -233,6 +230,6 @@ fn payload_max(socket: &UdpSocket, address: SocketAddr) -> usize {
         .and_then(|mtu| usize::try_from(mtu).ok())
         .map(|mtu| mtu.saturating_sub(IPV4_AND_UDP));
     known
-        .unwrap_or(PAYLOAD_DEFAULT)
-        .clamp(PAYLOAD_DEFAULT / 2, PAYLOAD_MAX)
+        .unwrap_or(PAYLOAD_MAX)
+        .clamp(PAYLOAD_MAX / 2, PAYLOAD_MAX)
 }
