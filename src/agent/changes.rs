@@ -116,6 +116,10 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
         "hypervisor.connectivity" => {
             one_or_zero("libvirt is responding", "libvirt is not responding")
         }
+        "storage_gateway.mtu" => one_or_zero(
+            "full-size pings are answered",
+            "only small pings are answered; check the MTU along the path",
+        ),
         "host.connectivity" => one_or_zero("reachable", "unreachable on every network"),
         meter @ ("storage_gateway.status" | "host_network.status") => {
             let status = GatewayStatus::from_code(code)?;

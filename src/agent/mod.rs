@@ -15,14 +15,16 @@ mod readings;
 pub(crate) mod realtime;
 mod rounds;
 pub(crate) mod self_fencing;
+mod shutdown;
 pub(crate) mod state;
 mod state_format;
+mod storage_paths;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, mpsc};
 
 use parking_lot::Mutex;
 
@@ -33,15 +35,19 @@ use self::publishers::{Outlets, Publishers};
 use self::realtime::Realtime;
 use self::rounds::Rounds;
 use self::self_fencing::SelfFencing;
+use self::shutdown::{Announcement, RunningInstances};
+use self::storage_paths::Endpoints;
 use self::task::{Mailbox, Role, Task};
 use crate::clock;
 use crate::config::Purpose;
 use crate::metrics::Metrics;
-use crate::model::{Secret, Shared};
+use crate::model::{Secret, Shared, meters};
 use crate::pipeline::{Emitter, Source, tags};
 use crate::pollsters::schedule::Schedule;
 use crate::pollsters::storage::{SharedMemory, VERDICT, names};
-use crate::pollsters::{Context, PollsterEntry, active, libvirt, ping, plugins};
+use crate::pollsters::{
+    Context, PollsterEntry, active, host_info, libvirt, ping, plugins, selects,
+};
 use crate::program::instance_lock;
 use crate::program::reload::{Part, Reader, Reloads};
 use crate::program::signals::{End, Hangups};
@@ -130,6 +136,9 @@ struct Common {
     /// The gateways that are configured by name, and what wakes the thread that resolves them.
     names: Shared<Vec<String>>,
     rung: AtomicBool,
+    /// Every UDP publisher, with its path.
+    udp_publishers: Shared<Vec<(String, Endpoints)>>,
+    running_instances: Mutex<RunningInstances>,
     realtime: Realtime,
     stop: Stop,
 }
@@ -138,6 +147,7 @@ struct Common {
 struct Running {
     tasks: BTreeMap<Key, Handle>,
     outlets: Outlets,
+    announcement: Announcement,
     pollsters: Workers,
     publishers: Publishers,
     /// Who writes to the disk: nothing but the end of it all waits for one that hangs.
@@ -178,6 +188,8 @@ impl Agent {
             signing: Shared::new(signing(configuration, secret)),
             names: Shared::new(Vec::new()),
             rung: AtomicBool::new(false),
+            udp_publishers: Shared::new(Vec::new()),
+            running_instances: Mutex::default(),
             realtime: Realtime::new(settings.process.realtime_scheduling),
             stop: Stop::default(),
         });
@@ -189,6 +201,7 @@ impl Agent {
             running: Mutex::new(Running {
                 tasks: BTreeMap::new(),
                 outlets: Outlets::new(),
+                announcement: Announcement::default(),
                 pollsters: Workers::default(),
                 publishers: Publishers {
                     workers: Workers::default(),
@@ -208,7 +221,7 @@ impl Agent {
         Arc::clone(&self.common.health) as Arc<dyn Health>
     }
 
-    /// Ends: no new rounds, what is queued is sent, and all of it within [`DRAIN_LIMIT`].
+    /// Stops polling, announces the shutdown and sends what is queued, all within [`DRAIN_LIMIT`].
     pub fn stop(&self) {
         let deadline = clock::now() + DRAIN_LIMIT;
         self.common.stop.stop();
@@ -217,7 +230,21 @@ impl Agent {
         }
         let mut running = self.running.lock();
         let left = || deadline.saturating_duration_since(clock::now());
+        let (polling, polls) = mpsc::channel();
+        let (announcement, common) = (
+            std::mem::take(&mut running.announcement),
+            Arc::clone(&self.common),
+        );
+        let host = running.publishers.settings.host.clone();
+        // In a thread, so that a hung pollster does not hold the announcement back.
+        let mut announcer = Workers::default();
+        let announce = move || announcement.send(&host, &common, &polls);
+        if let Err(error) = announcer.spawn("shutdown".into(), announce) {
+            tracing::warn!(%error, "failed to announce the shutdown");
+        }
         let mut busy = std::mem::take(&mut running.pollsters).join(left());
+        drop(polling);
+        busy.extend(announcer.join(left()));
         for outlet in running.outlets.values() {
             outlet.queue.close();
         }
@@ -245,6 +272,7 @@ impl Agent {
         let Running {
             tasks,
             outlets,
+            announcement,
             pollsters,
             publishers,
             savers: _,
@@ -259,7 +287,7 @@ impl Agent {
         let mut stay = BTreeSet::new();
         for (source, pollster) in wanted(configuration) {
             let key = (source.name.clone(), pollster.name().to_owned());
-            let role = role(source, pollster, &arranged);
+            let role = role(source, pollster, &arranged, configuration);
             // One that was told to end and hasn't goes on.
             match tasks.get_mut(&key).filter(|handle| handle.mailbox.go_on()) {
                 Some(handle) => {
@@ -278,6 +306,11 @@ impl Agent {
             stay.insert(key);
         }
         tasks.retain(|key, handle| stay.contains(key) || handle.mailbox.end());
+        let udp = arranged
+            .values()
+            .filter_map(|it| Some((it.path.clone(), it.endpoints.clone()?)));
+        common.udp_publishers.set(udp.collect());
+        *announcement = plan_announcement(configuration, &arranged);
         *outlets = arranged;
         if let Some(self_fencing) = &self.self_fencing {
             self_fencing.arrange(&configuration.pipeline, &configuration.settings);
@@ -422,13 +455,37 @@ pub(super) fn wanted(
     pipeline.sources.iter().flat_map(of)
 }
 
-fn role(source: &Source, pollster: PollsterEntry<'_>, outlets: &Outlets) -> Role {
+/// The shutdown goes once to each publisher of the sources that select it.
+fn plan_announcement(configuration: &Configuration, outlets: &Outlets) -> Announcement {
+    let sources = wanted(configuration).filter(|(source, pollster)| {
+        pollster.name() == host_info::NAME && selects(&source.meters, &meters::SHUTDOWN)
+    });
+    let sinks: BTreeSet<&String> = sources.flat_map(|(source, _)| &source.sinks).collect();
+    let by_path: BTreeMap<_, _> = outlets
+        .iter()
+        .filter(|((sink, _), _)| sinks.contains(sink))
+        .map(|(_, outlet)| (&outlet.path, Arc::clone(outlet)))
+        .collect();
+    Announcement {
+        outlets: by_path.into_values().collect(),
+        counts_instances: wanted(configuration)
+            .any(|(_, pollster)| pollster.name() == libvirt::instances::NAME),
+    }
+}
+
+fn role(
+    source: &Source,
+    pollster: PollsterEntry<'_>,
+    outlets: &Outlets,
+    configuration: &Configuration,
+) -> Role {
     let of_source = outlets
         .iter()
         .filter(|((sink, _), _)| source.sinks.contains(sink));
     Role {
         interval: pollster.interval(source),
         meters: source.meters.clone(),
+        settings: Arc::clone(&configuration.settings),
         outlets: of_source.map(|(_, outlet)| Arc::clone(outlet)).collect(),
     }
 }

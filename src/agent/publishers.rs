@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::Common;
 use super::health::AgentHealth;
+use super::storage_paths::Endpoints;
 use crate::clock;
 use crate::config::Settings;
 use crate::metrics::{self, metrics};
@@ -34,8 +35,10 @@ pub(super) type Outlets = BTreeMap<(String, String), Arc<PublisherHandle>>;
 
 /// The way to one publisher. Its queue is closed when nobody has the way any more.
 pub(super) struct PublisherHandle {
-    path: String,
+    pub(super) path: String,
     pub(super) queue: Arc<Queue>,
+    /// Set for UDP publishers only.
+    pub(super) endpoints: Option<Endpoints>,
 }
 
 impl Drop for PublisherHandle {
@@ -93,13 +96,15 @@ impl Publishers {
     fn start(&mut self, publisher: &Publisher) -> Result<Arc<PublisherHandle>, DaemonError> {
         let path = publisher.path().to_owned();
         let queue = Arc::<Queue>::default();
+        let endpoints = Endpoints::new(None);
         let outlet = Arc::new(PublisherHandle {
             path: path.clone(),
             queue: Arc::clone(&queue),
+            endpoints: matches!(publisher, Publisher::Udp(_)).then(|| endpoints.clone()),
         });
         let shown = [crate::publisher::METRICS, METRICS];
         metrics::begin(&shown, &[("publisher", &path)]);
-        let (work, spool) = self.work(publisher, Arc::clone(&queue))?;
+        let (work, spool) = self.work(publisher, Arc::clone(&queue), endpoints)?;
         let common = Arc::clone(&self.common);
         common
             .health
@@ -115,7 +120,12 @@ impl Publishers {
     }
 
     /// What a publisher's thread is to do. Also begins what is shown of it, before that thread can tell anything of itself.
-    fn work(&self, publisher: &Publisher, queue: Arc<Queue>) -> Result<Work, DaemonError> {
+    fn work(
+        &self,
+        publisher: &Publisher,
+        queue: Arc<Queue>,
+        endpoints: Endpoints,
+    ) -> Result<Work, DaemonError> {
         let (health, signing) = (Arc::clone(&self.common.health), &self.common.signing);
         Ok(match publisher {
             Publisher::Udp(to) => {
@@ -123,7 +133,7 @@ impl Publishers {
                 let path = to.path.clone();
                 metrics::begin(&[udp::METRICS], &[("publisher", &path)]);
                 health.readiness().expect_publisher(&path);
-                let work = move || publish_loop(publisher, &path, &queue, &health);
+                let work = move || publish_loop(publisher, &path, &queue, &health, &endpoints);
                 (Box::new(work), None)
             }
             Publisher::Notifier(target) => {
@@ -180,9 +190,16 @@ impl Publishers {
     }
 }
 
-fn publish_loop(mut publisher: UdpPublisher, path: &str, queue: &Queue, health: &AgentHealth) {
+fn publish_loop(
+    mut publisher: UdpPublisher,
+    path: &str,
+    queue: &Queue,
+    health: &AgentHealth,
+    endpoints: &Endpoints,
+) {
     while let Some(batch) = queue.pop() {
         let (outcome, now) = (publisher.publish(&batch), clock::now());
+        endpoints.set(publisher.endpoints());
         outcome.record(path, now);
         health.readiness().published(path, &outcome, now);
     }

@@ -13,10 +13,14 @@ use super::Common;
 use super::publishers::PublisherHandle;
 use super::rounds::{Rounds, failures};
 use super::self_fencing::SelfFencing;
+use super::storage_paths;
 use crate::clock;
+use crate::config::Settings;
 use crate::model::{Sample, meters};
 use crate::pipeline::MeterFilter;
+use crate::pollsters::libvirt::instances;
 use crate::pollsters::schedule::Schedule;
+use crate::pollsters::storage::VERDICT;
 use crate::pollsters::{Bell, Pollster, selects};
 use crate::program::Stop;
 use crate::program::stop::Woken;
@@ -29,6 +33,8 @@ pub(super) struct Role {
     pub(super) meters: MeterFilter,
     /// Where they go.
     pub(super) outlets: Vec<Arc<PublisherHandle>>,
+    /// The configuration in force.
+    pub(super) settings: Arc<Settings>,
 }
 
 /// The way to a task. What was not taken yet is replaced by what comes later.
@@ -211,11 +217,24 @@ impl Task {
     }
 
     fn deliver(&self, mut samples: Vec<Sample>) {
+        let common = &self.common;
+        match self.rounds.labels() {
+            [_, VERDICT] => {
+                let (publishers, settings) = (common.udp_publishers.get(), &self.role.settings);
+                storage_paths::annotate(
+                    &mut samples,
+                    &publishers,
+                    &settings.compute,
+                    &common.memory,
+                );
+            }
+            [_, instances::NAME] => common.running_instances.lock().update(&samples),
+            _ => {}
+        }
         samples.retain(|sample| wants(&self.role.meters, sample));
         if samples.is_empty() {
             return;
         }
-        let common = &self.common;
         common.clock_watch.look(&common.emitter);
         common
             .emitter

@@ -27,6 +27,8 @@ struct State {
     epoch: u64,
     last_seq: u64,
     tags: Metadata,
+    /// Whether the last reading was numbered.
+    is_closed: bool,
 }
 
 impl Emitter {
@@ -38,6 +40,7 @@ impl Emitter {
                 epoch,
                 last_seq: 0,
                 tags,
+                is_closed: false,
             }),
         }
     }
@@ -68,12 +71,24 @@ impl Emitter {
         publish: impl FnOnce(Vec<Reading>),
     ) {
         let mut state = self.state.lock();
+        if state.is_closed {
+            return;
+        }
         let number = |sample| {
             state.last_seq += 1;
             self.reading(&state, interval, sample)
         };
         let readings: Vec<Reading> = samples.into_iter().map(number).collect();
         publish(readings);
+    }
+
+    /// Numbers the agent's last sample. Later ones are discarded.
+    #[cfg(feature = "agent")]
+    pub(crate) fn emit_last(&self, interval: Duration, sample: Sample) -> Reading {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.last_seq += 1;
+        self.reading(&state, interval, sample)
     }
 
     fn reading(&self, state: &State, interval: Duration, mut sample: Sample) -> Reading {

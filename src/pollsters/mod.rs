@@ -118,6 +118,13 @@ pub const TABLE: &[BuiltInPollster] = &[
         build: |context| Box::new(storage::StoragePollster::new(context)),
     },
     BuiltInPollster {
+        name: storage::mtu::NAME,
+        namespace: Namespace::Compute,
+        meters: &[meters::GATEWAY_MTU],
+        is_urgent: false,
+        build: |context| Box::new(storage::mtu::MtuPollster::new(context)),
+    },
+    BuiltInPollster {
         name: heartbeat::NAME,
         namespace: Namespace::Compute,
         meters: &[meters::HEARTBEAT],
@@ -127,7 +134,7 @@ pub const TABLE: &[BuiltInPollster] = &[
     BuiltInPollster {
         name: host_info::NAME,
         namespace: Namespace::Compute,
-        meters: &[meters::HOST],
+        meters: &[meters::HOST, meters::SHUTDOWN],
         is_urgent: false,
         build: |context| Box::new(host_info::HostInfo::new(context)),
     },
@@ -254,6 +261,9 @@ impl<'a> PollsterEntry<'a> {
     pub(crate) fn interval(self, source: &Source) -> Duration {
         match self {
             PollsterEntry::BuiltIn(entry) if entry.name == host_info::NAME => host_info::INTERVAL,
+            PollsterEntry::BuiltIn(entry) if entry.name == storage::mtu::NAME => {
+                storage::mtu::INTERVAL
+            }
             _ => source.interval,
         }
     }

@@ -105,6 +105,14 @@ impl UdpPublisher {
         self.source = Some(source);
     }
 
+    /// The source and destination addresses of its datagrams, while it has a socket.
+    #[cfg(feature = "agent")]
+    pub(crate) fn endpoints(&self) -> Option<(IpAddr, IpAddr)> {
+        let socket = &self.connection.as_ref()?.socket;
+        let ip = |address: io::Result<SocketAddr>| Some(address.ok()?.ip().to_canonical());
+        ip(socket.local_addr()).zip(ip(socket.peer_addr()))
+    }
+
     fn connection(&mut self) -> io::Result<&Connection> {
         let connection = match self.connection.take() {
             Some(connection) => connection,

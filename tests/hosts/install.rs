@@ -181,11 +181,14 @@ fn from_a_bare_root_to_a_reading_and_on_through_a_hang_and_a_reboot() {
     let third = deployment.wait_for_life_after(second);
     assert_eq!(node.property(AGENT, "NRestarts"), "1");
 
-    std::thread::scope(|scope| {
-        scope.spawn(|| deployment.node.reboot());
-        deployment.controller.reboot();
-    });
+    // The controller reboots second, so that it receives the node's announcement.
+    deployment.node.reboot();
+    deployment.controller.reboot();
     deployment.wait_for_life_after(third);
+    let announced =
+        "SELECT value FROM ha_present WHERE observer = 'compute-1' AND meter = 'compute.shutdown'";
+    let announced = query(&deployment.controller.file(DATABASE), announced);
+    assert_eq!(announced[0]["value"], 2.0, "a reboot is announced as such");
     let samples = "SELECT count(*) AS n FROM ha_seen WHERE observer = 'compute-1'";
     let lives = query(&deployment.controller.file(DATABASE), samples);
     assert_eq!(lives[0]["n"], 4, "the database outlives a reboot");

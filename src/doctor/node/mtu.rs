@@ -10,18 +10,14 @@ use super::{Node, gateways, pings};
 use crate::doctor::examine::resolve;
 use crate::doctor::{Check, Finding};
 use crate::pipeline::Publisher;
+use crate::pollsters::ping::mtu::{AT_ONCE, PACKET_BYTES_MAX, answers};
 use crate::pollsters::ping::path::LocalPath;
-use crate::pollsters::ping::prober;
 use crate::pollsters::ping::round::ProbeTarget;
 use crate::pollsters::ping::routes::{LOOPBACK, interface_name};
 
-/// Targets that are sent large packets at once: their answers fit the smallest receive buffer.
-const AT_ONCE: usize = 8;
 /// Sizes that are tried where the largest doesn't get through: what networks have, with and without the
 /// headers of a tunnel.
 const USUAL: [u32; 8] = [9000, 8950, 4000, 1500, 1450, 1400, 1280, 576];
-/// The largest packet there is.
-const PACKET_BYTES_MAX: u32 = 65_535;
 
 /// Whom it is tried with.
 struct Target {
@@ -120,9 +116,10 @@ fn finding(target: &Target, largest: Option<u32>) -> Finding {
 /// Those that answer packets of so many bytes. What this process couldn't send counts as no answer: that it
 /// may ping is known by now.
 fn passing(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
-    let bytes = usize::try_from(packet_bytes).unwrap_or(usize::MAX);
-    let findings = prober::probe_with_packets_of(bytes, pings::PLAN, aims(targets));
-    pings::answered(targets.iter().map(|target| target.address), &findings)
+    let answers = answers(Some(packet_bytes), pings::PLAN, aims(targets), &[]);
+    let results = targets.iter().zip(answers);
+    let passed = results.filter(|(_, answer)| *answer == Some(true));
+    passed.map(|(target, _)| target.address).collect()
 }
 
 fn aims(targets: &[Target]) -> Vec<ProbeTarget> {

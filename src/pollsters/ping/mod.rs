@@ -4,6 +4,7 @@
 
 pub mod attempt;
 pub mod icmp;
+pub(crate) mod mtu;
 pub mod netlink;
 pub mod path;
 pub mod prober;

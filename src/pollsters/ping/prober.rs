@@ -41,7 +41,7 @@ pub fn probe_with_packets_of(
     run(plan, aims, &[], Some(packet_bytes))
 }
 
-fn run(
+pub(super) fn run(
     plan: Plan,
     aims: Vec<ProbeTarget>,
     sources: &[IpAddr],

@@ -130,6 +130,19 @@ impl Routes {
         Ok(netlink::is_silent(self.ask(&neighbour)?))
     }
 
+    /// The interface and source address with which packets to `target` leave; None if there is no route.
+    pub(crate) fn egress(
+        &mut self,
+        target: IpAddr,
+        source: Option<IpAddr>,
+        interface: Option<&str>,
+    ) -> Option<(u32, IpAddr)> {
+        let interface = interface.map(if_nametoindex).transpose().ok()?;
+        let route = self.lookup(RouteLookup::Route, target, source, interface);
+        let route = route.ok()??;
+        Some((route.hops.first()?.interface, source.or(route.from)?))
+    }
+
     /// Every address of this host. Fails with `Interrupted` if they changed meanwhile.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<KernelAddress>> {
         self.socket.send(&netlink::ask_addresses())?;

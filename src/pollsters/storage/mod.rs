@@ -8,6 +8,7 @@
 
 pub mod judge;
 pub mod memory;
+pub(crate) mod mtu;
 pub mod names;
 pub mod round;
 

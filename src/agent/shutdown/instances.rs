@@ -1,0 +1,74 @@
+//! Counts running instances from the instance pollster's samples, so that shutdown need not wait for libvirt.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+
+use crate::model::{Sample, Volume, meters};
+
+/// The instances that have a live guest; unknown until a poll completes, and after one fails.
+#[derive(Debug, Default)]
+pub(in crate::agent) struct RunningInstances(Option<BTreeSet<String>>);
+
+impl RunningInstances {
+    /// Applies the samples of one poll or of a batch of events.
+    pub(in crate::agent) fn update(&mut self, samples: &[Sample]) {
+        let mut states: Vec<&Sample> = Vec::new();
+        for sample in samples {
+            if sample.meter == meters::INSTANCE_STATE {
+                states.push(sample);
+            } else if sample.meter == meters::POLLSTER_FAILED {
+                self.0 = None;
+            } else if sample.meter == meters::INSTANCE_ROUND
+                && let Volume::Int(count) = sample.volume
+            {
+                // Earlier states come from events, and may concern instances that are gone.
+                let count = usize::try_from(count).unwrap_or_default();
+                states.drain(..states.len().saturating_sub(count));
+                self.0 = Some(BTreeSet::new());
+            }
+        }
+        let Some(running) = &mut self.0 else {
+            return;
+        };
+        for state in states {
+            match state.volume {
+                // Running, blocked, paused, shutting down or suspended to memory.
+                Volume::Int(1..=4 | 7) => running.insert(state.resource_id.clone()),
+                _ => running.remove(&state.resource_id),
+            };
+        }
+    }
+
+    pub(super) fn count(&self) -> Option<u64> {
+        u64::try_from(self.0.as_ref()?.len()).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::UtcTime;
+
+    #[test]
+    fn the_count_follows_polls_events_and_failures() {
+        let at = UtcTime::from_unix_micros(0);
+        let state = |uuid, code| Sample::of_host(meters::INSTANCE_STATE, code, uuid, at);
+        let round = |count| Sample::of_host(meters::INSTANCE_ROUND, count, "n", at);
+        let failed = Sample::of_host(meters::POLLSTER_FAILED, 13, "n", at);
+        let mut running = RunningInstances::default();
+        for (samples, expected) in [
+            (vec![state("a", 1)], None),
+            (
+                vec![state("a", 1), state("b", 3), state("c", 5), round(3)],
+                Some(2),
+            ),
+            (vec![state("a", 5)], Some(1)),
+            (vec![state("d", 1), state("c", 5), round(1)], Some(0)),
+            (vec![failed], None),
+        ] {
+            running.update(&samples);
+            assert_eq!(running.count(), expected, "{samples:?}");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Announces an orderly stop with `compute.shutdown`, the agent's last reading.
+
+mod instances;
+mod reason;
+
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+pub(super) use self::instances::RunningInstances;
+use super::Common;
+use super::publishers::PublisherHandle;
+use crate::clock;
+use crate::model::{Sample, meters};
+use crate::publisher::queue::Batch;
+
+/// How long the announcement waits for systemd and for polls in progress. Later samples are discarded.
+const WAIT_LIMIT: Duration = Duration::from_secs(1);
+/// The reading is sent only once, so it declares the longest interval that collectors honour.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// UDP is not acknowledged, so the reading is repeated. Collectors store one copy.
+const REPEATS: usize = 4;
+const REPEAT_SPACING: Duration = Duration::from_millis(25);
+
+/// What the configuration in force asks to announce.
+#[derive(Default)]
+pub(super) struct Announcement {
+    pub(super) outlets: Vec<Arc<PublisherHandle>>,
+    /// Whether the agent polls instances; otherwise their count is unknown or outdated.
+    pub(super) counts_instances: bool,
+}
+
+impl Announcement {
+    /// Sends the reading as soon as `polls` disconnects, which signals that the pollsters have stopped.
+    pub(super) fn send(&self, host: &str, common: &Common, polls: &Receiver<()>) {
+        if self.outlets.is_empty() {
+            return;
+        }
+        let deadline = clock::now() + WAIT_LIMIT;
+        let reason = reason::from_systemd(deadline);
+        let _ = polls.recv_timeout(deadline.saturating_duration_since(clock::now()));
+        tracing::info!(reason = reason.as_str(), "announcing shutdown");
+
+        let mut sample = Sample::of_host(meters::SHUTDOWN, reason as i64, host, clock::utc());
+        let metadata = &mut sample.metadata;
+        metadata.insert("reason".to_owned(), reason.as_str().into());
+        let running = common.running_instances.lock().count();
+        if let Some(count) = running.filter(|_| self.counts_instances) {
+            metadata.insert("running_instances".to_owned(), count.into());
+        }
+        let batch = Batch::from([common.emitter.emit_last(INTERVAL, sample)]);
+        for outlet in &self.outlets {
+            outlet.push(Arc::clone(&batch), &common.health);
+        }
+        for _ in 0..REPEATS {
+            #[allow(clippy::disallowed_methods)] // the spacing lets a burst of loss pass
+            std::thread::sleep(REPEAT_SPACING);
+            for outlet in self.outlets.iter().filter(|it| it.endpoints.is_some()) {
+                outlet.push(Arc::clone(&batch), &common.health);
+            }
+        }
+    }
+}

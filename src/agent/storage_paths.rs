@@ -1,0 +1,88 @@
+//! Marks a lost storage verdict with the UDP publishers that send over the storage network.
+//!
+//! If their readings still arrive, that network works although pings fail. Only routing table lookups are made here:
+//! the publishers resolve names, and report the addresses that they use.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use crate::config::ComputeSettings;
+use crate::model::{GatewayStatus, Sample, Shared, Value, Volume, meters};
+use crate::pollsters::ping::path::Subnet;
+use crate::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
+use crate::pollsters::storage::SharedMemory;
+use crate::pollsters::storage::memory::gateway_key;
+
+/// The source and destination addresses of a UDP publisher, while it has a socket.
+pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;
+
+/// Adds `storage_network_paths` to a verdict of 0 among the samples of a poll.
+pub(super) fn annotate(
+    samples: &mut [Sample],
+    publishers: &[(String, Endpoints)],
+    settings: &ComputeSettings,
+    memory: &SharedMemory,
+) {
+    let is_lost = |sample: &Sample| {
+        sample.meter == meters::STORAGE_CONNECTIVITY && sample.volume == Volume::Int(0)
+    };
+    if !samples.iter().any(is_lost) {
+        return;
+    }
+    let Ok(mut routes) = Routes::open() else {
+        return;
+    };
+    let gateways = samples.iter().filter_map(unanswered_gateway);
+    let networks: Vec<_> = gateways
+        .filter_map(|gateway| probe_network(&mut routes, gateway, settings, memory))
+        .collect();
+    let mut paths = BTreeSet::new();
+    for (path, endpoints) in publishers {
+        if let Some((source, destination)) = *endpoints.get()
+            && let Some((interface, _)) = routes.egress(destination, Some(source), None)
+            && networks
+                .iter()
+                .any(|(index, subnet)| *index == interface && subnet.contains(source))
+        {
+            paths.insert(path.as_str());
+        }
+    }
+    if let Some(verdict) = samples.iter_mut().find(|sample| is_lost(sample))
+        && !paths.is_empty()
+    {
+        let paths = Value::List(paths.into_iter().map(Value::from).collect());
+        let key = "storage_network_paths".to_owned();
+        verdict.metadata.insert(key, paths);
+    }
+}
+
+/// The address of a gateway that is lost although the local end of its route is intact.
+fn unanswered_gateway(sample: &Sample) -> Option<IpAddr> {
+    let others = [
+        GatewayStatus::Answered,
+        GatewayStatus::LocalPathLost,
+        GatewayStatus::CameAround,
+    ];
+    let is_other = |status: &GatewayStatus| sample.volume == Volume::Int(status.code());
+    if sample.meter != meters::GATEWAY_STATUS || others.iter().any(is_other) {
+        return None;
+    }
+    let mut keys = ["address", "gateway"].into_iter();
+    keys.find_map(|key| sample.metadata.get(key)?.as_str()?.parse().ok())
+}
+
+/// The interface and source subnet of a gateway's probes.
+fn probe_network(
+    routes: &mut Routes,
+    gateway: IpAddr,
+    settings: &ComputeSettings,
+    memory: &SharedMemory,
+) -> Option<(u32, Subnet)> {
+    let pinned = settings.storage_interface.as_deref();
+    let (interface, source) = routes.egress(gateway, settings.source_for(gateway), pinned)?;
+    let best = memory.best_route(&gateway_key(gateway, settings));
+    let known = best
+        .map(|best| best.subnet)
+        .filter(|it| it.contains(source));
+    (interface != LOOPBACK).then(|| (interface, known.unwrap_or_else(|| subnet_of(source))))
+}
