@@ -322,7 +322,7 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
     edit(&deployment.node, &[("debug", "true")]);
     // Each reading can be looked for then.
     edit(&deployment.controller, &[("history_interval", "0")]);
-    let pipeline = "sources:\n    - {name: fast, interval: 0.1, meters: [compute.heartbeat], sinks: [ha]}\nsinks:\n    - {name: ha, publishers: ['udp://', 'notifier://?policy=queue']}\n";
+    let pipeline = "sources:\n    - {name: fast, interval: 0.1, meters: ['*.heartbeat', '!compute.host', '!compute.shutdown'], sinks: [ha]}\nsinks:\n    - {name: ha, publishers: ['udp://', 'notifier://?policy=queue']}\n";
     fs::write(
         deployment.node.file("/etc/ceilometer/pipeline_ha.yaml"),
         pipeline,

@@ -75,7 +75,7 @@ impl Plant {
             format!("{text}{broker}[DEFAULT]\ndebug = true\nlog_file = accepted.log\n"),
         )
         .unwrap();
-        let pipeline = "sources:\n    - name: fast\n      interval: 0.1\n      meters: [compute.heartbeat]\n      sinks: [ha]\nsinks:\n    - name: ha\n      transformers:\n      publishers: ['notifier://?policy=queue']\n";
+        let pipeline = "sources:\n    - name: fast\n      interval: 0.1\n      meters: ['*.heartbeat', '!compute.host', '!compute.shutdown']\n      sinks: [ha]\nsinks:\n    - name: ha\n      transformers:\n      publishers: ['notifier://?policy=queue']\n";
         fs::write(self.site.path("pipeline_ha.yaml"), pipeline).unwrap();
     }
 

@@ -256,12 +256,12 @@ fn rounds_probes_and_readings_add_up() {
     assert_eq!(probes("void"), failed * 2 * PROBES);
     // A verdict, and three readings of each gateway.
     assert_eq!(sum(&scrape, "samples_total", storage), well * 7 + failed);
-    // Two pollsters of which one pings, a publisher, a verdict and two gateways: docs/reference/metrics.md has
+    // Four pollsters of which one counts probes, a publisher, a verdict and two gateways: docs/reference/metrics.md has
     // the sum.
     let steady = series(&scrape)
         .into_iter()
         .filter(|name| !name.contains("pollster_failed"));
-    assert_eq!(steady.count(), 20 + 2 * 29 + 11 + 8 + 1 + 2 * 3);
+    assert_eq!(steady.count(), 20 + 4 * 29 + 11 + 8 + 1 + 2 * 3);
     assert_eq!(
         sum(&scrape, "state_saves_total", "done"),
         1,
