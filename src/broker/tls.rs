@@ -137,7 +137,11 @@ fn read(path: &Path) -> Result<Vec<u8>, BrokerError> {
             path: path.display().to_string(),
             source,
         })?;
-    Ok(bytes)
+    // A byte order mark would hide the first PEM block.
+    Ok(bytes
+        .strip_prefix(b"\xef\xbb\xbf")
+        .unwrap_or(&bytes)
+        .to_vec())
 }
 
 fn unusable(path: &Path, why: impl Into<Box<dyn Error + Send + Sync>>) -> BrokerError {

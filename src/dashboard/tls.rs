@@ -11,16 +11,17 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::config::DashboardSettings;
-use crate::program::DaemonError;
+use crate::program::{DaemonError, files};
 
 /// What speaks TLS, if a certificate is set.
 pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAcceptor>, DaemonError> {
     let Some(file) = &settings.cert_file else {
         return Ok(None);
     };
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_file_iter(file)
-        .and_then(Iterator::collect)
-        .map_err(|error| unreadable("certificate", file, &error))?;
+    let chain: Vec<CertificateDer<'static>> =
+        CertificateDer::pem_slice_iter(&read("certificate", file)?)
+            .collect::<Result<_, _>>()
+            .map_err(|error| unreadable("certificate", file, &error))?;
     if chain.is_empty() {
         return Err(unreadable(
             "certificate",
@@ -29,7 +30,7 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
         ));
     }
     let key_file = settings.key_file.as_ref().unwrap_or(file);
-    let key = PrivateKeyDer::from_pem_file(key_file)
+    let key = PrivateKeyDer::from_pem_slice(&read("private key", key_file)?)
         .map_err(|error| unreadable("private key", key_file, &error))?;
     let config = ServerConfig::builder_with_provider(ring::default_provider().into())
         .with_safe_default_protocol_versions()
@@ -39,6 +40,12 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
         })
         .map_err(|error| unreadable("certificate", file, &error))?;
     Ok(Some(TlsAcceptor::from(Arc::new(config))))
+}
+
+/// Reads a PEM file without its byte order mark, which would hide the first block.
+fn read(what: &str, file: &Path) -> Result<Vec<u8>, DaemonError> {
+    let bytes = std::fs::read(file).map_err(|error| unreadable(what, file, &error))?;
+    Ok(files::decode_text(bytes).into_bytes())
 }
 
 fn unreadable(what: &str, file: &Path, why: &dyn Display) -> DaemonError {
