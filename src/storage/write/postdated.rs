@@ -18,6 +18,8 @@ const WINDOW_MICROS: i64 = 240_000_000;
 /// It counts timestamps up to this far in the future.
 const AHEAD_MICROS: i64 = 60_000_000;
 
+const OPERATION: &str = "failed to correct post-dated samples";
+
 impl Transaction {
     /// Corrects the history of hosts that first authenticated in this batch. Call it after their key use is stored.
     pub(super) async fn correct_postdated(
@@ -43,63 +45,72 @@ impl Transaction {
             .ask_each(operation, question, &hosts, |(host, _)| {
                 values![engine.text(host)]
             });
-        let found: Vec<(&(&str, UtcTime), Option<i64>)> = ask.await?;
-        for ((host, first), authenticated_at) in found {
-            if authenticated_at == Some(self.now) {
-                self.move_before(host, *first, sorted).await?;
+        let mut new: Vec<(&(&str, UtcTime), Option<i64>)> = ask.await?;
+        new.retain(|(_, authenticated_at)| *authenticated_at == Some(self.now));
+        let Some(from) = new.iter().map(|((_, first), _)| *first).min() else {
+            return Ok(());
+        };
+        // One query for all hosts, since a whole fleet can be new at once. As in "last six", the database compares
+        // the names, and SQLite's unary plus selects the timestamp index.
+        let text = "SELECT ha_host_key.observer, sample.id, sample.message_id, sample.timestamp FROM sample \
+             JOIN meter ON meter.id = +sample.meter_id \
+             JOIN resource ON resource.internal_id = +sample.resource_id \
+             JOIN ha_host_key ON ha_host_key.observer = resource.resource_id AND ha_host_key.first_used_at = ? \
+             WHERE meter.name = ? AND sample.timestamp >= ? AND sample.timestamp <= ? AND sample.recorded_at >= ?";
+        let moment = |micros| engine.moment(UtcTime::from_unix_micros(micros));
+        let values = values![
+            self.now,
+            &*meters::STORAGE_CONNECTIVITY.name,
+            engine.moment(from),
+            moment(self.now + WINDOW_MICROS + AHEAD_MICROS),
+            moment(self.now - WINDOW_MICROS)
+        ];
+        let found: Vec<(String, i64, Option<String>, String)> =
+            self.session.ask(OPERATION, text, values).await?;
+        let own = sorted.new.iter();
+        let own =
+            own.filter_map(|row| Some((row.ours?.observer, engine.text(&row.received.message_id))));
+        let own: HashSet<_> = own.collect();
+        let mut plain: BTreeMap<&str, Vec<(UtcTime, i64)>> = BTreeMap::new();
+        for (host, id, message_id, timestamp) in &found {
+            let is_own = |id: &str| own.contains(&(host.as_str(), id.into()));
+            if !message_id.as_deref().is_some_and(is_own) {
+                let samples = plain.entry(host).or_default();
+                samples.extend(engine.read_moment(timestamp).map(|at| (at, *id)));
             }
+        }
+        for ((host, first), _) in new {
+            let mut samples = plain.remove(host).unwrap_or_default();
+            samples.retain(|(at, _)| at >= first);
+            samples.sort_unstable();
+            self.move_before(host, *first, &samples).await?;
         }
         Ok(())
     }
 
+    /// Moves samples, given in order as timestamp and ID, to just before `first`.
     async fn move_before(
         &mut self,
         host: &str,
         first: UtcTime,
-        sorted: &Sorted<'_>,
+        samples: &[(UtcTime, i64)],
     ) -> Result<(), StoreError> {
-        let (engine, now) = (self.engine, self.now);
-        let moment = |micros| engine.moment(UtcTime::from_unix_micros(micros));
-        let operation = "failed to correct post-dated samples";
-        // As in the query, the database compares the names, and SQLite's unary plus selects the timestamp index.
-        let text = "SELECT sample.id, sample.message_id, sample.timestamp FROM sample \
-             JOIN meter ON meter.id = +sample.meter_id \
-             JOIN resource ON resource.internal_id = +sample.resource_id \
-             WHERE meter.name = ? AND resource.resource_id = ? \
-             AND sample.timestamp >= ? AND sample.timestamp <= ? AND sample.recorded_at >= ? \
-             ORDER BY sample.timestamp";
-        let values = values![
-            &*meters::STORAGE_CONNECTIVITY.name,
-            engine.text(host),
-            moment(first.unix_micros()),
-            moment(now + WINDOW_MICROS + AHEAD_MICROS),
-            moment(now - WINDOW_MICROS)
-        ];
-        let mut found: Vec<(i64, Option<String>, String)> =
-            self.session.ask(operation, text, values).await?;
-        let own = sorted.new.iter();
-        let own = own.filter(|row| row.ours.is_some_and(|reading| reading.observer == host));
-        let own: HashSet<_> = own
-            .map(|row| engine.text(&row.received.message_id))
-            .collect();
-        found.retain(|(_, id, _)| id.as_deref().is_none_or(|id| !own.contains(id)));
-        let (Some((.., oldest)), Some((.., newest))) = (found.first(), found.last()) else {
+        let (Some((oldest, _)), Some((newest, _))) = (samples.first(), samples.last()) else {
             return Ok(());
         };
-        let corrected = first.unix_micros().min(now).saturating_sub(1);
+        let corrected = UtcTime::from_unix_micros(first.unix_micros().min(self.now) - 1);
         let text = format!(
             "UPDATE sample SET timestamp = '{}' WHERE id IN (*)",
-            moment(corrected)
+            self.engine.moment(corrected)
         );
-        let ids: Vec<i64> = found.iter().map(|(id, ..)| *id).collect();
-        self.session.run_for(operation, &text, &ids).await?;
-        let shown = |text: &str| engine.read_moment(text).map(|at| at.to_string());
+        let ids: Vec<i64> = samples.iter().map(|(_, id)| *id).collect();
+        self.session.run_for(OPERATION, &text, &ids).await?;
         tracing::warn!(
             host,
             samples = ids.len(),
-            oldest = shown(oldest),
-            newest = shown(newest),
-            corrected = %UtcTime::from_unix_micros(corrected),
+            %oldest,
+            %newest,
+            %corrected,
             "corrected unauthenticated samples that were dated after the host's first authenticated reading"
         );
         Ok(())
