@@ -1,5 +1,5 @@
 # Prometheus alerting rules for ceilometer-ha. List this file under `rule_files`.
-# The rules assume a scrape interval of 15 to 60 s. The first four cover the whole
+# The rules assume a scrape interval of 15 to 60 s. The first five cover the whole
 # fleet and need only one scraped collector.
 groups:
   - name: ceilometer-ha
@@ -26,6 +26,14 @@ groups:
         annotations:
           summary: 'The storage state of {{ $value }} hosts is unknown'
           description: 'Probes are failing locally, or a collector is not receiving. `compute-ha status` shows the reason.'
+      - alert: CeilometerHaNoHostKnown
+        expr: 'sum(ceilometer_ha_fleet_hosts{state="unknown"}) > 0 and sum(ceilometer_ha_fleet_hosts{state=~"reachable|lost"}) == 0'
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The state of every host is unknown'
+          description: 'All nodes are down, or no collector receives or accepts their readings. Run `compute-ha status`.'
       - alert: CeilometerHaFleetUnseen
         expr: 'ceilometer_ha_fleet_age_seconds > 120'
         labels:
@@ -34,7 +42,7 @@ groups:
           summary: '{{ $labels.instance }} cannot read the fleet state'
           description: 'The database is unavailable. Host alerts from this collector cannot fire until it recovers.'
       - alert: CeilometerHaGatewayLost
-        expr: 'ceilometer_ha_gateway_status > 0'
+        expr: 'ceilometer_ha_gateway_status > 0 unless on (host) ceilometer_ha_host_maintenance'
         for: 2m
         labels:
           severity: warning
@@ -42,7 +50,7 @@ groups:
           summary: '{{ $labels.instance }} lost gateway {{ $labels.gateway }}'
           description: 'The node cannot reach this storage gateway. The value is a status code listed in docs/guide/troubleshooting.md.'
       - alert: CeilometerHaNotReady
-        expr: 'ceilometer_ha_ready == 0'
+        expr: 'ceilometer_ha_ready == 0 unless on (host) ceilometer_ha_host_maintenance'
         for: 2m
         labels:
           severity: warning
@@ -50,14 +58,14 @@ groups:
           summary: '{{ $labels.instance }} is not ready'
           description: 'The daemon is not working as configured. Check its `/readyz` endpoint and docs/guide/troubleshooting.md.'
       - alert: CeilometerHaRoundsStopped
-        expr: 'ceilometer_ha_round_age_seconds > 300'
+        expr: 'ceilometer_ha_round_age_seconds > 300 unless on (host) ceilometer_ha_host_maintenance'
         labels:
           severity: warning
         annotations:
           summary: 'Pollster {{ $labels.pollster }} on {{ $labels.instance }} has not completed a poll for {{ $value }} s'
           description: 'The pollster is stuck. Raise this threshold if a source has an interval above 100 s.'
       - alert: CeilometerHaNoReading
-        expr: 'increase(ceilometer_ha_rounds_failed_total[10m]) > 0.5 * increase(ceilometer_ha_rounds_total[10m])'
+        expr: 'increase(ceilometer_ha_rounds_failed_total[10m]) > 0.5 * increase(ceilometer_ha_rounds_total[10m]) unless on (host) ceilometer_ha_host_maintenance'
         for: 5m
         labels:
           severity: warning
@@ -65,14 +73,14 @@ groups:
           summary: 'Pollster {{ $labels.pollster }} on {{ $labels.instance }} fails in most polls'
           description: 'Look up the reason label of `pollster_failed_total` in docs/guide/troubleshooting.md.'
       - alert: CeilometerHaRoundsMissed
-        expr: 'increase(ceilometer_ha_rounds_missed_total[10m]) > 5'
+        expr: 'increase(ceilometer_ha_rounds_missed_total[10m]) > 5 unless on (host) ceilometer_ha_host_maintenance'
         labels:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} is missing polls'
           description: 'The agent was paused or starved of CPU, or a plug-in takes longer than its interval.'
       - alert: CeilometerHaReadingsNotSent
-        expr: 'increase(ceilometer_ha_readings_published_total{result="failed"}[5m]) > 0 or increase(ceilometer_ha_publisher_dropped_readings_total[5m]) > 0'
+        expr: '(increase(ceilometer_ha_readings_published_total{result="failed"}[5m]) > 0 or increase(ceilometer_ha_publisher_dropped_readings_total[5m]) > 0) unless on (host) ceilometer_ha_host_maintenance'
         for: 2m
         labels:
           severity: warning
@@ -148,7 +156,7 @@ groups:
           summary: '{{ $labels.instance }} cannot store readings: {{ $labels.reason }}'
           description: 'A sender produces readings that cannot be stored. Inspect them with `compute-ha quarantine list`.'
       - alert: CeilometerHaBrokerAway
-        expr: 'ceilometer_ha_publisher_connected == 0'
+        expr: 'ceilometer_ha_publisher_connected == 0 unless on (host) ceilometer_ha_host_maintenance'
         for: 1m
         labels:
           severity: warning

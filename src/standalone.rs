@@ -22,7 +22,7 @@ use crate::program::systemd::Service;
 use crate::program::{
     ConfigArgs, DaemonError, check_config, defaults, http, output, process, secret, signals,
 };
-use crate::status::render_table;
+use crate::status::table::render_status;
 
 const LOG: &str = "standalone.log";
 const REFRESH: Duration = Duration::from_secs(1);
@@ -131,7 +131,7 @@ async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallib
     loop {
         ticks.tick().await;
         let table = match status::fleet(&settings.database.connection).await {
-            Ok(view) => render_table(&view, &table_options()),
+            Ok(view) => render_status(&view, &table_options()),
             Err(error) => format!("{}\n", Chain(&error)),
         };
         let mut text = format!("{table}\n{hints}\n");

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use ceilometer_ha::commands::{
-    events, forget, history, init, key, listen, migrate_from_original, quarantine, reset_identity,
-    send_sample, simulate_fleet, status,
+    events, forget, history, init, key, listen, maintenance, migrate_from_original, quarantine,
+    reset_identity, send_sample, simulate_fleet, status,
 };
 use ceilometer_ha::dashboard;
 use ceilometer_ha::doctor::controller;
@@ -49,6 +49,10 @@ enum Command {
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
     },
+
+    /// Put a host into maintenance, which mutes its alerts and keeps it from being reported as dead; end or list
+    /// maintenance
+    Maintenance(maintenance::MaintenanceArgs),
 
     /// Remove a decommissioned host's current state; its history is kept
     Forget(forget::ForgetArgs),
@@ -106,6 +110,7 @@ fn main() -> ExitCode {
         Command::Events(args) => events::run(&config, &args),
         Command::Serve => dashboard::run(&config),
         Command::Doctor { format } => controller::run(&config, format),
+        Command::Maintenance(args) => maintenance::run(&config, &args),
         Command::Forget(args) => forget::run(&config, &args),
         Command::ResetIdentity(args) => reset_identity::run(&config, &args),
         Command::Key(command) => key::run(&config, &command),

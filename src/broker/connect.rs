@@ -216,11 +216,22 @@ impl Link {
         prefetch: u16,
         options: BasicConsumeOptions,
     ) -> Result<(Channel, Consumer), BrokerError> {
+        self.consume_with(queue, prefetch, options, FieldTable::default())
+            .await
+    }
+
+    /// Like [`Link::consume`], with consumer arguments.
+    pub(crate) async fn consume_with(
+        &self,
+        queue: &str,
+        prefetch: u16,
+        options: BasicConsumeOptions,
+        arguments: FieldTable,
+    ) -> Result<(Channel, Consumer), BrokerError> {
         let channel = self.channel().await?;
         let bounding = channel.basic_qos(prefetch, BasicQosOptions::default());
         in_time("failed to set the prefetch count", REPLY_LIMIT, bounding).await?;
-        let consuming =
-            channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
+        let consuming = channel.basic_consume(queue.into(), "".into(), options, arguments);
         let doing = format!("failed to consume from queue {queue}");
         let deliveries = in_time(doing, REPLY_LIMIT, consuming).await?;
         Ok((channel, deliveries))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::metrics::{self, metrics};
-use crate::status::{FleetView, HostState, ProblemKind};
+use crate::status::{FleetStatus, HostState, ProblemKind};
 
 /// How many hosts are named. Somebody is woken by the first, and a fault of more hosts than that is none of theirs;
 /// the others are counted.
@@ -18,6 +18,9 @@ const CLUSTERS_MAX: usize = 50;
 /// What the other clusters are called.
 const OTHER_CLUSTERS: &str = "(others)";
 
+/// The state of a host in maintenance.
+const MAINTENANCE: &str = "maintenance";
+
 /// How old the newest look may be. What is older is no longer shown: unknown has no value.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
@@ -25,16 +28,26 @@ metrics! {
     /// What is shown of the fleet.
     METRICS:
     HOSTS = Gauge::new("ceilometer_ha_fleet_hosts", &["cluster", "state"],
-        "Hosts that report storage connectivity, by cluster and state")
-        .last_label_is(|| HostState::ALL.map(HostState::as_str).into());
+        "Hosts that report storage connectivity, by cluster and state; hosts in maintenance count only as such")
+        .last_label_is(|| states().collect());
     LOST = Age::new("ceilometer_ha_host_lost_seconds", &["cluster", "host"],
-        "Time since a host lost storage connectivity; absent for other hosts");
+        "Time since a host lost storage connectivity; absent for other hosts and during maintenance");
     SILENT = Age::new("ceilometer_ha_host_silent_seconds", &["cluster", "host"],
-        "Time since a silent host was last seen; absent for other hosts");
+        "How long a host has been silent; absent for other hosts, during maintenance and during an announced reboot");
+    MAINTAINED = Gauge::new("ceilometer_ha_host_maintenance", &["cluster", "host"],
+        "1 for each host in maintenance or an announced reboot, up to 100; use it to mute alerts");
     UNNAMED = Gauge::new("ceilometer_ha_fleet_unnamed_hosts", &[],
         "Hosts that lost storage or are silent but exceed the limit of 100 per-host series");
     AGE = Age::new("ceilometer_ha_fleet_age_seconds", &[],
         "Time since the fleet metrics were last refreshed, or since startup");
+}
+
+/// The values of the label `state`.
+fn states() -> impl Iterator<Item = &'static str> {
+    HostState::ALL
+        .map(HostState::as_str)
+        .into_iter()
+        .chain([MAINTENANCE])
 }
 
 /// Forgets a look that is too old.
@@ -50,28 +63,45 @@ fn clear() {
     HOSTS.clear();
     LOST.clear();
     SILENT.clear();
+    MAINTAINED.clear();
     UNNAMED.set(&[], 0_u32);
 }
 
 /// Shows the fleet as it was just now.
-pub(super) fn show(fleet: &FleetView, now: Instant) {
+pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     let cluster = |cluster: &Option<String>| cluster.clone().unwrap_or_default();
-    let mut clusters: BTreeMap<String, [usize; HostState::ALL.len()]> = BTreeMap::new();
+    let details = |host: &String| fleet.host_details.get(host);
+    let mut clusters: BTreeMap<String, [usize; HostState::ALL.len() + 1]> = BTreeMap::new();
     for host in &fleet.hosts {
         let Some(state) = host.state() else { continue };
+        let state = match details(&host.host).is_some_and(|it| it.maintenance.is_some()) {
+            true => MAINTENANCE,
+            false => state.as_str(),
+        };
         let counts = clusters.entry(cluster(&host.cluster)).or_default();
-        for (count, one) in counts.iter_mut().zip(HostState::ALL) {
+        for (count, one) in counts.iter_mut().zip(states()) {
             *count += usize::from(one == state);
         }
     }
-    let named = fleet.problems.iter().filter_map(|problem| {
+    let last_seen = fleet
+        .hosts
+        .iter()
+        .filter(|host| host.state() == Some(HostState::Silent));
+    let last_seen =
+        last_seen.filter_map(|it| Some((&*it.host, fleet.now.before(it.heard_seconds?))));
+    let last_seen: BTreeMap<&str, _> = last_seen.collect();
+    let urgent = fleet.problems.iter().filter(|problem| problem.urgent);
+    let named = urgent.filter_map(|problem| {
         let age = match problem.kind {
             ProblemKind::StorageLost => &LOST,
             ProblemKind::HostDead | ProblemKind::HostSilent => &SILENT,
             _ => return None,
         };
-        let held = problem
-            .since
+        // A silent host that turns out to be dead does not start over.
+        let last_seen = last_seen.get(problem.host.as_deref()?).copied();
+        let last_seen = last_seen.filter(|_| problem.kind == ProblemKind::HostDead);
+        let held = last_seen
+            .or(problem.since)
             .map_or(0.0, |since| fleet.now.seconds_since(since));
         let since = now.checked_sub(Duration::from_secs_f64(held.max(0.0)));
         Some((
@@ -84,9 +114,14 @@ pub(super) fn show(fleet: &FleetView, now: Instant) {
     metrics::change(|| {
         clear();
         for (cluster, counts) in fewer(clusters) {
-            for (state, count) in HostState::ALL.iter().zip(counts) {
-                HOSTS.set(&[&cluster, state.as_str()], count);
+            for (state, count) in states().zip(counts) {
+                HOSTS.set(&[&cluster, state], count);
             }
+        }
+        let excused = fleet.hosts.iter();
+        let excused = excused.filter(|host| details(&host.host).is_some_and(|it| it.excused));
+        for host in excused.take(HOSTS_NAMED_MAX) {
+            MAINTAINED.set(&[&cluster(&host.cluster), &host.host], 1_u32);
         }
         for (index, (age, cluster, host, since)) in named.enumerate() {
             if index < HOSTS_NAMED_MAX {
@@ -117,11 +152,11 @@ fn fewer<const N: usize>(clusters: BTreeMap<String, [usize; N]>) -> BTreeMap<Str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock;
     use crate::model::{Fleet, StateRow, UnknownReason, UtcTime, Verdict, meters};
-    use crate::{clock, status};
 
     /// Hosts by name, cluster and what is made of their storage; each is so for 7 s.
-    fn fleet(hosts: impl Iterator<Item = (String, String, Verdict)>) -> FleetView {
+    fn fleet(hosts: impl Iterator<Item = (String, String, Verdict)>) -> FleetStatus {
         let state = |(host, cluster, verdict): (String, String, Verdict)| StateRow {
             resource_id: host.clone(),
             observer: host,
@@ -141,14 +176,17 @@ mod tests {
             paths: [].into(),
             confirmed_age_seconds: None,
         };
-        status::view(&Fleet {
-            now: UtcTime::from_unix_micros(0),
-            states: hosts.map(state).collect(),
-            paths: Vec::new(),
-            rounds: Vec::new(),
-            observers: Vec::new(),
-            collectors: Vec::new(),
-        })
+        FleetStatus::new(
+            &Fleet {
+                now: UtcTime::from_unix_micros(0),
+                states: hosts.map(state).collect(),
+                paths: Vec::new(),
+                rounds: Vec::new(),
+                observers: Vec::new(),
+                collectors: Vec::new(),
+            },
+            None,
+        )
     }
 
     fn shown(now: Instant) -> Vec<String> {
@@ -203,7 +241,7 @@ mod tests {
         let hosts = (0..10_000).map(|n| (format!("n{n}"), format!("c{}", n % 90), Verdict::Down));
         show(&fleet(hosts), now);
         let text = shown(now);
-        let states = HostState::ALL.len();
+        let states = states().count();
         assert_eq!(
             text.len(),
             (CLUSTERS_MAX + 1) * states + HOSTS_NAMED_MAX + 2

@@ -177,6 +177,7 @@ impl Heartbeat {
             let sent = self.began + Duration::from_micros(*through.borrow_and_update());
             let now = clock::now();
             health.readiness().sign_came_back(now);
+            listener.refused_hosts = health.receivers.refused_hosts(now);
             sign = CollectorHeartbeat {
                 age: now.saturating_duration_since(sent),
                 lost: health.lost_ago(now),

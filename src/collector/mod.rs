@@ -212,6 +212,7 @@ impl Collector {
         polling::headroom(Arc::clone(&database)).await;
         let gnocchi = gnocchi::spawn(configuration, Arc::clone(&database)).await;
         tokio::spawn(polling::fleet(Arc::clone(&database)));
+        tokio::spawn(polling::cross_check(Arc::clone(&database)));
         let (owners, legacy_hosts) = polling::authentication(Arc::clone(&database)).await;
         let heartbeat = Heartbeat::of(&settings.host).map_err(|error| {
             DaemonError::failed("generating the collector's heartbeat key", error)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::fleet::show;
 use crate::clock;
 use crate::metrics::metrics;
-use crate::status;
+use crate::status::FleetStatus;
 use crate::storage::Database;
 use crate::wire::{KeyOwners, LegacyHosts};
 
@@ -25,6 +25,9 @@ const HEADROOM_EVERY: Duration = Duration::from_secs(300);
 
 /// How long after a look at the fleet the next one begins, so that a scrape shows it, whoever scrapes.
 const FLEET_EVERY: Duration = Duration::from_secs(5);
+
+/// The shortest pause between two comparisons of external probes with agent readings.
+const CROSS_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The share of the time that a look at the fleet may take, as one part of so many: a large fleet on a slow database is
 /// looked at less often.
@@ -55,15 +58,27 @@ pub(super) async fn headroom(database: Arc<Database>) {
 pub(super) async fn fleet(database: Arc<Database>) {
     loop {
         let begun = clock::now();
-        if let Ok(rows) = database.fleet_in_brief().await {
+        if let Ok(rows) = database.fleet_in_brief().await
+            && let Ok(liveness) = database.liveness().await
+        {
             // Of ten thousand hosts this is some work, and those who store wait for none of it.
-            let view = tokio::task::spawn_blocking(move || status::view(&rows)).await;
-            if let Ok(view) = view {
-                show(&view, clock::now());
+            let status = tokio::task::spawn_blocking(move || FleetStatus::new(&rows, liveness));
+            if let Ok(status) = status.await {
+                show(&status, clock::now());
             }
         }
         let took = clock::now().saturating_duration_since(begun);
         tokio::time::sleep(FLEET_EVERY.max(took * FLEET_SHARE)).await;
+    }
+}
+
+/// Keeps comparing external probe results with what the agents report.
+pub(super) async fn cross_check(database: Arc<Database>) {
+    loop {
+        let begun = clock::now();
+        let _ = database.cross_check().await;
+        let took = clock::now().saturating_duration_since(begun);
+        tokio::time::sleep(CROSS_CHECK_EVERY.max(took * FLEET_SHARE)).await;
     }
 }
 

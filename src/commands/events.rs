@@ -2,7 +2,7 @@
 
 use super::ask;
 use crate::clock;
-use crate::model::parse_time_range;
+use crate::model::{Resolved, parse_time_range};
 use crate::program::format::{self, Format};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::{self, Event};
@@ -42,29 +42,36 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
         let read = ask(doing, database, async |database| read(database, args).await);
-        let (events, is_known) = read.await?;
-        if let Some(host) = args
-            .host
-            .as_ref()
-            .filter(|_| !is_known && events.is_empty())
-        {
-            return Err(DaemonError::failed(doing, format!("unknown host {host}")));
-        }
+        let events = (read.await?).map_err(|why| DaemonError::failed(doing, why))?;
         output::write(&format::text(args.format, &events, |options| {
             status::render_events(&events, options)
         })?)
     })
 }
 
-/// What happened, and whether the host that is named is known.
-async fn read(database: &Database, args: &EventsArgs) -> Result<(Vec<Event>, bool), StoreError> {
-    let view = status::view(&database.fleet().await?);
-    let stretch = parse_time_range(&args.since, &args.until, view.now);
-    let stretch = stretch.unwrap_or((view.now, view.now));
-    let host = args.host.as_deref();
+/// The events, or why the host name is not usable.
+async fn read(
+    database: &Database,
+    args: &EventsArgs,
+) -> Result<Result<Vec<Event>, String>, StoreError> {
+    let status = database.status().await?;
+    let stretch = parse_time_range(&args.since, &args.until, status.now);
+    let stretch = stretch.unwrap_or((status.now, status.now));
+    let host = match args
+        .host
+        .as_deref()
+        .map(|name| status.host_name(name))
+        .transpose()
+    {
+        Ok(host) => host,
+        Err(why) => return Ok(Err(why)),
+    };
     let changes = database.changes(stretch, host).await?;
     let notifications = database.notifications(stretch).await?;
-    let events = status::events(&view, stretch, host, &changes, &notifications);
-    let is_known = view.hosts.iter().any(|one| Some(&*one.host) == host);
-    Ok((events, is_known))
+    let events = status::events(&status, stretch, host, &changes, &notifications);
+    let unknown = host.filter(|host| status.resolve(host) == Resolved::Unknown);
+    Ok(match unknown {
+        Some(host) if events.is_empty() => Err(format!("unknown host {host}")),
+        _ => Ok(events),
+    })
 }

@@ -7,6 +7,7 @@ pub mod history;
 pub mod init;
 pub mod key;
 pub mod listen;
+pub mod maintenance;
 pub mod migrate_from_original;
 pub mod quarantine;
 pub mod reset_identity;

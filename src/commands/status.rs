@@ -11,7 +11,8 @@ use crate::model::Secret;
 use crate::program::format::{self, Format};
 use crate::program::signals::End;
 use crate::program::{ConfigArgs, DaemonError, output};
-use crate::status::{self, FleetView, render_problems, render_table};
+use crate::status::table::render_status;
+use crate::status::{FleetStatus, render_problems};
 use crate::storage::Database;
 
 /// What is shown, and how.
@@ -68,16 +69,15 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
 }
 
 /// What the database knows of the fleet now.
-pub(crate) async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError> {
+pub(crate) async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
     let database = Database::open_read_only(connection);
     let what = "reading host status";
-    let fleet = ask(what, database, async |database| database.fleet().await);
-    Ok(status::view(&fleet.await?))
+    ask(what, database, async |database| database.status().await).await
 }
 
-fn text(view: &FleetView, args: &StatusArgs) -> Result<String, DaemonError> {
+fn text(view: &FleetStatus, args: &StatusArgs) -> Result<String, DaemonError> {
     if !args.problems {
-        return format::text(args.format, view, |options| render_table(view, options));
+        return format::text(args.format, view, |options| render_status(view, options));
     }
     let problems = json!({ "now": view.now.to_string(), "problems": view.problems });
     format::text(args.format, &problems, |options| {

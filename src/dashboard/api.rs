@@ -19,7 +19,7 @@ use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use crate::model::{UtcTime, parse_time_range};
 use crate::status::i18n::Language;
-use crate::status::{Event, FleetView, HostView, PlacedInstanceView, text};
+use crate::status::{Event, FleetStatus, HostDetails, HostView, PlacedInstanceView, text};
 
 /// Read-only API for the data shown by `compute-ha status` and `compute-ha events`.
 #[derive(OpenApi)]
@@ -62,7 +62,7 @@ pub(super) struct ApiError {
     get,
     path = "/v1/fleet",
     responses(
-        (status = 200, body = FleetView),
+        (status = 200, body = FleetStatus),
         (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
@@ -102,13 +102,29 @@ impl Pagination {
     }
 }
 
+/// A host with its details.
+#[derive(Debug, Serialize, ToSchema)]
+struct DetailedHost<'a> {
+    #[serde(flatten)]
+    host: &'a HostView,
+    /// Null for a host without an agent.
+    details: Option<&'a HostDetails>,
+}
+
+impl<'a> DetailedHost<'a> {
+    fn of(snapshot: &'a FleetSnapshot, host: &'a HostView) -> Self {
+        let details = snapshot.details(host);
+        DetailedHost { host, details }
+    }
+}
+
 /// List hosts, sorted by name.
 #[utoipa::path(
     get,
     path = "/v1/hosts",
     params(Filter, Pagination),
     responses(
-        (status = 200, body = Vec<HostView>),
+        (status = 200, body = Vec<DetailedHost>),
         (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
         (status = 400, description = "Invalid state or problem, or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
@@ -127,7 +143,10 @@ pub(super) async fn hosts(
     unless_known(&snapshot, &headers, || {
         let mut hosts = filter.hosts(&snapshot.view);
         hosts.sort_unstable_by_key(|host| &host.host);
-        json(&part.of(&hosts, |host| &host.host))
+        let hosts = part.of(&hosts, |host| &host.host).iter();
+        json(&Vec::from_iter(
+            hosts.map(|host| DetailedHost::of(&snapshot, host)),
+        ))
     })
 }
 
@@ -137,9 +156,9 @@ pub(super) async fn hosts(
     path = "/v1/hosts/{host}",
     params(("host" = String, Path, description = "The host's name")),
     responses(
-        (status = 200, body = HostView),
+        (status = 200, body = DetailedHost),
         (status = 400, description = "The name is not valid UTF-8"),
-        (status = 404, description = "Host not found", body = ApiError, content_type = "application/problem+json"),
+        (status = 404, description = "Host not found, or the name fits several", body = ApiError, content_type = "application/problem+json"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
@@ -149,7 +168,10 @@ pub(super) async fn host(
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
     let unknown = || ApiError::new(StatusCode::NOT_FOUND, "host not found");
-    json(snapshot.host(&host).ok_or_else(unknown)?)
+    let name = snapshot.view.host_name(&host);
+    let name = name.map_err(|why| ApiError::new(StatusCode::NOT_FOUND, &why))?;
+    let host = snapshot.host(name).ok_or_else(unknown)?;
+    json(&DetailedHost::of(&snapshot, host))
 }
 
 /// Instance filters.
@@ -171,7 +193,7 @@ pub(super) struct InstanceFilter {
     responses(
         (status = 200, body = Vec<PlacedInstanceView>),
         (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
-        (status = 400, description = "Invalid limit or duplicate parameter"),
+        (status = 400, description = "Invalid limit, ambiguous host name or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
@@ -184,7 +206,10 @@ pub(super) async fn instances(
     let snapshot = cache.latest().await?;
     unless_known(&snapshot, &headers, || {
         let mut all: Vec<&PlacedInstanceView> = snapshot.view.instances.iter().collect();
-        all.retain(|one| host.as_ref().is_none_or(|host| one.host == *host));
+        let host = host.as_deref().map(|name| snapshot.view.host_name(name));
+        let host =
+            (host.transpose()).map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why))?;
+        all.retain(|one| host.is_none_or(|host| one.host == host));
         all.retain(|one| uuid.as_ref().is_none_or(|uuid| one.uuid == *uuid));
         json(&part.of(&all, |one| &one.uuid))
     })

@@ -11,8 +11,8 @@ use serde::Deserialize;
 
 use super::context::Context;
 use super::layout::{
-    self, NaturalKey, advice, badge, class_of, escaped, host_link, host_path, lasting, natural_key,
-    state_label, table,
+    self, NaturalKey, advice, badge, class_of, escaped, host_link, host_path, lasting,
+    maintenance_badge, natural_key, state_label, table,
 };
 use super::snapshot::FleetSnapshot;
 use crate::model::Place;
@@ -49,14 +49,14 @@ pub(super) fn page(cx: Context, snapshot: &FleetSnapshot, filter: &Filter) -> Ma
     let main = html! {
         h1 { (heading(cx, snapshot)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
-        (incidents(cx, snapshot.incidents(cx.language)))
+        (incidents(cx, snapshot))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
         } @else {
             (counts(cx, &view.hosts))
             @if view.hosts.len() >= SMALL_FROM { (cluster_map(cx, &shown)) }
             (form(cx, view, filter))
-            (hosts(cx, view, &shown))
+            (hosts(cx, snapshot, &shown))
         }
     };
     // It is all that a tab in the background shows.
@@ -69,7 +69,9 @@ pub(super) fn page(cx: Context, snapshot: &FleetSnapshot, filter: &Filter) -> Ma
 
 fn urgent(cx: Context, snapshot: &FleetSnapshot) -> usize {
     let incidents = snapshot.incidents(cx.language).iter();
-    incidents.filter(|one| one.kind.is_urgent()).count()
+    incidents
+        .filter(|one| one.is_urgent(&snapshot.view.problems))
+        .count()
 }
 
 /// What somebody wants to know first.
@@ -90,12 +92,13 @@ fn heading(cx: Context, snapshot: &FleetSnapshot) -> String {
     tr!(cx.language, key, hosts = hosts, count = count)
 }
 
-fn incidents(cx: Context, incidents: &[Incident]) -> Markup {
+fn incidents(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+    let incidents = snapshot.incidents(cx.language);
     html! {
         @if !incidents.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @for incident in incidents {
-                    li .urgent[incident.kind.is_urgent()] {
+                    li .urgent[incident.is_urgent(&snapshot.view.problems)] {
                         (incident_words(cx, incident))
                         details { summary { (cx.text("fleet-advice")) } p { (advice(cx, incident.kind)) } }
                     }
@@ -219,7 +222,8 @@ fn choice<'o>(
     }
 }
 
-fn hosts(cx: Context, view: &FleetView, shown: &[&HostView]) -> Markup {
+fn hosts(cx: Context, snapshot: &FleetSnapshot, shown: &[&HostView]) -> Markup {
+    let view = &snapshot.view;
     let columns = [
         "column-host",
         "column-storage",
@@ -233,7 +237,7 @@ fn hosts(cx: Context, view: &FleetView, shown: &[&HostView]) -> Markup {
         @for host in shown.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" { (host_link(cx, &host.host)) }
-                td { (badge(cx, host)) }
+                td { (badge(cx, host)) (maintenance_badge(cx, snapshot.details(host))) }
                 td { (lasting(view.now, host.storage.verdict_seconds)) }
                 td { (lasting(view.now, host.heard_seconds)) }
                 td { (gateways(cx, host)) }

@@ -5,13 +5,15 @@
 use maud::{Markup, html};
 
 use super::context::Context;
-use super::layout::{self, advice, badge, host_link, lasting, natural_key, table};
+use super::layout::{
+    self, advice, badge, host_link, lasting, maintenance_badge, natural_key, table,
+};
 use super::snapshot::FleetSnapshot;
 use super::timeline::History;
 use crate::model::{Place, StateRow};
 use crate::status::i18n::tr;
 use crate::status::text::printable;
-use crate::status::{GatewayView, HostView, PlacedInstanceView, Problem};
+use crate::status::{GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
 
 /// How many instances and how many readings are listed; the API has all.
 const LISTED_MAX: usize = 500;
@@ -26,12 +28,14 @@ pub(super) fn page(
     let problems: Vec<&Problem> = problems
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
         .collect();
+    let details = snapshot.details(host);
     let main = html! {
-        h1 { span translate="no" { (host.host) } " " (badge(cx, host)) }
+        h1 { span translate="no" { (host.host) } " " (badge(cx, host)) (maintenance_badge(cx, details)) }
         ul .facts {
             (storage(cx, snapshot, host))
             @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
             @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
+            @if let Some(details) = details { (facts(cx, details)) }
         }
         @if !problems.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
@@ -72,6 +76,16 @@ fn storage(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
     html! {
         li { (words) }
         @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (lasting(snapshot.view.now, storage.verdict_seconds)) } }
+    }
+}
+
+/// List items for the host's maintenance, announced shutdown and identity.
+fn facts(cx: Context, details: &HostDetails) -> Markup {
+    html! {
+        @for notice in details.notices(cx.language) { li .silent { (notice) } }
+        @if !details.addresses.is_empty() { li { (tr!(cx.language, "host-addresses", addresses = details.addresses.join(", "))) } }
+        @if let Some(id) = &details.boot_id { li { (tr!(cx.language, "host-boot-id", id = id)) } }
+        @if let Some(id) = &details.system_uuid { li { (tr!(cx.language, "host-system-uuid", id = id)) } }
     }
 }
 
@@ -147,6 +161,7 @@ fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
     let all = snapshot.view.instances.iter();
     let is_here = |one: &&PlacedInstanceView| one.host == host.host && one.place != Place::Gone;
     let mut here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
+    let disks = |instance: &PlacedInstanceView| snapshot.details(host)?.disks.get(&instance.uuid);
     // Unnamed instances come last, in UUID order.
     here.sort_by_cached_key(|&one| (one.name.is_none(), one.name.as_deref().map(natural_key)));
     let rows = html! {
@@ -155,6 +170,7 @@ fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
                 th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
                 td { (cx.language.reported("instance", &instance.state)) @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } } }
                 td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
+                td translate="no" { (disks(instance).map_or("–".to_owned(), |disks| disks.join(", "))) }
                 td { code { (instance.uuid) } }
                 td { (lasting(snapshot.view.now, Some(instance.age_seconds))) }
             }
@@ -164,6 +180,7 @@ fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
         "column-name",
         "column-state",
         "column-project",
+        "column-disks",
         "column-uuid",
         "column-last-seen",
     ];

@@ -12,7 +12,7 @@ use super::snapshot::FleetSnapshot;
 use crate::model::UtcTime;
 use crate::status::i18n::code_name;
 use crate::status::text::age;
-use crate::status::{HostState, HostView, ProblemKind};
+use crate::status::{HostDetails, HostState, HostView, ProblemKind};
 
 pub(super) const STYLE: &str = include_str!("assets/dashboard.css");
 pub(super) const SCRIPT: &str = include_str!("assets/live.js");
@@ -128,6 +128,15 @@ pub(super) fn class_of(host: &HostView) -> &'static str {
 /// The state as a badge.
 pub(super) fn badge(cx: Context, host: &HostView) -> Markup {
     html! { span class=(format!("badge {}", class_of(host))) { (state_label(cx, host.state())) } }
+}
+
+/// Marks a host in maintenance; empty for other hosts.
+pub(super) fn maintenance_badge(cx: Context, details: Option<&HostDetails>) -> Markup {
+    html! {
+        @if let Some(words) = details.and_then(|it| it.maintenance_words(cx.language)) {
+            " " span .badge.unknown title=(words) { (cx.text("state-maintenance")) }
+        }
+    }
 }
 
 /// A link to the page of a host.

@@ -13,9 +13,11 @@ use tokio::time::timeout;
 
 use crate::clock;
 use crate::log::Chain;
-use crate::model::{ChangeRow, FigureRow, Fleet, Secret, StateRow, UtcTime};
+use crate::model::{
+    ChangeRow, FigureRow, Fleet, LivenessRows, Resolved, Secret, StateRow, UtcTime,
+};
 use crate::status::i18n::Language;
-use crate::status::{self, Event, FleetView, HostView, Incident, Problem};
+use crate::status::{self, Event, FleetStatus, HostDetails, HostView, Incident, Problem};
 use crate::storage::{
     ChangeCursor, Database, FleetChanges, SIGN_MICROS_MAX, StoreError, key_users,
 };
@@ -47,7 +49,7 @@ const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone)]
 pub(super) struct FleetSnapshot {
     /// What the database says of it.
-    pub(super) view: Arc<FleetView>,
+    pub(super) view: Arc<FleetStatus>,
     /// Whether nothing is known but which hosts live and reach their storage.
     pub(super) is_partial: bool,
     /// What is wrong, in sentences.
@@ -136,7 +138,7 @@ impl SnapshotCache {
         let looked = async {
             let database = self.database().await?;
             let news = database.news_mark().await?;
-            Ok((database.fleet().await?, news))
+            Ok((database.fleet().await?, database.liveness().await?, news))
         };
         let snapshot = made(looked.await, began).await?;
         // What came in the meantime was shown already.
@@ -165,7 +167,8 @@ impl SnapshotCache {
         let looked = async {
             let database = self.open(&self.news).await?;
             let news = database.news_mark().await?;
-            Ok((database.fleet_in_brief().await?, news))
+            let fleet = database.fleet_in_brief().await?;
+            Ok((fleet, database.liveness().await?, news))
         };
         let snapshot = Arc::new(FleetSnapshot {
             is_partial: true,
@@ -218,9 +221,10 @@ impl SnapshotCache {
                 ..snapshot.clone()
             });
         }
+        let liveness = database.liveness().await.ok()?;
         let renew = || {
             FleetSnapshot::new(
-                status::renewed(&snapshot.view, &fleet),
+                snapshot.view.renewed(&fleet, liveness),
                 news,
                 snapshot.whole_at,
             )
@@ -266,6 +270,7 @@ impl SnapshotCache {
         stretch: (UtcTime, UtcTime),
         host: Option<&str>,
     ) -> Result<Vec<Event>, Arc<str>> {
+        let host = host.map(|name| snapshot.view.host_name(name).unwrap_or(name));
         let changes = self.changes(stretch, host).await?;
         self.events_of(language, snapshot, stretch, host, &changes)
             .await
@@ -357,18 +362,18 @@ impl SnapshotCache {
 
 /// Makes a snapshot of what was read from a moment on. Ten thousand hosts take a while, in which others go on.
 async fn made(
-    read: Result<(Fleet, ChangeCursor), StoreError>,
+    read: Result<(Fleet, Option<LivenessRows>, ChangeCursor), StoreError>,
     began: Instant,
 ) -> Result<FleetSnapshot, Arc<str>> {
-    let (fleet, news) = read.map_err(|error| Chain(&error).to_string())?;
-    let make = move || FleetSnapshot::new(status::view(&fleet), news, began);
+    let (fleet, liveness, news) = read.map_err(|error| Chain(&error).to_string())?;
+    let make = move || FleetSnapshot::new(FleetStatus::new(&fleet, liveness), news, began);
     let snapshot = tokio::task::spawn_blocking(make).await;
     Ok(snapshot.map_err(|error| error.to_string())?)
 }
 
 impl FleetSnapshot {
     /// A snapshot that began then.
-    fn new(view: FleetView, news: ChangeCursor, began: Instant) -> Self {
+    fn new(view: FleetStatus, news: ChangeCursor, began: Instant) -> Self {
         let now = clock::now();
         let mut hasher = DefaultHasher::new();
         mark(&view, &mut hasher);
@@ -417,17 +422,26 @@ impl FleetSnapshot {
         (problems, incidents)
     }
 
-    /// A host, if it is known.
+    /// A host, by any unambiguous spelling of its name.
     pub(super) fn host(&self, name: &str) -> Option<&HostView> {
-        self.view.hosts.iter().find(|host| host.host == name)
+        let find = |name: &str| self.view.hosts.iter().find(|host| host.host == name);
+        find(name).or_else(|| match self.view.resolve(name) {
+            Resolved::Host(name) => find(name),
+            _ => None,
+        })
+    }
+
+    /// The details of a host that runs an agent.
+    pub(super) fn details(&self, host: &HostView) -> Option<&HostDetails> {
+        self.view.host_details.get(&host.host)
     }
 }
 
 /// What is wrong, and how each host, gateway and collector is.
-fn mark(view: &FleetView, hasher: &mut DefaultHasher) {
+fn mark(view: &FleetStatus, hasher: &mut DefaultHasher) {
     for problem in &view.problems {
         let name = (&problem.host, &problem.subject, &problem.evidence);
-        (problem.kind, name).hash(hasher);
+        (problem.kind, problem.urgent, name).hash(hasher);
     }
     for host in &view.hosts {
         let gateways = host.gateways.iter();
@@ -435,6 +449,11 @@ fn mark(view: &FleetView, hasher: &mut DefaultHasher) {
             .map(|gateway| (gateway.address.as_str(), gateway.answers))
             .collect();
         (&host.host, &host.cluster, host.state(), gateways).hash(hasher);
+    }
+    for details in view.host_details.values() {
+        let identity = (&details.boot_id, &details.system_uuid, &details.addresses);
+        let notices = details.notices(Language::English);
+        (details.liveness, identity, notices, &details.disks).hash(hasher);
     }
     for collector in &view.collectors {
         (&collector.collector, collector.trouble.is_some()).hash(hasher);

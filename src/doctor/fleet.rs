@@ -44,7 +44,10 @@ pub fn check_fleet(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
         .filter(|host| host.paths.iter().any(|path| path.fresh));
     let heard: Vec<&HostView> = heard.collect();
     let incidents = incidents(view);
-    let mut findings: Vec<Finding> = incidents.iter().filter_map(problem).collect();
+    let mut findings: Vec<Finding> = incidents
+        .iter()
+        .filter_map(|it| problem(it, view))
+        .collect();
     let is_told = |check| findings.iter().any(|finding| finding.check == check);
     let (is_host_told, is_conflict_told) = (is_told(Check::Host), is_told(Check::Identity));
     if hosts.clone().all(|host| host.paths.is_empty()) {
@@ -86,21 +89,20 @@ fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
     Some(Check::Key.itself().warn(found, advice).of_hosts(&legacy))
 }
 
-/// A host that is well and has another secret, key or name is silent for everybody but its collector's log.
+/// Rejected messages, which may come from hosts that are not known yet.
 fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
     let refusing = view.collectors.iter().filter(|one| !one.refused.is_empty());
     refusing.map(|collector| {
         let (name, refused) = (&collector.collector, collector.refusals());
         Check::Collector.itself().warn(
             format!("collector {name} has rejected messages since it started: {refused}"),
-            "find the senders in the collector's log and the reasons in docs/reference/wire.md; a \
-             host whose messages are all rejected appears silent",
+            "find the senders in the collector's log and the reasons in docs/reference/wire.md",
         )
     })
 }
 
 /// What status begins with, and what to do about it. Publishers are looked at as a whole below.
-fn problem(incident: &Incident) -> Option<Finding> {
+fn problem(incident: &Incident, view: &FleetView) -> Option<Finding> {
     let check = match incident.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
             Check::Collector
@@ -110,7 +112,7 @@ fn problem(incident: &Incident) -> Option<Finding> {
         _ => Check::Host,
     };
     let (about, advice) = (check.itself(), incident.kind.advice());
-    let finding = match incident.kind.is_urgent() {
+    let finding = match incident.is_urgent(&view.problems) {
         true => about.fail(&incident.words, advice),
         false => about.warn(&incident.words, advice),
     };

@@ -4,8 +4,10 @@
 
 mod closed_list;
 mod host;
+mod host_names;
 mod instance;
 mod interval;
+mod liveness;
 mod nova;
 #[cfg(any(feature = "agent", feature = "collector"))]
 mod probe_targets;
@@ -23,8 +25,10 @@ mod value;
 
 pub(crate) use closed_list::closed_list;
 pub use host::{is_host_name, may_be_host};
+pub(crate) use host_names::{HostNames, Resolved, is_same_host};
 pub use instance::{INSTANCE_STATES, instance_state_name};
 pub use interval::{INTERVAL, INTERVAL_SECONDS_MAX, believed_for, declared_interval};
+pub(crate) use liveness::{Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown};
 pub(crate) use nova::NovaDetail;
 pub use nova::{NovaEvent, NovaNotification};
 #[cfg(any(feature = "agent", feature = "collector"))]
@@ -35,6 +39,8 @@ pub use reason::{FailReason, GatewayStatus};
 pub use sample::{Metadata, Meter, MeterType, Sample, Volume, metadata, meters};
 pub use secret::Secret;
 pub use shared::Shared;
+#[cfg(feature = "storage")]
+pub(crate) use state::named;
 pub use state::{
     ChangeRow, ClockOff, CollectorRow, FigureRow, Fleet, ObserverRow, PathRow, Place, Rival,
     RoundRow, StateRow, UnknownReason, Verdict,

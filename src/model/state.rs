@@ -137,7 +137,7 @@ pub enum UnknownReason {
 }
 
 /// The member of a closed list that has this name in JSON and in the database.
-fn named<'n, T: Deserialize<'n>>(name: &'n str) -> Option<T> {
+pub(crate) fn named<'n, T: Deserialize<'n>>(name: &'n str) -> Option<T> {
     T::deserialize(BorrowedStrDeserializer::<Error>::new(name)).ok()
 }
 

@@ -43,7 +43,6 @@ pub(crate) enum Direction {
     /// Two hours ago.
     Past,
     /// In two hours.
-    #[allow(dead_code)] // No option takes a future time yet.
     Future,
 }
 

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::clocks::Clocks;
-use crate::model::{ClockOff, Received};
+use super::refused::RefusedHosts;
+use crate::model::{ClockOff, Received, Value};
+use crate::wire::Refusal;
 
 /// How long a loss counts: four scrapes of a usual Prometheus.
 const LOSS_FOR: Duration = Duration::from_secs(60);
@@ -26,6 +28,7 @@ struct HealthState {
     lost: Option<Instant>,
     unconsumed: BTreeMap<String, Unconsumed>,
     clocks: Clocks,
+    refused: RefusedHosts,
 }
 
 /// A topic that isn't consumed: since when, why, and whether that has been logged.
@@ -103,6 +106,16 @@ impl ReceiverHealth {
         if let Some(words) = news {
             tracing::warn!(observer = identity.observer, %observed, "{words}");
         }
+    }
+
+    /// Records that a datagram or broker message, which begins with `first`, was refused entirely.
+    pub(super) fn refused<K: AsRef<str>>(&self, first: &[(K, Value)], why: Refusal, now: Instant) {
+        self.0.lock().refused.note(first, why, now);
+    }
+
+    /// The hosts whose messages were just refused, with the reason and age of the last refusal.
+    pub(crate) fn refused_hosts(&self, now: Instant) -> Vec<(String, &'static str, Duration)> {
+        self.0.lock().refused.recent(now)
     }
 
     /// Who has just now said something with a time that is off.

@@ -10,6 +10,7 @@ pub mod health;
 pub mod intake;
 pub mod newest;
 pub mod receipt;
+mod refused;
 mod senders;
 pub mod ttl_map;
 pub mod udp;

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use super::text::printable;
-use super::view::CollectorView;
+use super::view::{CollectorView, HostView};
 use crate::model::{
-    Fleet, INTERVAL, StateRow, UnknownReason, believed_for, declared_interval, may_be_host, meters,
+    Fleet, INTERVAL, StateRow, UnknownReason, believed_for, declared_interval, is_same_host,
+    may_be_host, meters,
 };
 
 /// For how long a host may be overdue before its collector is said to be deaf, in seconds. Signs of life come each
@@ -32,9 +33,18 @@ pub(super) fn collector_views(fleet: &Fleet) -> Vec<CollectorView> {
         let its = its.filter(|observer| {
             observer.collector == row.collector && may_be_host(&observer.observer)
         });
-        let heard_last = its.clone().map(|observer| observer.age_seconds);
-        let beats = its.filter_map(|observer| beats.get(observer.observer.as_str()));
-        let reasons: Vec<Option<UnknownReason>> = beats.map(|row| unheard(row)).collect();
+        // Readings from the collector's own machine do not show that it receives from the network.
+        let machine = row
+            .collector
+            .rsplit_once(':')
+            .map_or(&*row.collector, |it| it.0);
+        let is_remote = |observer: &str| !is_same_host(observer, machine);
+        let has_remote = its.clone().any(|it| is_remote(&it.observer));
+        let reasons = its.filter_map(|it| Some((it, unheard(beats.get(it.observer.as_str())?))));
+        let reasons =
+            reasons.filter(|(it, why)| why.is_some() || !has_remote || is_remote(&it.observer));
+        let (its, reasons): (Vec<_>, Vec<Option<UnknownReason>>) = reasons.unzip();
+        let heard_last = its.iter().map(|observer| observer.age_seconds);
         let unheard = reasons.iter().flatten();
         let unknown = unheard.filter(|reason| reason.is_of_collector()).count();
         let is_silent = reasons.contains(&Some(UnknownReason::CollectorSilent));
@@ -64,6 +74,13 @@ impl CollectorView {
         let refused = refused.map(|(why, count)| format!("{count} {}", why.replace('_', " ")));
         Vec::from_iter(refused).join(", ")
     }
+}
+
+/// Whether a host has been overdue for longer than a working collector needs to prove its silence.
+pub(super) fn is_long_overdue(host: &HostView) -> bool {
+    let declared = host.heartbeat.as_ref().and_then(|it| it.interval_seconds);
+    let timeout = believed_for(declared).as_secs_f64();
+    host.heard_seconds >= Some(timeout + IN_DOUBT_SECONDS)
 }
 
 /// Why a host isn't heard any more, by its heartbeat; None if it is heard, or may be.

@@ -17,7 +17,8 @@ use super::rows::code_of;
 use super::text::{age, printable};
 use super::view::FleetView;
 use crate::model::{
-    ChangeRow, GatewayStatus, NovaNotification, UtcTime, instance_state_name, meters,
+    ChangeRow, Direction, GatewayStatus, HostNames, NovaNotification, Resolved, UtcTime,
+    instance_state_name, meters, parse_time,
 };
 
 /// How many hosts at least must be unheard together for that to be their collector's fault.
@@ -81,8 +82,33 @@ pub(crate) fn events_in(
         (&*host.host, known)
     });
     let mut events = happened(language, stretch, changes, problems, &known.collect());
-    events.extend(nova::events(language, notifications, host));
+    let notifications = with_agent_names(view, host, notifications);
+    events.extend(nova::events(language, &notifications, host));
     newest_first(events)
+}
+
+/// Spells the hosts in Nova's notifications as their agents do. A host without an agent is spelled as `host`.
+fn with_agent_names(
+    view: &FleetView,
+    host: Option<&str>,
+    notifications: &[NovaNotification],
+) -> Vec<NovaNotification> {
+    let hosts = view.hosts.iter().map(|host| host.host.as_str());
+    let hosts: BTreeSet<&str> = hosts.chain(host).collect();
+    let named = notifications.iter();
+    let named = named.flat_map(|it| it.host.iter().chain(&it.destination));
+    let named: BTreeSet<&str> = named.map(String::as_str).collect();
+    let resolved = HostNames::from_iter(hosts).resolve_all(named);
+    let spell = |name: &Option<String>| match resolved.get(name.as_deref()?) {
+        Some(Resolved::Host(agent)) => Some((*agent).to_owned()),
+        _ => name.clone(),
+    };
+    let respelled = notifications.iter().map(|it| NovaNotification {
+        host: spell(&it.host),
+        destination: spell(&it.destination),
+        ..it.clone()
+    });
+    respelled.collect()
 }
 
 /// The hosts that there are.
@@ -123,12 +149,18 @@ fn happened<'v>(
     for problem in problems {
         match (problem.kind, problem.since.filter(|at| *at < to)) {
             (ProblemKind::HostSilent | ProblemKind::HostDead, Some(at)) => {
-                singles.extend(problem.host.as_deref().map(|host| HostEvent {
-                    at,
-                    until: None,
-                    kind: EventKind::HostUnheard,
-                    host,
-                    subject: String::new(),
+                singles.extend(problem.host.as_deref().map(|host| {
+                    HostEvent {
+                        // The problem begins once the silence is proven, which can be later.
+                        at: known
+                            .get(host)
+                            .and_then(|it| it.heard_at)
+                            .map_or(at, |seen| seen.min(at)),
+                        until: None,
+                        kind: EventKind::HostUnheard,
+                        host,
+                        subject: String::new(),
+                    }
                 }));
             }
             (ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf, Some(at)) => {
@@ -320,17 +352,7 @@ pub(crate) fn time_range(
 
 /// The moment that a text means: a time in UTC such as `2026-03-01 03:00`, or how long ago, such as `90 s`, `30 min`, `2h` or `7d`.
 fn moment(text: &str, now: UtcTime) -> Option<UtcTime> {
-    let unit = text.trim_start_matches(|sign: char| !sign.is_alphabetic());
-    let amount = text.trim().strip_suffix(unit.trim_end());
-    let amount = amount.and_then(|amount| amount.trim().parse::<f64>().ok());
-    let seconds = match unit.trim_end() {
-        "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => return UtcTime::parse(text.trim()).ok(),
-    };
-    amount.map(|amount| now.before(amount * seconds))
+    parse_time(text, now, Direction::Past).ok()
 }
 
 /// Events for a terminal, one a paragraph.
@@ -776,7 +798,7 @@ mod tests {
             ("10min", Some(999_400.0)),
             ("1970-01-02 00:00", Some(86_400.0)),
             ("1970-01-02T00:00:01Z", Some(86_401.0)),
-            ("yesterday", None),
+            ("-1h", Some(996_400.0)),
             ("h", None),
             ("", None),
         ] {

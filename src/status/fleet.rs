@@ -5,23 +5,69 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::collectors::collector_views;
+use super::details::{Details, FleetStatus, HostDetails, set_liveness};
 use super::external::ExternalProbes;
 use super::i18n::Language;
+use super::identity::{ambiguous_words, match_names};
 use super::instances::{on_two_hosts, placed_instances};
 use super::problems::problems;
 use super::rows::HostRows;
 use super::text::printable;
 use super::view::{FleetView, HostView, OutsideView, PlacedInstanceView};
-use crate::model::{Fleet, Place, may_be_host, meters};
+use crate::model::{Fleet, HostNames, LivenessRows, Place, Resolved, may_be_host, meters};
+
+impl FleetStatus {
+    /// Builds the status from current state and, if the database has that view, from `ha_host`.
+    pub(crate) fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
+        without_problems(fleet, &[]).judged(liveness)
+    }
+
+    /// Like [`renewed`]. Liveness is replaced for all hosts.
+    pub(crate) fn renewed(&self, news: &Fleet, liveness: Option<LivenessRows>) -> Self {
+        with_changes(&self.view, self.host_details.clone(), news).judged(liveness)
+    }
+
+    /// Resolves a name that an operator gave. Hosts that are only probed count too.
+    pub(crate) fn resolve(&self, name: &str) -> Resolved<'_> {
+        let observers = self.observers.iter().filter(|it| !it.is_host);
+        let hosts = self.hosts.iter().map(|it| it.host.as_str());
+        HostNames::from_iter(hosts.chain(observers.map(|it| it.observer.as_str()))).resolve(name)
+    }
+
+    /// The spelling under which a host is stored, or the name itself if it is unknown. An ambiguous name is an error.
+    pub(crate) fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, String> {
+        match self.resolve(name) {
+            Resolved::Host(host) => Ok(host),
+            Resolved::Unknown => Ok(name),
+            Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts)),
+        }
+    }
+
+    fn judged(mut self, liveness: Option<LivenessRows>) -> Self {
+        set_liveness(&mut self.host_details, &self.view, liveness);
+        self.view.problems = problems(Language::English, &self);
+        by_urgency(&mut self.view);
+        self
+    }
+}
 
 /// What the rows say at their `now`, which is the database's clock as their times of receipt are.
 pub fn view(fleet: &Fleet) -> FleetView {
-    view_knowing(fleet, &[])
+    FleetStatus::new(fleet, None).view
 }
 
 /// An earlier view with what some hosts say now, of which `news` has all rows. What takes the whole fleet to find out stays
 /// as it was: how others see a host, which instances two hosts have, and of how many hosts a collector hides the state.
 pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
+    let agents = before.hosts.iter().map(|it| &it.host);
+    let agents = agents.chain(before.observers.iter().map(|it| &it.observer));
+    let details = agents.map(|name| (name.clone(), HostDetails::default()));
+    with_changes(before, details.collect(), news)
+        .judged(None)
+        .view
+}
+
+fn with_changes(before: &FleetView, mut details: Details, news: &Fleet) -> FleetStatus {
     let mut fleet = before.clone();
     fleet.advance_ages(news.now.seconds_since(before.now));
     fleet.now = news.now;
@@ -40,7 +86,19 @@ pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
     let twice: Vec<(&str, &str)> = twice
         .map(|one| (one.host.as_str(), one.uuid.as_str()))
         .collect();
-    let new = view_knowing(news, &twice);
+    let FleetStatus {
+        view: new,
+        host_details,
+    } = without_problems(news, &twice);
+    for (host, renewed) in host_details {
+        // Matching names takes the whole fleet.
+        let known = details.entry(host).or_default();
+        *known = HostDetails {
+            aliases: std::mem::take(&mut known.aliases),
+            ambiguous_names: std::mem::take(&mut known.ambiguous_names),
+            ..renewed
+        };
+    }
     fleet.instances.retain(|one| !those.contains(&one.host));
     fleet.instances.extend(new.instances);
     by_uuid(&mut fleet.instances);
@@ -56,13 +114,14 @@ pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
         }
     }
     fleet.hosts.extend(new.into_values());
-    fleet.problems = problems(Language::English, &fleet);
-    by_urgency(&mut fleet);
-    fleet
+    FleetStatus {
+        view: fleet,
+        host_details: details,
+    }
 }
 
-/// The same where it is known already of some instances, by host and UUID, that two hosts have them.
-fn view_knowing(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetView {
+/// Groups the rows by host. `twice` lists instances, by host and UUID, already known to be on two hosts.
+fn without_problems(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetStatus {
     let now = fleet.now;
     let mut by_observer = by_observer(fleet);
     let mut contested = on_two_hosts(&by_observer);
@@ -97,6 +156,11 @@ fn view_knowing(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetView {
             }
         }
     }
+    let details = by_observer
+        .iter()
+        .map(|(host, rows)| (printable(host), HostDetails::of(rows)));
+    let mut host_details: Details = details.collect();
+    match_names(by_observer.keys().copied(), &mut outside, &mut host_details);
     // One that is no host is shown once, as an observer, even if another looks at it.
     for (host, observer) in observers.iter_mut().filter(|(_, view)| !view.is_host) {
         observer.outside = outside.remove(host).unwrap_or_default();
@@ -108,7 +172,7 @@ fn view_knowing(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetView {
     let others = outside.into_iter();
     hosts.extend(others.map(|(host, views)| HostRows::new(now, host).view(views)));
 
-    let mut fleet = FleetView {
+    let view = FleetView {
         now,
         problems: Vec::new(),
         hosts,
@@ -116,9 +180,7 @@ fn view_knowing(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetView {
         instances,
         collectors: collector_views(fleet),
     };
-    fleet.problems = problems(Language::English, &fleet);
-    by_urgency(&mut fleet);
-    fleet
+    FleetStatus { view, host_details }
 }
 
 fn by_uuid(instances: &mut [PlacedInstanceView]) {

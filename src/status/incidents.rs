@@ -38,6 +38,17 @@ pub struct Incident {
     pub hosts: Vec<String>,
 }
 
+impl Incident {
+    /// Whether it is urgent, given the problems that it was made from.
+    pub(crate) fn is_urgent(&self, problems: &[Problem]) -> bool {
+        let is_ours = |host: &String| self.hosts.binary_search(host).is_ok();
+        let mut urgent = problems
+            .iter()
+            .filter(|it| it.urgent && it.kind == self.kind);
+        urgent.any(|problem| problem.host.as_ref().is_none_or(is_ours))
+    }
+}
+
 /// All that is wrong in a few sentences, the most urgent first, and of each kind the newest.
 pub fn incidents(fleet: &FleetView) -> Vec<Incident> {
     incidents_in(Language::English, fleet, &fleet.problems)
@@ -79,10 +90,10 @@ pub(super) fn tally<T: Ord>(all: impl Iterator<Item = T>) -> BTreeMap<T, usize> 
 
 /// Problems of one kind by what began together, the newest first.
 fn together(alike: &[Problem]) -> Vec<Vec<&Problem>> {
-    let mut by_subject: BTreeMap<Option<&String>, Vec<&Problem>> = BTreeMap::new();
+    let mut by_subject: BTreeMap<(bool, Option<&String>), Vec<&Problem>> = BTreeMap::new();
     for problem in alike {
         by_subject
-            .entry(problem.subject.as_ref())
+            .entry((problem.urgent, problem.subject.as_ref()))
             .or_default()
             .push(problem);
     }
@@ -91,7 +102,7 @@ fn together(alike: &[Problem]) -> Vec<Vec<&Problem>> {
         .values()
         .flat_map(|problems| problems.chunk_by(is_next));
     let mut groups: Vec<Vec<&Problem>> = groups.map(<[_]>::to_vec).collect();
-    groups.sort_by_key(|group| Reverse(group.first().and_then(|problem| problem.since)));
+    groups.sort_by_key(|group| Reverse(group.first().map(|it| (it.urgent, it.since))));
     if groups.len() > INCIDENTS_MAX {
         let rest = groups.split_off(INCIDENTS_MAX - 1);
         groups.push(rest.concat());
@@ -155,7 +166,12 @@ fn fact(
     let subjects = problems.iter().filter_map(|one| one.subject.clone());
     let subjects: BTreeSet<String> = subjects.collect();
     let subject = language.some_of(subjects.into_iter().map(|subject| (subject, 1)), 1);
-    let key = format!("problem-{}", code_name(problems.first()?.kind));
+    let key = match problems.first()? {
+        first if first.kind == ProblemKind::IdentityConflict && first.subject.is_some() => {
+            "problem-ambiguous-name".to_owned()
+        }
+        first => format!("problem-{}", code_name(first.kind)),
+    };
     Some(tr!(
         language,
         &key,

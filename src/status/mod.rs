@@ -7,6 +7,7 @@
 
 mod ageing;
 mod collectors;
+mod details;
 mod event;
 mod events;
 mod external;
@@ -36,6 +37,7 @@ pub use printer::TableOptions;
 pub use table::{render_problems, render_table};
 pub use view::*;
 
+pub(crate) use details::{FleetStatus, HostDetails};
 pub(crate) use events::{events_in, time_range};
 pub(crate) use incidents::incidents_in;
 pub(crate) use problems::problems as problems_in;

@@ -46,20 +46,21 @@ kinds! {
     StorageLost =>
         "check shared equipment such as switches first, then follow the advice for the gateway status \
          (docs/guide/troubleshooting.md)",
-    /// A host neither reports nor replies to external probes.
+    /// A host neither reports nor replies to external probes, and is neither in maintenance nor rebooting.
     HostDead =>
         "check the host's power and console; remove a decommissioned host with `compute-ha forget HOST`",
     /// A host has stopped reporting.
     HostSilent =>
-        "run `ceilometer-polling-ha --check` on the host, and `compute-ha doctor` on its collector, which \
-         may be rejecting its messages; remove a decommissioned host with `compute-ha forget HOST`",
-    /// Two agents use the same host name.
+        "run `ceilometer-polling-ha --check` on the host; remove a decommissioned host with \
+         `compute-ha forget HOST`",
+    /// Two agents use the same host name, or a name (the subject) may denote this host or another.
     IdentityConflict =>
-        "stop one agent or give it a unique `[DEFAULT] host`, then restart the other",
-    /// A host is up, but its storage state is unknown.
+        "give each machine one unique name in `[DEFAULT] host` and in probe lists, restart the agents \
+         concerned, and remove an old name with `compute-ha forget HOST`",
+    /// A host's storage state is unknown, and it is not known to be silent.
     StorageUnknown =>
-        "run `ceilometer-polling-ha --check` on the host",
-    /// A host cannot reach a gateway that other hosts reach or do not probe.
+        "run `ceilometer-polling-ha --check` on the host and `compute-ha doctor` on a controller",
+    /// A host cannot reach a gateway that other hosts reach or do not probe, or not with full-size packets.
     GatewayLost =>
         "check shared equipment such as switches first, then follow the advice for the gateway status \
          (docs/guide/troubleshooting.md)",
@@ -86,7 +87,7 @@ kinds! {
 }
 
 impl ProblemKind {
-    /// Whether somebody should be woken.
+    /// Whether this kind normally warrants paging an operator. [`Problem::urgent`] also accounts for the host.
     pub fn is_urgent(self) -> bool {
         self <= ProblemKind::IdentityConflict
     }

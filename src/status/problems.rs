@@ -6,14 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::collectors::is_long_overdue;
+use super::details::{FleetStatus, HostDetails};
 use super::i18n::{Language, code_name, tr};
 use super::incidents::{sentence, tally};
 use super::problem::{Problem, ProblemKind};
 use super::view::{
-    CollectorView, FailureView, FleetView, GatewayView, HostView, HypervisorView, ObserverView,
-    OutsideView, PathView, Trouble, Verdict,
+    CollectorView, FailureView, GatewayView, HostView, HypervisorView, ObserverView, OutsideView,
+    PathView, Trouble, Verdict,
 };
-use crate::model::{FailReason, UnknownReason, UtcTime, closed_list, meters};
+use crate::model::{FailReason, Liveness, UnknownReason, UtcTime, closed_list, meters};
 
 /// How old the newest sign of life of a collector may be, in seconds, before it is said to be gone: a restart takes less.
 const COLLECTOR_GONE_SECONDS: f64 = 15.0;
@@ -25,33 +27,46 @@ struct Problems<'a> {
     /// The host, or who looks at hosts; None for what several have in common.
     host: Option<&'a str>,
     cluster: Option<&'a str>,
+    /// That host's details.
+    details: &'a HostDetails,
+    /// Whether no host has a known storage state.
+    is_fleet_unseen: bool,
+    /// For how long each instance that is active on two hosts has been so, by UUID.
+    twice_seconds: BTreeMap<&'a str, f64>,
     /// Whether a collector is to blame for what is unknown.
     is_collector_blamed: bool,
     all: Vec<Problem>,
 }
 
 /// Everything that is wrong, the most urgent first, and of each kind the newest.
-pub(crate) fn problems(language: Language, fleet: &FleetView) -> Vec<Problem> {
+pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> {
+    let none = HostDetails::default();
     let mut problems = Problems {
         language,
         now: fleet.now,
         host: None,
         cluster: None,
+        details: &none,
+        is_fleet_unseen: (fleet.hosts.iter()).all(|host| host.storage.verdict == Verdict::Unknown),
+        twice_seconds: twice_seconds(&fleet.hosts),
         is_collector_blamed: fleet.collectors.iter().any(|one| one.trouble.is_some()),
         all: Vec::new(),
     };
     for collector in &fleet.collectors {
-        problems.of_collector(collector);
+        problems.of_collector(collector, fleet);
     }
     let dead = problems.dead_gateways(&fleet.hosts);
     for host in &fleet.hosts {
         problems.host = Some(&host.host);
         problems.cluster = host.cluster.as_deref();
+        problems.details = fleet.host_details.get(&host.host).unwrap_or(&none);
+        problems.ambiguous_names();
         problems.of_host(host, &dead);
     }
     problems.cluster = None;
     for observer in &fleet.observers {
         problems.host = Some(&observer.observer);
+        problems.details = fleet.host_details.get(&observer.observer).unwrap_or(&none);
         problems.of_observer(observer);
     }
     let mut problems = problems.all;
@@ -69,7 +84,7 @@ pub(crate) fn problems(language: Language, fleet: &FleetView) -> Vec<Problem> {
 }
 
 impl Problems<'_> {
-    /// Adds one that has lasted so long. An empty subject or evidence is none.
+    /// Adds one that has lasted so long, with the urgency of its kind. An empty subject or evidence is none.
     fn add(
         &mut self,
         kind: ProblemKind,
@@ -77,38 +92,82 @@ impl Problems<'_> {
         held_seconds: impl Into<Option<f64>>,
         evidence: impl Into<String>,
     ) {
-        let held_seconds = held_seconds.into();
+        let since = held_seconds.into().map(|seconds| self.now.before(seconds));
+        self.push(
+            kind,
+            kind.is_urgent(),
+            subject,
+            since,
+            [Some(evidence.into())],
+        );
+    }
+
+    /// Adds a problem. Maintenance mutes it, unless it puts disks at risk.
+    fn push(
+        &mut self,
+        kind: ProblemKind,
+        urgent: bool,
+        subject: &str,
+        since: Option<UtcTime>,
+        evidence: impl IntoIterator<Item = Option<String>>,
+    ) {
+        let is_muted = self.details.maintenance.is_some() && kind != ProblemKind::InstanceTwice;
+        let muted = is_muted.then(|| self.language.text("evidence-maintenance"));
+        let evidence = evidence.into_iter().chain([muted]).flatten();
+        let evidence: Vec<String> = evidence.filter(|text| !text.is_empty()).collect();
         self.all.push(Problem {
             kind,
-            urgent: kind.is_urgent(),
+            urgent: urgent && !is_muted,
             host: self.host.map(str::to_owned),
             cluster: self.cluster.map(str::to_owned),
             subject: Some(subject.to_owned()).filter(|text| !text.is_empty()),
-            since: held_seconds.map(|seconds| self.now.before(seconds)),
+            since,
             // Made of all the rest.
             words: String::new(),
-            evidence: Some(evidence.into()).filter(|text| !text.is_empty()),
+            evidence: (!evidence.is_empty())
+                .then(|| evidence.join(&self.language.text("list-clauses"))),
         });
     }
 
-    fn of_collector(&mut self, collector: &CollectorView) {
+    fn of_collector(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
         let (name, age) = (&collector.collector, collector.age_seconds);
-        let unknown = tr!(
-            self.language,
-            "evidence-unknown-hosts",
-            count = collector.unknown_hosts
-        );
-        let (kind, held, evidence) = match collector.trouble {
-            Some(UnknownReason::CollectorSilent) => {
-                (ProblemKind::CollectorSilent, Some(age), unknown)
+        let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
+        let has_no_hosts = fleet.host_details.is_empty();
+        let (kind, held) = match collector.trouble {
+            Some(UnknownReason::CollectorSilent) => (ProblemKind::CollectorSilent, Some(age)),
+            Some(_) => (ProblemKind::CollectorDeaf, collector.heard_seconds),
+            None if fleet.collectors.iter().all(is_gone) => {
+                (ProblemKind::CollectorSilent, Some(age))
             }
-            Some(_) => (ProblemKind::CollectorDeaf, collector.heard_seconds, unknown),
-            None if age > COLLECTOR_GONE_SECONDS => {
-                (ProblemKind::CollectorGone, Some(age), String::new())
+            None if is_gone(collector) => (ProblemKind::CollectorGone, Some(age)),
+            None if has_no_hosts && !collector.refused.is_empty() => {
+                (ProblemKind::CollectorDeaf, None)
             }
             None => return,
         };
-        self.add(kind, name, held, evidence);
+        let count = collector.unknown_hosts;
+        let unknown =
+            (count > 0).then(|| tr!(self.language, "evidence-unknown-hosts", count = count));
+        let is_refusing =
+            has_no_hosts || fleet.host_details.values().any(|it| it.unusable.is_some());
+        let refused =
+            (kind == ProblemKind::CollectorDeaf && is_refusing && !collector.refused.is_empty())
+                .then(|| {
+                    tr!(
+                        self.language,
+                        "evidence-refusing",
+                        refusals = collector.refusals()
+                    )
+                });
+        let since = held.map(|seconds| self.now.before(seconds));
+        self.push(kind, kind.is_urgent(), name, since, [unknown, refused]);
+    }
+
+    /// Names that may or may not denote this host.
+    fn ambiguous_names(&mut self) {
+        for name in &self.details.ambiguous_names {
+            self.push(ProblemKind::IdentityConflict, false, name, None, []);
+        }
     }
 
     /// Adds the gateways that several hosts ask and that answer none of them, and returns their addresses.
@@ -142,7 +201,7 @@ impl Problems<'_> {
 
     fn of_host(&mut self, host: &HostView, dead: &BTreeSet<&str>) {
         self.of_storage(host);
-        if host.is_silent() {
+        if host.is_silent() || self.details.unusable.is_some() {
             return;
         }
         if host.storage.verdict != Verdict::Lost {
@@ -151,6 +210,14 @@ impl Problems<'_> {
                 let (held, status) = (gateway.held_seconds, gateway.status_words(self.language));
                 self.add(ProblemKind::GatewayLost, &gateway.address, held, status);
             }
+        }
+        for failure in &self.details.mtu_failures {
+            let mtu = failure
+                .mtu
+                .map_or_else(|| "?".to_owned(), |mtu| mtu.to_string());
+            let evidence = tr!(self.language, "evidence-mtu", mtu = mtu);
+            let (kind, since) = (ProblemKind::GatewayLost, Some(failure.since));
+            self.push(kind, false, &failure.gateway, since, [Some(evidence)]);
         }
         if let Some(hypervisor) = host.dead_hypervisor() {
             let held = hypervisor.held_seconds;
@@ -171,43 +238,73 @@ impl Problems<'_> {
     fn of_storage(&mut self, host: &HostView) {
         let storage = &host.storage;
         let held = storage.verdict_seconds;
+        let since = held.map(|seconds| self.now.before(seconds));
         match storage.reason {
             _ if host.conflict.is_some() => self.add(ProblemKind::IdentityConflict, "", held, ""),
             None if storage.verdict == Verdict::Lost => {
-                let evidence = lost_gateways(self.language, &host.gateways);
-                self.add(ProblemKind::StorageLost, "", held, evidence);
+                let gateways = lost_gateways(self.language, &host.gateways);
+                let paths = &self.details.storage_network_paths;
+                let doubt = (!paths.is_empty()).then(|| {
+                    tr!(
+                        self.language,
+                        "evidence-storage-path",
+                        paths = paths.join(", ")
+                    )
+                });
+                self.push(
+                    ProblemKind::StorageLost,
+                    true,
+                    "",
+                    since,
+                    [Some(gateways), doubt],
+                );
             }
             // Nobody said that an agent should run there: a router may serve as a witness.
             None | Some(UnknownReason::NeverReported) => {}
             // That is said of the collector.
             Some(reason) if reason.is_of_collector() && self.is_collector_blamed => {}
-            Some(_) if host.is_silent() => self.silent(&host.outside, held),
+            Some(_) if self.details.unusable.is_some() => {
+                let evidence = self.details.unusable_words(self.language);
+                self.push(ProblemKind::StorageUnknown, true, "", since, [evidence]);
+            }
+            Some(_) if host.is_silent() => self.silent(&host.outside, since),
             Some(reason) => {
+                // A host that cannot be seen at all is as urgent as a silent one.
+                let is_urgent = match reason {
+                    UnknownReason::ClockOff | UnknownReason::ClockWentBack => self.is_fleet_unseen,
+                    _ => reason.is_of_collector() && is_long_overdue(host),
+                };
                 let evidence = unknown_evidence(self.language, host, reason);
-                self.add(ProblemKind::StorageUnknown, "", held, evidence);
+                self.push(
+                    ProblemKind::StorageUnknown,
+                    is_urgent,
+                    "",
+                    since,
+                    [Some(evidence)],
+                );
             }
         }
     }
 
-    /// Whoever is silent is dead or cut off if it answers nobody outside either.
-    fn silent(&mut self, outside: &[OutsideView], held_seconds: Option<f64>) {
-        let who = |answers| {
+    /// Adds a silent or dead host. `last_seen` applies if `ha_host` gives no start time.
+    fn silent(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
+        let (details, language) = (self.details, self.language);
+        let observers = |key, answers| {
             let those = outside.iter().filter(|view| view.answers == Some(answers));
             let names: Vec<&str> = those.map(|view| view.observer.as_str()).collect();
-            names.join(", ")
+            (!names.is_empty()).then(|| tr!(language, key, observers = names.join(", ")))
         };
-        let (kind, evidence) = match (&*who(true), &*who(false)) {
-            ("", "") => (ProblemKind::HostSilent, String::new()),
-            ("", nobody) => (
-                ProblemKind::HostDead,
-                tr!(self.language, "evidence-no-ping", observers = nobody),
-            ),
-            (some, _) => (
-                ProblemKind::HostSilent,
-                tr!(self.language, "evidence-ping", observers = some),
-            ),
+        let probes = observers("evidence-ping", true).or_else(|| match details.ignores_pings {
+            true => Some(language.text("evidence-ignored-pings")),
+            false => observers("evidence-no-ping", false),
+        });
+        let kind = match details.liveness {
+            Liveness::Dead => ProblemKind::HostDead,
+            _ => ProblemKind::HostSilent,
         };
-        self.add(kind, "", held_seconds, evidence);
+        let evidence = [details.shutdown_words(language), probes];
+        let since = details.since.or(last_seen);
+        self.push(kind, !details.excused, "", since, evidence);
     }
 
     fn of_instances(&mut self, host: &HostView) {
@@ -221,7 +318,11 @@ impl Problems<'_> {
             let evidence = self
                 .language
                 .some_of(names.map(|name| (name.clone(), 1)), 1);
-            let held = instances.iter().map(|instance| instance.held_seconds);
+            let held = instances.iter().map(|instance| match instance.trouble {
+                Some(Trouble::TwoHosts) => self.twice_seconds.get(&*instance.uuid),
+                _ => Some(&instance.held_seconds),
+            });
+            let held = held.flatten().copied();
             let held = held.reduce(f64::max);
             let (kind, subject) = match instances.first().and_then(|one| one.trouble) {
                 Some(Trouble::TwoHosts) => (ProblemKind::InstanceTwice, String::new()),
@@ -242,8 +343,10 @@ impl Problems<'_> {
         let mut lost: BTreeMap<&str, (f64, Vec<&str>)> = BTreeMap::new();
         for view in outside {
             for network in view.networks.iter().filter(|network| network.is_lost()) {
-                let (held, observers) = lost.entry(&network.network).or_default();
-                *held = held.max(network.held_seconds);
+                let (held, observers) = lost
+                    .entry(&network.network)
+                    .or_insert((f64::INFINITY, Vec::new()));
+                *held = held.min(network.held_seconds);
                 observers.push(&view.observer);
             }
         }
@@ -253,7 +356,10 @@ impl Problems<'_> {
                 "evidence-observers",
                 observers = observers.join(", ")
             );
-            self.add(ProblemKind::NetworkLost, network, held, evidence);
+            let ignores = self.details.ignores_pings;
+            let doubt = ignores.then(|| self.language.text("evidence-ignores-pings"));
+            let (kind, since) = (ProblemKind::NetworkLost, Some(self.now.before(held)));
+            self.push(kind, false, network, since, [Some(evidence), doubt]);
         }
     }
 
@@ -284,14 +390,18 @@ impl Problems<'_> {
     fn of_observer(&mut self, observer: &ObserverView) {
         let age = observer.age_seconds;
         let beats = observer.heartbeat.as_ref().is_some_and(|beat| beat.fresh);
-        let is_silent = observer.heartbeat.as_ref().is_some_and(|beat| beat.silent);
         // What concerns it as a host is told there, if it is one.
         if !observer.is_host {
             if observer.conflict.is_some() {
                 return self.add(ProblemKind::IdentityConflict, "", None, "");
             }
-            if is_silent || (observer.stale && !beats) {
-                return self.silent(&observer.outside, Some(age));
+            self.ambiguous_names();
+            if matches!(self.details.liveness, Liveness::Silent | Liveness::Dead) {
+                return self.silent(&observer.outside, Some(self.now.before(age)));
+            }
+            if let Some(evidence) = self.details.unusable_words(self.language) {
+                let subject = self.language.text("evidence-other-hosts");
+                return self.add(ProblemKind::ProbeFailed, &subject, age, evidence);
             }
             self.lost_networks(&observer.outside);
             self.quiet_publishers(&observer.paths);
@@ -303,6 +413,18 @@ impl Problems<'_> {
             self.add(ProblemKind::ProbeFailed, &subject, age, evidence);
         }
     }
+}
+
+/// For how long each instance has been active on two hosts: since the later of them started it.
+fn twice_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
+    let instances = hosts.iter().flat_map(|host| &host.instances);
+    let troubled = instances.flat_map(|instances| &instances.troubled);
+    let mut seconds = BTreeMap::new();
+    for instance in troubled.filter(|it| it.trouble == Some(Trouble::TwoHosts)) {
+        let held = seconds.entry(&*instance.uuid).or_insert(f64::INFINITY);
+        *held = held.min(instance.held_seconds);
+    }
+    seconds
 }
 
 /// How many gateways are down and why, with a count per status if they differ. Empty if none is known to be down.
@@ -376,12 +498,11 @@ impl HostView {
 
     /// Whether nothing comes from it any more.
     pub(super) fn is_silent(&self) -> bool {
-        let beats = || self.heartbeat.as_ref().is_some_and(|beat| beat.fresh);
-        let is_heard = || beats() || self.paths.iter().any(|path| path.fresh);
+        let is_heard = || self.paths.iter().any(|path| path.fresh);
         match self.storage.reason {
             Some(UnknownReason::Silent) => true,
             // Not every pipeline has a heartbeat.
-            Some(UnknownReason::Stale) => !is_heard(),
+            Some(UnknownReason::Stale) => self.heartbeat.is_none() && !is_heard(),
             _ => false,
         }
     }
@@ -439,34 +560,43 @@ impl GatewayView {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{CollectorRow, Fleet};
+
+    /// The problems of a fleet without hosts, given each collector's heartbeat age and refusals.
+    fn of_collectors(collectors: &[(f64, u64)]) -> Vec<(ProblemKind, bool)> {
+        let collector = |&(age_seconds, refused): &(f64, u64)| CollectorRow {
+            collector: age_seconds.to_string(),
+            age_seconds,
+            hosts: 0,
+            lag_seconds: 0.1,
+            refused: BTreeMap::from_iter(
+                (refused > 0).then(|| ("bad_signature".to_owned(), refused)),
+            ),
+        };
+        let fleet = Fleet {
+            now: UtcTime::from_unix_micros(0),
+            states: Vec::new(),
+            paths: Vec::new(),
+            rounds: Vec::new(),
+            observers: Vec::new(),
+            collectors: collectors.iter().map(collector).collect(),
+        };
+        let problems = FleetStatus::new(&fleet, None).view.problems.into_iter();
+        problems.map(|it| (it.kind, it.urgent)).collect()
+    }
 
     #[test]
     fn a_collector_that_is_gone_is_told_and_wakes_nobody() {
-        let now = UtcTime::from_unix_micros(0);
-        let of = |age_seconds| {
-            let view = CollectorView {
-                collector: "c".to_owned(),
-                age_seconds,
-                heard_seconds: None,
-                hosts: 0,
-                lag_seconds: 0.1,
-                refused: BTreeMap::new(),
-                unknown_hosts: 0,
-                trouble: None,
-            };
-            let mut problems = Problems {
-                language: Language::English,
-                now,
-                host: None,
-                cluster: None,
-                is_collector_blamed: false,
-                all: Vec::new(),
-            };
-            problems.of_collector(&view);
-            let problem = problems.all.pop();
-            problem.map(|problem| (problem.kind, problem.urgent))
-        };
-        assert_eq!(of(4.0), None);
-        assert_eq!(of(60.0), Some((ProblemKind::CollectorGone, false)));
+        assert_eq!(of_collectors(&[(0.5, 0), (4.0, 0)]), []);
+        let gone = (ProblemKind::CollectorGone, false);
+        assert_eq!(of_collectors(&[(0.5, 0), (60.0, 0)]), [gone]);
+    }
+
+    #[test]
+    fn losing_the_last_collector_or_refusing_every_host_is_urgent() {
+        let silent = (ProblemKind::CollectorSilent, true);
+        assert_eq!(of_collectors(&[(60.0, 0)]), [silent]);
+        let deaf = (ProblemKind::CollectorDeaf, true);
+        assert_eq!(of_collectors(&[(0.5, 3)]), [deaf]);
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use super::details::{Details, FleetStatus};
 use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
 use super::incidents::incidents;
@@ -40,11 +41,20 @@ const INSTANCES_LISTED_MAX: usize = 10;
 
 /// What is wrong, and the table below it; every line ends in a line feed and is at most `options.width` columns wide.
 pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
+    render_with_details(view, &Details::new(), options)
+}
+
+/// Like [`render_table`], with each host's maintenance and announced shutdown.
+pub(crate) fn render_status(status: &FleetStatus, options: &TableOptions) -> String {
+    render_with_details(status, &status.host_details, options)
+}
+
+fn render_with_details(view: &FleetView, details: &Details, options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
     print_problems(&mut printer, view);
     if !is_empty(view) {
         printer.line("");
-        Table::new(&mut printer, view).print(view);
+        Table::new(&mut printer, view, details).print(view);
     }
     printer.text
 }
@@ -62,13 +72,9 @@ fn is_empty(view: &FleetView) -> bool {
 
 /// A sentence for each, and whose they are.
 fn print_problems(printer: &mut Printer, view: &FleetView) {
-    if is_empty(view) {
-        let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
-        return printer.hanging("", 0, &sentences.join(". "), None);
-    }
     let incidents = incidents(view);
     for incident in &incidents {
-        let tone = match incident.kind.is_urgent() {
+        let tone = match incident.is_urgent(&view.problems) {
             true => Tone::Bad,
             false => Tone::Doubtful,
         };
@@ -77,19 +83,24 @@ fn print_problems(printer: &mut Printer, view: &FleetView) {
     if !incidents.is_empty() {
         printer.line("");
     }
+    if is_empty(view) {
+        let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
+        return printer.hanging("", 0, &sentences.join(". "), None);
+    }
     printer.line(&caption(view));
 }
 
 /// The table, with the widths that all its lines share.
 struct Table<'p> {
     printer: &'p mut Printer,
+    details: &'p Details,
     host_columns: usize,
     address_columns: usize,
 }
 
 impl<'p> Table<'p> {
     /// A column is as wide as its longest name, as long as the others have their room.
-    fn new(printer: &'p mut Printer, view: &FleetView) -> Self {
+    fn new(printer: &'p mut Printer, view: &FleetView, details: &'p Details) -> Self {
         let hosts = view.hosts.iter().map(|host| columns(&host.host));
         let gateways = view.hosts.iter().flat_map(|host| &host.gateways);
         let addresses = gateways.map(|gateway| columns(&gateway.address));
@@ -99,6 +110,7 @@ impl<'p> Table<'p> {
             host_columns: hosts.max().unwrap_or(0).clamp("HOST".len(), host_room),
             address_columns: addresses.max().unwrap_or(0).min(address_room),
             printer,
+            details,
         }
     }
 
@@ -121,6 +133,7 @@ impl<'p> Table<'p> {
         let name = self.name("", &host.host, self.host_columns);
         let cells = self.host_cells(host);
         self.printer.line(&format!("{name}{cells}"));
+        self.notices(&host.host);
         // What a failed probe says stands below among the failures.
         if let Some(words) = &host.storage.words
             && host.storage.reason != Some(UnknownReason::ProbeFailed)
@@ -157,6 +170,7 @@ impl<'p> Table<'p> {
         self.printer.paragraph("observer ", &words, tone);
         // What is said of a host stands there.
         if !observer.is_host {
+            self.notices(&observer.observer);
             if let Some(conflict) = &observer.conflict {
                 let words = conflict_words(English, conflict);
                 self.printer.paragraph("  ! ", &words, Some(Tone::Bad));
@@ -168,6 +182,16 @@ impl<'p> Table<'p> {
         self.outside_calm(&observer.outside);
         if !observer.is_host {
             self.paths(&observer.paths);
+        }
+    }
+
+    /// Adds a host's maintenance, announced shutdown, refused messages and aliases.
+    fn notices(&mut self, host: &str) {
+        let Some(details) = self.details.get(host) else {
+            return;
+        };
+        for words in details.notices(English) {
+            self.doubt("  * ", &words);
         }
     }
 

@@ -1,11 +1,13 @@
 //! The [`Database`] handle: opens and closes the reader and writer connections.
 
 use std::fmt;
+use std::sync::Arc;
 
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::connection::ManagedConnection;
 use super::error::{StoreError, StoreErrorKind};
+use super::plan::listening::Receptions;
 use super::session::{Access, DbTarget};
 use super::write::writer::Writer;
 use crate::config::HistorySettings;
@@ -45,6 +47,7 @@ pub struct Database {
     writer: Option<Mutex<Writer>>,
     pub(super) reader: Mutex<ManagedConnection>,
     history: Shared<HistorySettings>,
+    pub(super) receptions: Arc<parking_lot::Mutex<Receptions>>,
 }
 
 impl Database {
@@ -81,13 +84,16 @@ impl Database {
     pub(crate) fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
-        let writer = is_written.then(|| Mutex::new(Writer::new(target.clone(), history.clone())));
+        let receptions = Arc::default();
+        let writer = || Writer::new(target.clone(), history.clone(), Arc::clone(&receptions));
+        let writer = is_written.then(|| Mutex::new(writer()));
         let reader = Mutex::new(ManagedConnection::new(target.clone(), Access::Read));
         Ok(Database {
             target,
             writer,
             reader,
             history,
+            receptions,
         })
     }
 

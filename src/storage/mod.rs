@@ -27,6 +27,8 @@ pub use self::database::Database;
 pub use self::error::{StoreError, StoreErrorKind};
 pub use self::maintenance::hosts::{ForgetOptions, Forgetting, Forgotten, Reset, Resetting};
 pub use self::maintenance::retention::{Expired, Reach, Sweep};
+#[cfg(feature = "decider")]
+pub(crate) use self::maintenance::windows::MaintenanceChange;
 pub use self::plan::identity::IdentityConflict;
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::queries::CHANGES_MAX;
@@ -36,7 +38,7 @@ pub use self::queries::host_keys::{HostKeyUse, users as key_users};
 pub use self::queries::search::{Resources, Samples};
 pub use self::schema::DatabaseInfo;
 #[cfg(feature = "decider")]
-pub(crate) use self::schema::view::SIGN_MICROS_MAX;
+pub(crate) use self::schema::conditions::SIGN_MICROS_MAX;
 pub use self::write::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 pub use self::write::report::StoreReport;
 

@@ -10,6 +10,7 @@
 
 pub mod bmc;
 pub mod broker;
+pub mod cloud;
 pub mod disk;
 pub mod gnocchi;
 pub mod guest;

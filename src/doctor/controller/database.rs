@@ -8,7 +8,7 @@ use crate::config::{HistorySettings, RETENTION_CALM, TrustSettings};
 use crate::doctor::{Check, Finding, FleetContext, check_fleet};
 use crate::log::Chain;
 use crate::program::keys;
-use crate::status;
+use crate::status::FleetStatus;
 use crate::status::text::{age, counted};
 use crate::storage::{Database, StoreError};
 
@@ -130,9 +130,14 @@ fn retention(history: HistorySettings, is_taken_over: bool) -> Finding {
 
 /// What it knows of the fleet.
 async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
-    let read = async { Ok((database.fleet().await?, database.clocks_in_history().await?)) };
+    let read = async {
+        Ok((
+            database.status().await?,
+            database.clocks_in_history().await?,
+        ))
+    };
     let read: Result<_, StoreError> = read.await;
-    let (rows, clocks) = match read {
+    let (status, clocks) = match read {
         Ok(read) => read,
         Err(error) => {
             let why = Chain(&error).to_string();
@@ -142,15 +147,28 @@ async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
     };
     let ring = trust.host_keys_file.as_deref();
     let ring = ring.and_then(|path| keys::ring(path).ok());
-    check_fleet(
-        &status::view(&rows),
+    let mut findings = check_fleet(
+        &status,
         &FleetContext {
             clocks,
             tolerance: trust.clock_tolerance,
             has_keys: ring.is_some_and(|ring| !ring.is_empty()),
             require_proof: trust.require_proof,
         },
-    )
+    );
+    findings.extend(maintenance(&status));
+    findings
+}
+
+/// The hosts in maintenance, whose alerts are muted.
+fn maintenance(status: &FleetStatus) -> Option<Finding> {
+    let hosts = status.host_details.iter();
+    let hosts = hosts.filter(|(_, details)| details.maintenance.is_some());
+    let hosts: Vec<String> = hosts.map(|(host, _)| host.clone()).collect();
+    let found = format!("{} in maintenance", counted(hosts.len(), "host"));
+    let advice =
+        "list them with `compute-ha maintenance`, and pass `HOST --end` once the work is done";
+    (!hosts.is_empty()).then(|| Check::Host.itself().warn(found, advice).of_hosts(&hosts))
 }
 
 async fn quarantine(database: &Database) -> Finding {

@@ -9,6 +9,7 @@ use lapin::message::Delivery;
 use lapin::options::{
     BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicRejectOptions,
 };
+use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, Consumer as Deliveries};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -62,7 +63,28 @@ impl Subscription {
         queue: &str,
         prefetch: u16,
     ) -> Result<Self, BrokerError> {
-        let consuming = link.consume(queue, prefetch, BasicConsumeOptions::default());
+        Self::begin_with(link, queue, prefetch, FieldTable::default()).await
+    }
+
+    /// Begins to consume the live queue, with a priority that no other collector is likely to have.
+    ///
+    /// One collector then receives all hosts until it falls behind. With round-robin delivery, a hung
+    /// collector could hold every message of one host while another, receiving the rest, called it silent.
+    async fn begin_live(link: &Link, queue: &str) -> Result<Self, BrokerError> {
+        let priority = clock::utc().unix_micros() % i64::from(i32::MAX);
+        let mut arguments = FieldTable::default();
+        arguments.insert("x-priority".into(), AMQPValue::LongLongInt(priority));
+        Self::begin_with(link, queue, LIVE_PREFETCH, arguments).await
+    }
+
+    async fn begin_with(
+        link: &Link,
+        queue: &str,
+        prefetch: u16,
+        arguments: FieldTable,
+    ) -> Result<Self, BrokerError> {
+        let options = BasicConsumeOptions::default();
+        let consuming = link.consume_with(queue, prefetch, options, arguments);
         let (channel, deliveries) = consuming.await?;
         Ok(Subscription {
             queue: queue.to_owned(),
@@ -164,7 +186,7 @@ impl Session<'_> {
             self.link.purge(&live.name).await?;
         }
         // The present first, so that nothing comes as history alone.
-        let live = Subscription::begin(self.link, &live.name, LIVE_PREFETCH).await?;
+        let live = Subscription::begin_live(self.link, &live.name).await?;
         let history = Subscription::begin(self.link, &history.name, *prefetch).await?;
         Ok((history, live))
     }
@@ -299,7 +321,14 @@ impl Session<'_> {
         let wall = clock::utc();
         let now = clock::now();
         let verifier = self.consumer.verifier.get();
-        let (messages, _) = wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
+        let (messages, refusals) = wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
+        if messages.is_empty()
+            && let Some(why) = refusals.first()
+            && let Ok(body) = envelope::open(&delivery.data)
+            && let Some(Ok(first)) = body.messages().next()
+        {
+            events.health.refused(&first, *why, now);
+        }
         let messages = messages.into_iter().filter_map(|mut message| {
             let judged = verifier.judge(&mut message, wall);
             events.health.dated(&message, now);

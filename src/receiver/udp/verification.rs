@@ -61,6 +61,12 @@ impl<'a> DatagramVerifier<'a> {
             }
         }
         let messages = dated;
+        if messages.is_empty()
+            && let Some(why) = refusals.first()
+            && let Some(Ok(first)) = wire::msgpack::messages(datagram).first()
+        {
+            self.health.refused(first, *why, now);
+        }
         self.datagrams.inc();
         self.verdicts.received(datagram.len());
         self.verdicts.accepted(messages.len());

@@ -4,6 +4,7 @@
 ## Shared fragments
 
 list-separator = { ", " }
+list-clauses = { "; " }
 list-or = { " or " }
 list-more = { $names } and { $count } more
 list-truncated = { $items } and more
@@ -38,6 +39,7 @@ problem-host_silent =
        *[other] { $hosts } have not reported{ $duration }
     }
 problem-identity_conflict = two agents use the host name { $hosts }; their readings are not trusted
+problem-ambiguous-name = cannot tell whether { $subject } and { $hosts } are the same host
 problem-storage_unknown = storage state of { $hosts } has been unknown{ $duration }
 problem-gateway_lost =
     { $count ->
@@ -74,12 +76,28 @@ evidence-lost-gateways = { $count } of { $total } gateways down ({ $statuses })
 evidence-no-ping = no reply to pings from { $observers }
 evidence-ping = still replies to pings from { $observers }
 evidence-observers = probed from { $observers }
+evidence-ignores-pings = the host keeps reporting, so it may be filtering ICMP
+evidence-ignored-pings = failed pings prove nothing, because it ignored them while it was still reporting
+evidence-storage-path = its readings still arrive over the storage network ({ $paths }), so ICMP may be filtered
+evidence-mtu = only packets of the full MTU ({ $mtu } bytes) are lost; check jumbo frames on the switches and the gateway
+evidence-refused = its messages arrive but are rejected ({ $reason })
+evidence-refusing = it has rejected messages ({ $refusals })
+evidence-delayed = its readings arrive too late to be current
+evidence-maintenance = in maintenance
 evidence-other-hosts = other hosts
 evidence-stale = no recent reading
 evidence-probe-failed = the probe failed
 evidence-clock-went-back = the database clock moved backwards
 evidence-strange-value = the reading is neither 0 nor 1
 evidence-no-status = no status received
+
+## Announced shutdowns
+
+shutdown-stop = its agent was stopped, so the host is not monitored
+shutdown-reboot = it announced a reboot
+shutdown-reboot-overdue = it announced a reboot over 15 minutes ago
+shutdown-poweroff = it announced a power-off
+shutdown-poweroff-with-instances = it announced a power-off while instances may have been running
 
 ## Why a host's storage state is unknown
 
@@ -180,6 +198,7 @@ state-lost = lost
 state-silent = silent
 state-unknown = unknown
 state-reachable = reachable
+state-maintenance = maintenance
 state-none = no storage
 state-count = { $count } { $state }
 
@@ -216,6 +235,7 @@ column-last-probed = Last probed
 column-source = Source
 column-name = Name
 column-project = Project
+column-disks = Disks
 column-uuid = UUID
 column-meter = Meter
 column-resource = Resource
@@ -272,6 +292,11 @@ host-storage-lost = Storage unreachable
 host-storage-reachable = Storage reachable
 host-duration = Duration:
 host-legacy-agent = legacy agent: readings are unfit for fencing; upgrade the agent
+host-maintenance = in maintenance until { $until } UTC: { $reason } ({ $user })
+host-aliases = also probed as { $names }
+host-boot-id = Boot ID: { $id }
+host-system-uuid = System UUID: { $id }
+host-addresses = Addresses: { $addresses }
 host-gateways = Storage gateways
 host-stale = stale: { $status }
 host-sources = Publishers and external probes

@@ -3,6 +3,7 @@
 ## Shared fragments
 
 list-separator = 、
+list-clauses = ；
 list-or = 或
 list-more = { $names } 及另外 { $count } 个
 list-truncated = { $items } 等
@@ -25,6 +26,7 @@ problem-storage_lost = { $hosts } 存储连接中断{ $duration }
 problem-host_dead = { $hosts } 宕机或网络隔离{ $duration }
 problem-host_silent = { $hosts } 未上报{ $duration }
 problem-identity_conflict = 两个代理使用同一主机名 { $hosts }，其读数不可信
+problem-ambiguous-name = 无法确定 { $subject } 与 { $hosts } 是否为同一台主机
 problem-storage_unknown = { $hosts } 的存储状态未知{ $duration }
 problem-gateway_lost = { $hosts } 无法访问网关 { $subject }{ $duration }
 problem-hypervisor_silent = { $hosts } 上的 libvirt 无响应{ $duration }
@@ -41,12 +43,28 @@ evidence-lost-gateways = { $total } 个网关中 { $count } 个不可用（{ $st
 evidence-no-ping = 不响应来自 { $observers } 的 ping
 evidence-ping = 仍响应来自 { $observers } 的 ping
 evidence-observers = 探测方为 { $observers }
+evidence-ignores-pings = 该主机仍在上报，可能过滤了 ICMP
+evidence-ignored-pings = 该主机在上报期间就不响应 ping，因此 ping 失败不能说明问题
+evidence-storage-path = 其读数仍经存储网络到达（{ $paths }），ICMP 可能被过滤
+evidence-mtu = 仅满 MTU（{ $mtu } 字节）的数据包丢失；请检查交换机和网关的巨型帧设置
+evidence-refused = 其消息已到达但被拒绝（{ $reason }）
+evidence-refusing = 它拒绝了消息（{ $refusals }）
+evidence-delayed = 其读数到达过晚，已非当前状态
+evidence-maintenance = 维护中
 evidence-other-hosts = 其他主机
 evidence-stale = 没有最新读数
 evidence-probe-failed = 探测失败
 evidence-clock-went-back = 数据库时钟发生回拨
 evidence-strange-value = 读数既不是 0 也不是 1
 evidence-no-status = 未收到状态
+
+## Announced shutdowns
+
+shutdown-stop = 其代理已被停止，主机不受监控
+shutdown-reboot = 已通告重启
+shutdown-reboot-overdue = 通告重启已超过 15 分钟
+shutdown-poweroff = 已通告关机
+shutdown-poweroff-with-instances = 已通告关机，当时可能仍有实例在运行
 
 ## Why a host's storage state is unknown
 
@@ -107,6 +125,7 @@ state-lost = 存储中断
 state-silent = 未上报
 state-unknown = 未知
 state-reachable = 可达
+state-maintenance = 维护中
 state-none = 无存储
 state-count = { $count } 台{ $state }
 
@@ -143,6 +162,7 @@ column-last-probed = 最近探测
 column-source = 来源
 column-name = 名称
 column-project = 项目
+column-disks = 磁盘
 column-uuid = UUID
 column-meter = 指标
 column-resource = 资源
@@ -191,6 +211,11 @@ host-storage-lost = 存储不可达
 host-storage-reachable = 存储可达
 host-duration = 持续时间：
 host-legacy-agent = 旧版代理：其读数不能用于隔离（fencing）决策，请升级代理
+host-maintenance = 维护至 { $until } UTC：{ $reason }（{ $user }）
+host-aliases = 也以 { $names } 的名称被探测
+host-boot-id = 启动 ID：{ $id }
+host-system-uuid = 系统 UUID：{ $id }
+host-addresses = 地址：{ $addresses }
 host-gateways = 存储网关
 host-stale = 已过期：{ $status }
 host-sources = 上报通道和外部探测
@@ -318,13 +343,13 @@ advice-gateway_dead = 请检查网关和存储网络，而非计算节点
 advice-instance_twice = 立即确认 Nova 将该实例分配给了哪台主机，并在另一台上停止它
 advice-storage_lost = 先检查交换机等共用设备，再按网关状态对应的建议处理（docs/guide/troubleshooting.md）
 advice-host_dead = 检查主机的电源和控制台；已下线的主机可用 `compute-ha forget HOST` 移除
-advice-host_silent = 在该主机上运行 `ceilometer-polling-ha --check`，并在其采集器上运行 `compute-ha doctor`（采集器可能拒绝了其消息）；已下线的主机可用 `compute-ha forget HOST` 移除
-advice-identity_conflict = 停止其中一个代理或为其设置唯一的 `[DEFAULT] host`，然后重启另一个
-advice-storage_unknown = 在该主机上运行 `ceilometer-polling-ha --check`
+advice-host_silent = 在该主机上运行 `ceilometer-polling-ha --check`；已下线的主机可用 `compute-ha forget HOST` 移除
+advice-identity_conflict = 在 `[DEFAULT] host` 和探测列表中为每台机器使用唯一的名称，重启相关代理，并用 `compute-ha forget HOST` 移除旧名称
+advice-storage_unknown = 在该主机上运行 `ceilometer-polling-ha --check`，并在控制节点上运行 `compute-ha doctor`
 advice-gateway_lost = { advice-storage_lost }
 advice-hypervisor_silent = 在该主机上运行 `systemctl status libvirtd`；实例仍在运行，但不受监控
 advice-instance_trouble = 用 `compute-ha status` 列出这些实例，并检查其卷和控制台
 advice-network_lost = 检查主机在该网络上的链路、交换机端口和地址
-advice-probe_failed = { advice-storage_unknown }
+advice-probe_failed = 在该主机上运行 `ceilometer-polling-ha --check`
 advice-publisher_quiet = 检查防火墙规则或网络故障；已从管道中删除的 publisher 可用 `compute-ha forget HOST` 清除
 advice-collector_gone = 重启该采集器以恢复冗余；已下线的采集器会在一天后自动移除

@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::nearest::all_nearest;
-use crate::model::UtcTime;
+use crate::model::{UtcTime, meters};
 use crate::storage::error::StoreError;
 use crate::storage::plan::rounds;
 use crate::storage::plan::seq_set::SeqSet;
 use crate::storage::plan::subject;
+use crate::storage::schema;
 use crate::storage::session::{Existing, SqlTable, table, values};
 use crate::storage::write::transaction::{RETIRED, Transaction, seen_of};
 
@@ -139,12 +140,19 @@ impl Transaction {
         let meters = subject::METERS.map(Into::into).into();
         let ask = self.session.ask("failed to look up the host", text, meters);
         let told: Vec<(String, String, String, i64, Option<i64>)> = ask.await?;
+        // Observers stop probing the addresses that an agent reported once it is removed.
+        let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
+        let values = values![host, &*meters::HOST.name];
+        let ask = self
+            .session
+            .ask_one("failed to look up the host", text, values);
+        let reported: i64 = ask.await?;
         let mut of_others = Vec::new();
         for (observer, meter, resource_id, own, shared) in told {
             let at = own.max(shared.unwrap_or(own));
             match subject::host_of(&observer, &meter, &resource_id) {
                 Some(about) if about == host => {
-                    heard.push((observer.clone(), at));
+                    heard.extend((reported == 0).then(|| (observer.clone(), at)));
                     of_others.push((observer, meter, resource_id));
                 }
                 Some(about) => drop(names.insert(about.to_owned())),
@@ -203,6 +211,10 @@ impl Transaction {
         forgotten.rounds = self.drop_from("ha_instance_round", host).await?;
         forgotten.observers = self.drop_from("ha_observer", host).await?;
         self.drop_from("ha_round", host).await?;
+        for table in ["ha_liveness", "ha_maintenance", "ha_host_alias"] {
+            let dropped = self.drop_from(table, host).await;
+            schema::unless_outdated(&mut self.session, dropped).await?;
+        }
         Ok(Forgetting::Forgotten(forgotten))
     }
 

@@ -3,6 +3,8 @@
 pub(super) mod hosts;
 mod quarantine;
 pub(super) mod retention;
+#[cfg(feature = "decider")]
+pub(super) mod windows;
 
 use self::hosts::{ForgetOptions, Forgetting, Resetting};
 use self::retention::{Expired, Sweep};
@@ -45,6 +47,23 @@ impl Database {
     pub async fn reset_identity(&self, host: &str, dry_run: bool) -> Result<Resetting, StoreError> {
         with_writer!(self, dry_run, |transaction| transaction
             .reset_identity(host))
+    }
+
+    /// Replaces a host's maintenance period, or ends it if `window` is None.
+    #[cfg(feature = "decider")]
+    pub(crate) async fn set_maintenance(
+        &self,
+        host: &str,
+        window: Option<&crate::model::Maintenance>,
+    ) -> Result<windows::MaintenanceChange, StoreError> {
+        with_writer!(self, false, |transaction| transaction
+            .set_maintenance(host, window))
+    }
+
+    /// The database's clock.
+    #[cfg(feature = "decider")]
+    pub(crate) async fn now(&self) -> Result<crate::model::UtcTime, StoreError> {
+        with_reader!(self, |session| session.now()).map(crate::model::UtcTime::from_unix_micros)
     }
 
     /// Lists quarantined messages, newest first.

@@ -11,7 +11,10 @@ use super::rows::{AgentReading, Row};
 /// How long after the first reading of a life one of an earlier life must have arrived to be a sign of a
 /// rival. What an agent sent before it was restarted arrives within moments; what waited longer is known by
 /// its clock to have done so, and counts as having arrived as much earlier.
-const RIVAL_SLACK_MICROS: i64 = 2_000_000;
+pub(crate) const RIVAL_SLACK_MICROS: i64 = 2_000_000;
+
+/// The `meter` of an `ha_change` row that spans a conflict, from `since` to `before_until`.
+pub(crate) const CONFLICT: &str = "identity conflict";
 
 /// Two agents that use one name.
 #[derive(Debug, Clone, PartialEq, Eq)]

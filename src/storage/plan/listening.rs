@@ -1,198 +1,269 @@
-//! Computes how long a collector has been receiving without interruption.
+//! Computes how long a collector has been able to receive on each path without interruption.
 //!
-//! A host's silence is evidence only while a collector was able to receive: one that was stopped,
-//! disconnected or overloaded knows nothing about its hosts.
+//! A path is a publisher URL. Two things prove that it works:
 //!
-//! Each collector heartbeat that passes through the socket and queue extends that period.
-//! Heartbeats never leave the machine and cannot reveal a network outage, so if three or more hosts
-//! reported recently, at least one must still be reporting.
+//! 1. The collector's heartbeats pass through its socket, queue and database.
+//! 2. Readings keep arriving on the path. Heartbeats cross neither the network nor the broker, so
+//!    only other hosts can show that these work. A UDP path with one host is exempt, because that
+//!    host's failure could otherwise never be detected.
+//!
+//! Times are Unix microseconds by the database's clock.
 //!
 //! Pure: no I/O and no clock.
 
-/// So many hosts don't fall silent at one moment by themselves.
-const HOSTS_TOGETHER: i64 = 3;
+use std::collections::BTreeMap;
 
-/// How long before the last one hosts may have been heard to count as heard together with it: twice the
-/// interval of Ceilometer's shipped pipelines.
-pub(crate) const HEARD_TOGETHER_MICROS: i64 = 60 * 1_000_000;
+use foldhash::HashMap;
 
-/// How far apart two signs of life may be, which come each second, before there is a gap between them.
-const SIGNS_APART_MICROS: i64 = 3 * 1_000_000;
+use super::rows::AgentReading;
+use crate::model::{is_same_host, may_be_host};
 
-/// A stretch of time without a gap, by the database's clock, in unix microseconds.
+/// If this many hosts stop reporting on a path and none continues, the path is suspect.
+const HOSTS_TOGETHER: i64 = 2;
+
+/// How long before the last reading on a path a host still counts as using it: twice the interval
+/// of Ceilometer's shipped pipelines.
+const TOGETHER_MICROS: i64 = 60_000_000;
+
+/// The longest gap between two collector heartbeats, which are sent every second.
+pub(crate) const HEARTBEAT_GAP_MICROS: i64 = 3_000_000;
+
+/// The most paths that are tracked; a collector normally has one per address and topic. Hosts that
+/// use only further paths are never reported as silent.
+const PATHS_MAX: usize = 64;
+
+/// A period without interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Listening {
-    /// Its beginning.
+pub(crate) struct Period {
     pub(crate) since: i64,
-    /// Its end, as far as it is proven.
     pub(crate) until: i64,
-    /// How many hosts were heard together when the last one was.
-    pub(crate) hosts: i64,
 }
 
-/// Who was heard, by the same clock.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct ReportingHosts {
-    /// How many hosts within [`HEARD_TOGETHER_MICROS`] before the last one. The collector's own machine doesn't count.
-    pub(crate) hosts: i64,
-    /// When the last one was.
-    pub(crate) last: Option<i64>,
-    /// After how long the least patient of them counts as silent.
-    pub(crate) patience: i64,
+impl Period {
+    /// The collector's own period after a heartbeat. `lost_at` is when it last dropped a message.
+    pub(crate) fn after_heartbeat(
+        before: Option<Period>,
+        sent_at: i64,
+        lost_at: Option<i64>,
+    ) -> Self {
+        // A clock that was set back also restarts it.
+        let is_unbroken = |it: &Period| (0..=HEARTBEAT_GAP_MICROS).contains(&(sent_at - it.until));
+        let since = before.filter(is_unbroken).map_or(sent_at, |it| it.since);
+        Period {
+            since: since.max(lost_at.unwrap_or(since)),
+            until: sent_at,
+        }
+    }
 }
 
-/// A sign of life that came through, by the same clock.
+/// A collector's ability to receive on one path: a row of `ha_listener`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Heartbeat {
-    /// When it was sent. What arrived before it is stored.
-    pub(crate) sent_at: i64,
-    /// When the collector last lost something that had arrived.
-    pub(crate) lost_at: Option<i64>,
+pub(crate) struct Listener {
+    pub(crate) period: Period,
+    /// When any reading last arrived.
+    pub(crate) received_at: i64,
+    /// The shortest timeout among its hosts.
+    pub(crate) timeout: i64,
+    /// How many hosts use it, or used it until it was interrupted.
+    pub(crate) hosts: i64,
+    /// Whether it has delivered readings from outside the collector's machine. If not, the same
+    /// URL may lead elsewhere from other hosts, as a loopback address does.
+    pub(crate) is_remote: bool,
 }
 
-impl Listening {
-    /// What holds after a sign of life.
-    pub(crate) fn after(before: Option<Listening>, heard: ReportingHosts, sign: Heartbeat) -> Self {
-        let Heartbeat { sent_at, lost_at } = sign;
-        let known = before.map_or(0, |before| before.hosts).max(heard.hosts);
-        let (until, gap) = match heard.last {
-            // Each of them speaks three times within its patience.
-            Some(last) if known >= HOSTS_TOGETHER => (last.min(sent_at), heard.patience / 3 * 2),
-            _ => (sent_at, SIGNS_APART_MICROS),
+impl Listener {
+    /// Whether no reading has arrived for longer than the hosts' timeout.
+    pub(crate) fn is_idle(&self, sent_at: i64) -> bool {
+        sent_at - self.received_at > self.timeout
+    }
+
+    /// For how long none of several hosts has reported on it, once that exceeds their timeout.
+    pub(crate) fn interrupted_for(&self, sent_at: i64) -> Option<i64> {
+        let lasted = sent_at - self.period.until;
+        (self.hosts >= HOSTS_TOGETHER && lasted > self.timeout).then_some(lasted)
+    }
+
+    /// The listener after a heartbeat, given the collector's own period and the path's traffic.
+    pub(crate) fn after(
+        before: Option<Listener>,
+        path: &str,
+        traffic: Option<Traffic>,
+        own: Period,
+    ) -> Option<Listener> {
+        let (received_at, timeout) = (traffic.map(|it| (it.received_at, it.timeout)))
+            .or(before.map(|it| (it.received_at, it.timeout)))?;
+        let witnessed = traffic.and_then(|it| it.witnessed);
+        let seen = traffic.map_or(0, |it| it.hosts);
+        let hosts = before.map_or(0, |it| it.hosts).max(seen);
+        let first_arrival = witnessed.map_or(received_at, |it| it.since);
+        let since = before.map_or(first_arrival, |it| it.period.since);
+        let since = since.min(own.until).max(own.since);
+        let period = match (hosts >= HOSTS_TOGETHER || is_broker(path), witnessed) {
+            (false, _) => Period { since, ..own },
+            (true, Some(witnessed)) => Period {
+                since: since.max(witnessed.since),
+                until: witnessed.until.min(own.until),
+            },
+            // The collector has restarted and received nothing since.
+            (true, None) => Period {
+                since: own.until,
+                until: before.map_or(own.until, |it| it.period.until.min(own.until)),
+            },
         };
-        // A clock that was set back begins anew as well.
-        let goes_on = before.filter(|before| (0..=gap).contains(&(until - before.until)));
-        let since = goes_on.map_or(until, |before| before.since);
-        let since = since.max(lost_at.unwrap_or(since));
-        // Who was heard before a gap is expected back until everybody has had the time to speak.
-        let has_heard_all = until - since >= heard.patience;
-        Listening {
-            since,
-            until,
-            hosts: if has_heard_all { heard.hosts } else { known },
-        }
-    }
-
-    /// For how many microseconds nobody of three or more hosts has been heard, once each of them should have spoken.
-    pub(crate) fn deaf_for(&self, sent_at: i64, patience: i64) -> Option<u64> {
-        let deaf_for = sent_at - self.until;
-        let is_deaf = self.hosts >= HOSTS_TOGETHER && deaf_for > patience;
-        is_deaf.then(|| u64::try_from(deaf_for).ok()).flatten()
+        // After an interruption, all earlier hosts are expected until each has had time to report.
+        let is_settled = period.until - period.since >= timeout;
+        Some(Listener {
+            period,
+            received_at,
+            timeout,
+            hosts: if is_settled { seen } else { hosts },
+            is_remote: witnessed.is_some() || before.is_some_and(|it| it.is_remote),
+        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-    use std::ops::Range;
+/// What arrived on one path since the collector started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Traffic {
+    /// The latest arrival from any sender.
+    received_at: i64,
+    /// The latest period without a gap in the readings from other machines or through the broker.
+    witnessed: Option<Period>,
+    /// How many hosts send those readings.
+    hosts: i64,
+    /// The shortest timeout among them.
+    timeout: i64,
+}
 
-    const SECOND: i64 = 1_000_000;
-    /// How many steps of a simulation each host's interval has.
-    const STEPS: i64 = 10;
-    /// How long troubles come, and how long the rest lasts, in intervals.
-    const TROUBLED: i64 = 100;
-    const CALM: i64 = 75;
+/// A collector's record of the readings it received, including those that another one stored first.
+#[derive(Debug, Default)]
+pub(crate) struct Receptions {
+    /// The collector's machine. Nothing is recorded until it is set.
+    own_host: Option<String>,
+    paths: BTreeMap<String, PathLog>,
+    /// When each host's readings were last stored more than a polling interval late.
+    delayed: HashMap<String, i64>,
+}
 
-    /// What may become of a collector.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    enum Trouble {
-        /// Its network is gone.
-        CutOff,
-        /// It is stopped, and then finds in its socket what came meanwhile.
-        Paused,
-        /// It doesn't run.
-        Down,
+#[derive(Debug)]
+struct PathLog {
+    traffic: Traffic,
+    hosts: HashMap<String, HostLog>,
+}
+
+#[derive(Debug)]
+struct HostLog {
+    received_at: i64,
+    /// The timeout of the host's fastest source, and when that source last reported.
+    timeout: i64,
+    timeout_at: i64,
+}
+
+impl Receptions {
+    /// Starts recording for a collector on this machine.
+    pub(crate) fn start(&mut self, own_host: &str) {
+        self.own_host.get_or_insert_with(|| own_host.to_owned());
     }
 
-    fn troubles() -> impl Strategy<Value = Vec<(Range<i64>, Trouble)>> {
-        let kind = prop_oneof![
-            Just(Trouble::CutOff),
-            Just(Trouble::Paused),
-            Just(Trouble::Down)
-        ];
-        let lasts = prop_oneof![1..6 * STEPS, 1..TROUBLED * STEPS / 2];
-        // Nobody is missed who was never heard.
-        let one = (2 * STEPS..TROUBLED * STEPS, lasts, kind);
-        prop::collection::vec(
-            one.prop_map(|(from, lasts, kind)| (from..from + lasts, kind)),
-            0..5,
-        )
-    }
-
-    /// What the database holds.
-    struct Rows {
-        last: Vec<Option<i64>>,
-        listening: Option<Listening>,
-    }
-
-    impl Rows {
-        fn sign(&mut self, now: i64, patience: i64) {
-            let last = self.last.iter().flatten().max().copied();
-            let together = |at: &&i64| last.is_some_and(|last| last - **at < HEARD_TOGETHER_MICROS);
-            let heard = ReportingHosts {
-                hosts: i64::try_from(self.last.iter().flatten().filter(together).count()).unwrap(),
-                last,
-                patience,
-            };
-            let sign = Heartbeat {
-                sent_at: now,
-                lost_at: None,
-            };
-            self.listening = Some(Listening::after(self.listening, heard, sign));
+    /// Records a reading that is being stored `now`.
+    pub(crate) fn record(&mut self, path: &str, reading: &AgentReading<'_>, now: i64) {
+        let (host, at, timeout) = (reading.observer, reading.received_at, reading.believed_for);
+        let Some(own_host) = &self.own_host else {
+            return;
+        };
+        let is_host = may_be_host(host);
+        if is_host && now - at > timeout / 3 {
+            self.delayed.insert(host.to_owned(), now);
         }
-
-        fn is_silent(&self, host: usize, patience: i64) -> bool {
-            let Some((Listening { since, until, .. }, last)) = self.listening.zip(self.last[host])
-            else {
-                return false;
-            };
-            until - since.max(last) > patience
+        if is_host && !self.paths.contains_key(path) && self.paths.len() < PATHS_MAX {
+            self.paths
+                .insert(path.to_owned(), PathLog::new(at, timeout));
+        }
+        let Some(log) = self.paths.get_mut(path) else {
+            return;
+        };
+        log.traffic.received_at = log.traffic.received_at.max(at);
+        // Datagrams from the collector's own machine prove nothing about the network.
+        if is_host && (is_broker(path) || !is_same_host(host, own_host)) {
+            log.record_witness(host, at, timeout);
         }
     }
 
-    proptest! {
-        // Each simulates minutes.
-        #![proptest_config(ProptestConfig::with_cases(64))]
-
-        /// Whatever becomes of a collector, no host that lives is ever silent by what is stored, and one that died
-        /// is, once the collector has been well for a while.
-        #[test]
-        fn nobody_is_silent_because_nobody_listened(
-            interval in prop_oneof![Just(1), Just(10), Just(30)],
-            phases in prop::collection::vec(0..STEPS, 4..9),
-            dies_at in 0..TROUBLED * STEPS,
-            troubles in troubles(),
-        ) {
-            let step_micros = interval * SECOND / STEPS;
-            let patience = 3 * interval * SECOND;
-            let mut rows = Rows { last: vec![None; phases.len()], listening: None };
-            let mut arrived = Vec::new();
-            for step in 0..(TROUBLED + CALM) * STEPS {
-                let now = step * step_micros;
-                let is_now = |trouble| troubles.iter().any(|(when, kind)| *kind == trouble && when.contains(&step));
-                let is_dead = |host| host == 0 && step >= dies_at;
-                if !is_now(Trouble::CutOff) && !is_now(Trouble::Down) {
-                    let speaking = phases.iter().enumerate().filter(|(host, phase)| (step + **phase) % STEPS == 0 && !is_dead(*host));
-                    arrived.extend(speaking.map(|(host, _)| (host, now)));
-                }
-                if is_now(Trouble::Down) {
-                    arrived.clear();
-                }
-                if is_now(Trouble::Paused) || is_now(Trouble::Down) {
-                    continue;
-                }
-                for (host, at) in arrived.drain(..) {
-                    rows.last[host] = Some(at);
-                }
-                if now % SECOND == 0 {
-                    rows.sign(now, patience);
-                }
-                for host in 0..phases.len() {
-                    prop_assert!(is_dead(host) || !rows.is_silent(host, patience), "host {host} lives at step {step}");
-                }
-            }
-            prop_assert!(rows.last[0].is_none() || rows.is_silent(0, patience), "the dead one isn't silent: {:?}", rows.listening);
+    /// Records that a host announced its shutdown, so that its absence casts no doubt on any path.
+    pub(crate) fn record_shutdown(&mut self, host: &str) {
+        for log in self.paths.values_mut() {
+            log.hosts.remove(host);
         }
     }
+
+    /// The traffic on each path, and the hosts whose readings were delayed since the last call.
+    pub(crate) fn summarize(
+        &mut self,
+        now: i64,
+    ) -> (BTreeMap<String, Traffic>, Vec<(String, i64)>) {
+        // Arrivals in the future mean that the database's clock was set back.
+        let horizon = now + HEARTBEAT_GAP_MICROS;
+        self.paths
+            .retain(|_, log| log.traffic.received_at <= horizon);
+        let paths = self.paths.iter_mut();
+        let traffic = paths.map(|(path, log)| (path.clone(), log.summarize()));
+        (traffic.collect(), self.delayed.drain().collect())
+    }
+
+    /// Forgets a path that no longer leads to this collector.
+    pub(crate) fn forget(&mut self, path: &str) {
+        self.paths.remove(path);
+    }
+}
+
+impl PathLog {
+    fn new(at: i64, timeout: i64) -> Self {
+        let traffic = Traffic {
+            received_at: at,
+            witnessed: None,
+            hosts: 0,
+            timeout,
+        };
+        let hosts = HashMap::default();
+        PathLog { traffic, hosts }
+    }
+
+    fn record_witness(&mut self, host: &str, at: i64, timeout: i64) {
+        let traffic = &mut self.traffic;
+        traffic.timeout = traffic.timeout.min(timeout);
+        // A timeout is three intervals. An outage of under two cannot make a host overdue.
+        let is_unbroken = |it: &Period| at - it.until <= traffic.timeout * 3 / 5;
+        let before = traffic.witnessed.filter(is_unbroken);
+        traffic.witnessed = Some(Period {
+            since: before.map_or(at, |it| it.since),
+            until: before.map_or(at, |it| it.until.max(at)),
+        });
+        let Some(log) = self.hosts.get_mut(host) else {
+            let log = HostLog {
+                received_at: at,
+                timeout,
+                timeout_at: at,
+            };
+            self.hosts.insert(host.to_owned(), log);
+            return;
+        };
+        log.received_at = log.received_at.max(at);
+        if timeout <= log.timeout || at - log.timeout_at > TOGETHER_MICROS {
+            (log.timeout, log.timeout_at) = (timeout, at);
+        }
+    }
+
+    fn summarize(&mut self) -> Traffic {
+        let last = self.traffic.witnessed.map_or(0, |it| it.until);
+        self.hosts
+            .retain(|_, log| log.received_at > last - TOGETHER_MICROS);
+        let timeouts = self.hosts.values().map(|log| log.timeout);
+        self.traffic.timeout = timeouts.min().unwrap_or(self.traffic.timeout);
+        self.traffic.hosts = i64::try_from(self.hosts.len()).unwrap_or(i64::MAX);
+        self.traffic
+    }
+}
+
+fn is_broker(path: &str) -> bool {
+    path.starts_with("notifier:")
 }

@@ -12,5 +12,6 @@ pub(super) mod quarantine_row;
 pub(super) mod rounds;
 pub(super) mod rows;
 pub(super) mod seq_set;
+pub(super) mod silence;
 pub(super) mod subject;
 pub(super) mod value_run;

@@ -10,7 +10,7 @@ use crate::model::{
 use crate::storage::error::StoreError;
 use crate::storage::json;
 use crate::storage::plan::rounds::BEAT;
-use crate::storage::schema::view::{FUTURE_MICROS_MAX, is_shared};
+use crate::storage::schema::conditions::{FUTURE_MICROS_MAX, is_shared};
 use crate::storage::session::{DbSession, FromRow, SqlRow, intact, values};
 
 /// How much of the present is read.
@@ -399,7 +399,8 @@ mod tests {
             .await
             .unwrap();
         let views = views(Engine::Sqlite);
-        for text in [include_str!("../sql/ha_sqlite.sql"), views.as_str()] {
+        let liveness = include_str!("../sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
+        for text in [include_str!("../sql/ha_sqlite.sql"), &liveness, &views] {
             raw_sql(AssertSqlSafe(text))
                 .execute(&mut conn)
                 .await
@@ -431,7 +432,8 @@ mod tests {
                 .filter(|line| *line != "SCAN clock");
             assert_eq!(lines.next().map(String::as_str), Some(first), "{plan:#?}");
             assert!(
-                lines.all(|line| line.contains("USING PRIMARY KEY")),
+                lines.all(|line| line.contains("USING PRIMARY KEY")
+                    || line.contains("USING INDEX sqlite_autoindex")),
                 "{plan:#?}"
             );
         }

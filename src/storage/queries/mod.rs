@@ -3,6 +3,7 @@
 pub(super) mod export;
 pub(super) mod fleet;
 pub(super) mod host_keys;
+mod liveness;
 mod notifications;
 #[cfg(feature = "collector")]
 mod probe_targets;
@@ -19,8 +20,11 @@ use self::search::{Resources, Samples};
 pub use self::timeline::CHANGES_MAX;
 use super::database::{Database, with_reader};
 use super::error::StoreError;
-use crate::model::{ChangeRow, FigureRow, Fleet, NovaNotification, StateRow, UtcTime};
+use crate::model::{
+    ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, StateRow, UtcTime,
+};
 use crate::query::{Field, Filter, Row};
+use crate::status::FleetStatus;
 
 impl Database {
     /// A consistent snapshot of the current state of all hosts.
@@ -32,6 +36,18 @@ impl Database {
     /// connectivity.
     pub async fn fleet_in_brief(&self) -> Result<Fleet, StoreError> {
         with_reader!(self, |session| fleet::read(session, Extent::Brief))
+    }
+
+    /// The fleet as `compute-ha status` shows it.
+    pub(crate) async fn status(&self) -> Result<FleetStatus, StoreError> {
+        let fleet = self.fleet().await?;
+        Ok(FleetStatus::new(&fleet, self.liveness().await?))
+    }
+
+    /// The hosts that are not simply up, or None until the schema is migrated. Read it after the
+    /// fleet, so that it covers every host that is silent there.
+    pub(crate) async fn liveness(&self) -> Result<Option<LivenessRows>, StoreError> {
+        with_reader!(self, |session| liveness::read(session))
     }
 
     /// The cursor from which [`Database::news`] reports later changes.

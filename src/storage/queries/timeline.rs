@@ -1,7 +1,10 @@
 //! Reads past state changes and gateway measurements for timelines and charts.
 
+use std::collections::BTreeMap;
+
 use crate::model::{ChangeRow, FigureRow, UtcTime, meters};
 use crate::storage::error::StoreError;
+use crate::storage::plan::identity::CONFLICT;
 use crate::storage::session::{DbSession, FromRow, SqlRow, values};
 
 /// The most changes that are read at once: those of a fleet of a thousand hosts that lost its storage and got it back. Of more the
@@ -35,7 +38,7 @@ pub(crate) async fn read(
         "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
          WHERE {whose}since >= ? AND (since >= ? AND since < ? \
          AND (before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume) \
-         OR meter = 'compute.heartbeat' \
+         OR meter IN ('compute.heartbeat', '{CONFLICT}') \
          OR meter IN ('storage_connectivity', 'hypervisor.connectivity') AND (volume = 0 OR before_volume = 0) \
          OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
          ORDER BY since DESC, id DESC LIMIT ?"
@@ -47,7 +50,41 @@ pub(crate) async fn read(
     );
     let mut changes: Vec<ChangeRow> = ask.await?;
     changes.reverse();
-    Ok(changes)
+    Ok(without_contested(changes))
+}
+
+/// Removes the changes made while two agents used a host's name, since either may have caused them.
+fn without_contested(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> {
+    let conflicts = Vec::from_iter(changes.extract_if(.., |row| row.meter == CONFLICT));
+    if conflicts.is_empty() {
+        return changes;
+    }
+    let mut periods: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for row in conflicts {
+        let until = row.before.map_or(row.since, |(_, until)| until);
+        let of_host = periods.entry(row.observer).or_default();
+        of_host.push(row.since..=until);
+    }
+    // Each state's value before the conflict, which its next change starts from.
+    let mut earlier = BTreeMap::new();
+    changes.retain_mut(|row| {
+        let Some(periods) = periods.get(&row.observer) else {
+            return true;
+        };
+        let key = (
+            row.observer.clone(),
+            row.meter.clone(),
+            row.resource_id.clone(),
+        );
+        let is_contested = periods.iter().any(|period| period.contains(&row.since));
+        if is_contested && row.meter != meters::HEARTBEAT.name {
+            earlier.entry(key).or_insert(row.before);
+            return false;
+        }
+        row.before = earlier.remove(&key).unwrap_or(row.before);
+        true
+    });
+    changes
 }
 
 impl FromRow for ChangeRow {

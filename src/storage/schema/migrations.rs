@@ -22,11 +22,18 @@ pub(super) const BASELINE: Migration = Migration {
 /// Changes since the baseline, numbered from 1. Each must be repeatable and must leave older
 /// collectors working. The views are replaced after the last one, so an entry with empty SQL
 /// delivers a changed view.
-const MIGRATIONS: &[Migration] = &[Migration {
-    description: "add ha_legacy_host and ha_present.fit_for_fencing",
-    sqlite: include_str!("../sql/001_legacy_hosts.sql"),
-    mysql: include_str!("../sql/001_legacy_hosts.sql"),
-}];
+const MIGRATIONS: &[Migration] = &[
+    Migration {
+        description: "add ha_legacy_host and ha_present.fit_for_fencing",
+        sqlite: include_str!("../sql/001_legacy_hosts.sql"),
+        mysql: include_str!("../sql/001_legacy_hosts.sql"),
+    },
+    Migration {
+        description: "add listening periods, liveness, aliases, maintenance and the ha_host view",
+        sqlite: include_str!("../sql/002_liveness.sql"),
+        mysql: include_str!("../sql/002_liveness.sql"),
+    },
+];
 
 /// The migrations that a database lacks, with their numbers. There are none if a newer build has
 /// migrated it, so its views are never downgraded.
@@ -140,6 +147,7 @@ mod tests {
             "c77b84727ef82426",
             "25606f3367ce03b7",
             "bbcdadd8e8d23fa2",
+            "551ab344380f0b87",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -147,7 +155,7 @@ mod tests {
     #[test]
     fn changed_views_need_a_migration() {
         // The views as of each migration. Append only.
-        let delivered = ["55818de33f3b1b4a"];
+        let delivered = ["55818de33f3b1b4a", "5d597200008a8ab7"];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));
         assert_eq!(

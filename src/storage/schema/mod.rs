@@ -9,6 +9,8 @@
 
 mod api;
 mod ceilometer;
+pub(super) mod conditions;
+mod host_view;
 mod info;
 mod legacy;
 mod migrations;
@@ -29,6 +31,26 @@ pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<
         None => Err(StoreError::NoSchema(target.shown())),
         Some(found) if found < known => Err(StoreError::OlderSchema { found, known }),
         Some(_) => Ok(()),
+    }
+}
+
+/// Turns a failed query into None if a migration is pending, which explains a missing table.
+/// Programs keep working on an older schema until a collector or `dbsync` migrates it.
+pub(crate) async fn unless_outdated<T>(
+    session: &mut DbSession,
+    result: Result<T, StoreError>,
+) -> Result<Option<T>, StoreError> {
+    let error = match result {
+        Ok(value) => return Ok(Some(value)),
+        Err(error) => error,
+    };
+    let pending = async {
+        let installed = Installed::read(session).await?;
+        migrations::pending(session, &installed).await
+    };
+    match pending.await {
+        Ok(pending) if !pending.is_empty() => Ok(None),
+        _ => Err(error),
     }
 }
 

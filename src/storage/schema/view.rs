@@ -1,21 +1,13 @@
-//! Defines the views `ha_clock` and `ha_present`, which alone decide whether a reading is current.
+//! Defines the views `ha_clock` and `ha_present`, which alone decides whether a reading is current.
 //!
 //! Pure: no I/O and no clock.
 
-use crate::storage::plan::rounds::BEAT;
+use super::conditions::{
+    self, COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared, is_unheard, overdue_reason,
+};
+use super::host_view;
+use crate::storage::plan::identity::RIVAL_SLACK_MICROS;
 use crate::storage::session::Engine;
-
-/// How far in the future a reading may have been seen, in microseconds, before the database's clock is to
-/// blame: servers of one database cluster differ by less.
-pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
-
-/// How long the last sign of a second agent of one name counts, in microseconds: two rounds of an agent
-/// whose interval is 30 s, as in the original deployment, and no host stays unknown for long once it is
-/// mended.
-const CONFLICT_MICROS: i64 = 60_000_000;
-
-/// How old the newest sign of life of a collector may be, in microseconds. They come each second.
-pub(crate) const SIGN_MICROS_MAX: i64 = 5_000_000;
 
 /// The database's clock in unix microseconds. SQLite's has the resolution of a millisecond. MySQL's doesn't go by the
 /// session's time zone: in the hour that the end of summer time repeats, `now()` is one hour off.
@@ -26,23 +18,16 @@ pub(crate) fn clock(engine: Engine) -> &'static str {
     )
 }
 
-/// Whether `who` shares its name just now.
-pub(crate) fn is_shared() -> String {
+/// Whether a state reports a failure in the first moments of an epoch that replaced a running one
+/// without notice. It may come from a clone, which only shows once the older epoch reports again.
+fn is_contested() -> String {
     format!(
-        "who.rival_at BETWEEN clock.now - {CONFLICT_MICROS} AND clock.now + {FUTURE_MICROS_MAX}"
+        "state.since >= who.began_at AND clock.now < who.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2
+                AND replaced.seen_at > who.began_at - {TIMEOUT} AND ending.epoch IS NULL"
     )
 }
 
-/// Whether the collector that last heard `who` has not listened for so long since then. One that was stopped, cut off
-/// or flooded heard nobody, and that says nothing about hosts.
-fn is_unheard(last: &str, believed: &str) -> String {
-    format!(
-        "ear.listened_until <= {believed} + \
-         CASE WHEN ear.listened_since > {last} THEN ear.listened_since ELSE {last} END"
-    )
-}
-
-/// Creates or replaces both views. Readers never find one missing: MySQL replaces a view atomically,
+/// Creates or replaces all views. Readers never find one missing: MySQL replaces a view atomically,
 /// and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
 ///
 /// Only rows migrated from release 3bc7489 have no `tags`.
@@ -53,7 +38,7 @@ pub(crate) fn views(engine: Engine) -> String {
     // Who reads a view of MySQL's needs the right to read its tables, so that it outlives the user who made it.
     let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");
     let drop = engine.choose(
-        "DROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
+        "DROP VIEW IF EXISTS ha_host;\nDROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
         "",
     );
     let joined = |texts: &[&str]| match engine {
@@ -74,7 +59,13 @@ pub(crate) fn views(engine: Engine) -> String {
     };
     let seen_at = "coalesce(round.received_at, shared.received_at, state.received_at)";
     let believed_for = "coalesce(round.believed_for, shared.believed_for, state.believed_for)";
-    let is_host_unheard = is_unheard("beat.received_at", "beat.believed_for");
+    let (is_overdue, is_proven) = (conditions::is_overdue(), conditions::is_proven());
+    let is_collector_silent = conditions::is_collector_silent();
+    let (silent_reason, stale_reason) = (overdue_reason("'silent'"), overdue_reason("'stale'"));
+    let is_storage_lost = "state.meter = 'storage_connectivity' AND state.volume = 0";
+    let is_contested = is_contested();
+    let quoted_path = joined(&["'\"'", "path.path", "'\"'"]);
+    let hosts = host_view::definition(engine);
     let is_state_unheard = is_unheard(seen_at, believed_for);
     let of_gateway = joined(&[
         "'storage_gateway'",
@@ -119,17 +110,16 @@ FROM (
             WHEN numbers.missing = 0 THEN 'gone'
             ELSE 'unconfirmed' END AS place,
         CASE WHEN {is_shared} THEN 'identity_conflict'
-            WHEN ear.sent_at < clock.now - {SIGN_MICROS_MAX} THEN 'collector_silent'
-            WHEN beat.received_at < clock.now - beat.believed_for
-                AND {received_at} <= beat.received_at + beat.believed_for
-                THEN CASE WHEN {is_host_unheard} THEN 'collector_deaf'
-                    WHEN who.clock_off_at >= clock.now - beat.believed_for THEN 'clock_off' ELSE 'silent' END
+            WHEN {is_overdue} AND beat.observer IS NOT NULL THEN {silent_reason}
+            WHEN {is_collector_silent} AND NOT coalesce({is_proven}, FALSE) THEN 'collector_silent'
             WHEN failure.received_at >= clock.now - failure.believed_for THEN 'probe_failed'
             WHEN coalesce(round.epoch, shared.epoch, state.epoch) < who.epoch THEN 'earlier_life'
             WHEN {seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
             WHEN {seen_at} < clock.now - {believed_for}
-                THEN CASE WHEN {is_state_unheard} THEN 'collector_deaf'
+                THEN CASE WHEN {is_overdue} THEN {stale_reason}
+                    WHEN {is_state_unheard} THEN 'collector_deaf'
                     WHEN who.clock_off_at >= clock.now - {believed_for} THEN 'clock_off' ELSE 'stale' END
+            WHEN {is_contested} THEN 'earlier_life'
             WHEN {is_switch} AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,
         coalesce(shared.epoch, state.epoch) AS epoch,
         coalesce(shared.first_seq + state.round_place, state.seq) AS seq,
@@ -138,15 +128,23 @@ FROM (
         (clock.now - state.confirmed_at) / 1e6 AS confirmed_age,
         state.metadata AS metadata,
         coalesce(shared.paths, state.paths) AS paths,
-        state.quality <> 'legacy' AND state.tags IS NOT NULL AS fit_for_fencing
+        state.quality <> 'legacy' AND state.tags IS NOT NULL AND contradiction.observer IS NULL AS fit_for_fencing
     FROM ha_clock AS clock
     CROSS JOIN ha_state AS state
     LEFT JOIN ha_round AS shared ON shared.observer = state.observer AND shared.round = state.round
         AND (shared.epoch, shared.first_seq + state.round_place) > (state.epoch, state.seq)
     LEFT JOIN ha_observer AS who ON who.observer = state.observer
-    LEFT JOIN ha_collector AS ear ON ear.collector = who.collector
-    LEFT JOIN ha_round AS beat ON beat.observer = state.observer AND beat.round = {BEAT}
-        AND beat.epoch = who.epoch
+    {JOINS}
+    {COLLECTOR_JOINS}
+    LEFT JOIN ha_seen AS replaced ON replaced.observer = state.observer
+        AND replaced.epoch = CASE WHEN {is_storage_lost} THEN (SELECT max(earlier.epoch) FROM ha_seen AS earlier
+            WHERE earlier.observer = state.observer AND earlier.epoch < who.epoch) END
+    LEFT JOIN ha_state AS ending ON ending.observer = replaced.observer AND ending.meter = 'compute.shutdown'
+        AND ending.resource_id = replaced.observer AND ending.epoch = replaced.epoch
+    LEFT JOIN ha_observer AS contradiction ON contradiction.observer =
+        CASE WHEN {is_storage_lost} THEN (SELECT max(path.observer) FROM ha_path AS path
+            WHERE path.observer = state.observer AND path.received_at >= state.since
+                AND path.received_at >= clock.now - {TIMEOUT} AND instr(state.metadata, {quoted_path}) > 0) END
     LEFT JOIN ha_state AS round ON state.meter = 'instance.state' AND round.observer = state.observer
         AND round.meter = 'instance.round' AND round.resource_id = state.observer
     LEFT JOIN ha_instance_round AS numbers ON numbers.observer = round.observer
@@ -158,6 +156,6 @@ FROM (
             > (coalesce(round.epoch, shared.epoch, state.epoch),
                 coalesce(round.seq, shared.first_seq + state.round_place, state.seq))
 ) AS judged;
-"
+{create} {hosts}"
     )
 }

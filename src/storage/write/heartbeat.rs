@@ -1,44 +1,61 @@
-//! Stores collector heartbeats and takes over the hosts of a collector whose heartbeats stopped.
+//! Stores collector heartbeats, and with each one the periods in which the collector was listening.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::transaction::Transaction;
-use crate::model::ClockOff;
-use crate::storage::error::StoreError;
-use crate::storage::plan::listening::{
-    HEARD_TOGETHER_MICROS, Heartbeat, Listening, ReportingHosts,
-};
-use crate::storage::schema::view::SIGN_MICROS_MAX;
-use crate::storage::session::{DbSession, Existing, FromRow, SqlRow, SqlTable, table, values};
+use sqlx::AssertSqlSafe;
 
-/// Each collector's newest sign of life, and for how long it has listened without a gap.
+use super::silence::{self, Overdue, Unusable};
+use super::transaction::Transaction;
+use crate::model::{ClockOff, is_same_host};
+use crate::storage::error::StoreError;
+use crate::storage::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
+use crate::storage::schema::{self, conditions::SIGN_MICROS_MAX};
+use crate::storage::session::{
+    DbSession, Existing, FromRow, SqlColumn, SqlRow, SqlTable, table, values,
+};
+
+/// Each collector's newest heartbeat.
 const COLLECTORS: SqlTable = table(
     "ha_collector",
     "failed to store the collector heartbeat",
     Existing::Changes(&["collector"]),
 );
 
-/// How old it is when others take its hosts over, so that these aren't unknown in between.
-const LATE_MICROS: i64 = 3 * 1_000_000;
+/// Each collector's listening period per path.
+const LISTENERS: SqlTable = table(
+    "ha_listener",
+    "failed to store the collector's listening periods",
+    Existing::Changes(&["collector", "path"]),
+);
 
-/// How long a collector that no host was last heard by is remembered: a day.
+/// The `path` of the row that holds the period of the collector's own heartbeats.
+const OWN: &str = "";
+
+/// How long a collector without hosts, or a path without traffic, is remembered: a day.
 const REMEMBERED_MICROS: i64 = 24 * 3600 * 1_000_000;
 
-/// After so many signs in a row that somebody else wrote, another collector has this one's name.
+/// After this many consecutive heartbeats from another process, two collectors share a name.
 const STRANGERS_MAX: u32 = 3;
+
+/// The reason recorded for readings that are stored over a polling interval after they were sent.
+const DELAYED: &str = "delayed";
 
 /// A collector as the database knows it.
 #[derive(Debug, Clone)]
 pub struct ListeningCollector {
     /// Its name.
     collector: String,
-    /// The machine that it runs on: who is heard there by it proves nothing about a network.
-    host: String,
-    /// The newest sign that was written, by the database's clock.
+    /// The machine that it runs on.
+    pub(super) host: String,
+    /// The newest heartbeat that it wrote, by the database's clock.
     written: Option<i64>,
-    /// How often in a row a newer one was found, which somebody else wrote. Beyond [`STRANGERS_MAX`] it stays.
+    /// Its own period, which the database cannot hold while a migration is pending.
+    own_period: Option<Period>,
+    /// How many consecutive newer heartbeats it found. Beyond [`STRANGERS_MAX`] the count stays.
     strangers: u32,
+    /// The hosts whose messages it refused recently, with the reason and age of the last refusal.
+    pub(crate) refused_hosts: Vec<(String, &'static str, Duration)>,
 }
 
 /// A heartbeat that a collector sent to itself and received through its socket and queue.
@@ -48,18 +65,18 @@ pub struct CollectorHeartbeat {
     pub age: Duration,
     /// How long ago something was lost that had arrived; None if nothing ever was.
     pub lost: Option<Duration>,
-    /// Who lives, and says nothing that may move a state.
+    /// Hosts whose readings arrive with unacceptable timestamps.
     pub clocks_off: Vec<ClockOff>,
-    /// How many messages the collector has refused since its start, by why.
+    /// How many messages the collector has refused since its start, by reason.
     pub refused: BTreeMap<String, u64>,
 }
 
-/// What it proves.
+/// What a heartbeat showed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Listened {
-    /// How many hosts the collector hears, or heard together before it heard nobody any more.
+    /// How many hosts report to the collector, or did until all of them stopped.
     pub hosts: u64,
-    /// For how long it has heard none of three or more hosts; None if it hears some, or has fewer.
+    /// For how long none of two or more hosts has reported; None if some do, or there are fewer.
     pub deaf_for: Option<Duration>,
     /// Whether another collector has the same name.
     pub is_double: bool,
@@ -72,12 +89,14 @@ impl ListeningCollector {
             collector: collector.into(),
             host: host.into(),
             written: None,
+            own_period: None,
             strangers: 0,
+            refused_hosts: Vec::new(),
         }
     }
 
-    /// Whether another collector has its name. Each would vouch for hosts that only the other one hears, so neither does,
-    /// until it is started anew.
+    /// Whether another collector has its name. Each would vouch for the other's paths, so neither
+    /// does until it is restarted.
     fn is_double(&mut self, sent_at: Option<i64>) -> bool {
         let newer = sent_at.zip(self.written);
         if newer.is_some_and(|(found, written)| found > written) {
@@ -88,195 +107,320 @@ impl ListeningCollector {
         self.strangers >= STRANGERS_MAX
     }
 
-    /// What it wrote is gone.
+    /// Forgets what it wrote, because the database was replaced.
     pub(crate) fn forget(&mut self) {
         self.written = None;
     }
 }
 
-/// What a fresh connection finds about a collector.
+/// What a new connection reads before a heartbeat is stored.
 pub(crate) struct Reception {
-    /// When the newest sign that is there was sent, and for how long the collector had listened by then.
-    before: Option<(i64, Listening)>,
-    heard: ReportingHosts,
-    /// Collectors that give no sign any more, with the ways by which hosts of theirs could be heard here.
-    orphans: Vec<(String, String)>,
-    /// When it looked, by the database's clock.
     now: i64,
+    /// When the collector's previous heartbeat was sent.
+    previous: Option<i64>,
+    /// The oldest heartbeat among the other running collectors.
+    stored_through: Option<i64>,
+    /// None while the migration that adds these tables is pending.
+    liveness: Option<LivenessTables>,
+}
+
+#[derive(Default)]
+struct LivenessTables {
+    listeners: BTreeMap<String, Listener>,
+    /// When each path last delivered to any collector. Read only if one of them is idle here.
+    deliveries: Option<BTreeMap<String, i64>>,
+    overdue: Vec<Overdue>,
+    /// Stopped collectors that still have hosts, with the paths of those hosts.
+    orphans: Vec<(String, String)>,
 }
 
 impl Reception {
-    /// Whether what the collector has written is there.
+    /// Whether the database holds what the collector last wrote.
     pub(crate) fn is_of(&self, listener: &ListeningCollector) -> bool {
-        let sent_at = self.before.map(|(sent_at, _)| sent_at);
-        let is_there = |written| sent_at.is_some_and(|at| at >= written - SIGN_MICROS_MAX);
+        let is_there = |written| self.previous >= Some(written - SIGN_MICROS_MAX);
         listener.written.is_none_or(is_there)
     }
 }
 
-/// Looks at who was heard by a collector.
+/// Reads what a heartbeat needs, without holding the write lock.
 pub(crate) async fn look(
     session: &mut DbSession,
     listener: &ListeningCollector,
 ) -> Result<Reception, StoreError> {
-    let ListeningCollector {
-        collector, host, ..
-    } = listener;
-    let operation = "failed to read the previous collector heartbeat";
-    let text = "SELECT sent_at, listened_since, listened_until, hosts FROM ha_collector \
-         WHERE collector = ?";
-    let found: Vec<Signed> = session.ask(operation, text, values![collector]).await?;
-    // What can't be a host, as `may_be_host` has it, may be a test on this machine, and proves nothing of the network.
-    let text = "SELECT count(*), max(received_at), min(believed_for) FROM ha_observer \
-         WHERE collector = ? AND observer <> ? AND observer NOT LIKE '%@%' AND received_at > \
-         (SELECT max(received_at) FROM ha_observer \
-         WHERE collector = ? AND observer <> ? AND observer NOT LIKE '%@%') - ?";
-    let values = values![collector, host, collector, host, HEARD_TOGETHER_MICROS];
-    let (hosts, last, patience) = session.ask_one(operation, text, values).await?;
-    let patience: Option<i64> = patience;
     let now = session.now().await?;
+    let operation = "failed to read the previous collector heartbeat";
+    // Before the hosts, so that what these collectors had stored by then is seen below.
+    let text = "SELECT collector, sent_at FROM ha_collector";
+    let mut others: Vec<(String, i64)> = session.ask(operation, text, vec![]).await?;
+    let own = others.iter().position(|it| it.0 == listener.collector);
+    let previous = own.map(|index| others.swap_remove(index).1);
+    let (running, stopped): (Vec<_>, Vec<_>) =
+        (others.into_iter()).partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
+    let read = read_liveness(session, &listener.collector, stopped, now).await;
     Ok(Reception {
         now,
-        orphans: orphans(session, listener, now).await?,
-        before: found
-            .first()
-            .map(|Signed(sent_at, before)| (*sent_at, *before)),
-        heard: ReportingHosts {
-            hosts,
-            last,
-            patience: patience.unwrap_or_default(),
-        },
+        previous,
+        stored_through: running.iter().map(|(_, sent_at)| *sent_at).min(),
+        liveness: schema::unless_outdated(session, read).await?,
     })
 }
 
-/// When a sign was sent, and what it proved.
-struct Signed(i64, Listening);
+async fn read_liveness(
+    session: &mut DbSession,
+    collector: &str,
+    stopped: Vec<(String, i64)>,
+    now: i64,
+) -> Result<LivenessTables, StoreError> {
+    let operation = "failed to read the collector's listening periods";
+    let text = "SELECT path, listened_since, listened_until, received_at, timeout, hosts, is_remote \
+         FROM ha_listener WHERE collector = ?";
+    let rows: Vec<ListenerRow> = session.ask(operation, text, values![collector]).await?;
+    let mut tables = LivenessTables {
+        listeners: rows.into_iter().map(|row| (row.0, row.1)).collect(),
+        overdue: silence::overdue_hosts(session, now).await?,
+        ..LivenessTables::default()
+    };
+    let is_idle = |it: &Listener| it.is_remote && it.is_idle(now);
+    if tables.listeners.values().any(is_idle) {
+        let text = "SELECT path, max(received_at) FROM ha_path GROUP BY path";
+        let rows: Vec<(String, i64)> = session.ask(operation, text, vec![]).await?;
+        tables.deliveries = Some(rows.into_iter().collect());
+    }
+    for (other, _) in stopped {
+        let text = format!(
+            "SELECT DISTINCT ha_observer.collector, path FROM ha_observer JOIN ha_path \
+             ON {USED_UNTIL_THE_END} WHERE ha_observer.collector = ?"
+        );
+        let operation = "failed to check for unresponsive collectors";
+        let ask = session.ask(operation, AssertSqlSafe(text), values![other]);
+        tables.orphans.extend(ask.await?);
+    }
+    Ok(tables)
+}
 
-impl FromRow for Signed {
+/// Whether a host used a path until its last reading.
+const USED_UNTIL_THE_END: &str = "ha_path.observer = ha_observer.observer \
+     AND ha_path.received_at >= ha_observer.received_at - ha_observer.believed_for";
+
+struct ListenerRow(String, Listener);
+
+impl FromRow for ListenerRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let sent_at = row.read()?;
-        let listening = Listening {
-            since: row.read()?,
-            until: row.read()?,
+        let path = row.read()?;
+        let listener = Listener {
+            period: Period {
+                since: row.read()?,
+                until: row.read()?,
+            },
+            received_at: row.read()?,
+            timeout: row.read()?,
             hosts: row.read()?,
+            is_remote: row.read::<i64>()? != 0,
         };
-        Ok(Signed(sent_at, listening))
+        Ok(ListenerRow(path, listener))
     }
 }
 
 impl Transaction {
-    /// Writes what a sign of life proves.
+    /// Stores a heartbeat and what follows from it.
     pub(crate) async fn prove_listening(
         &mut self,
-        listener: &mut ListeningCollector,
-        hearing: Reception,
-        sign: CollectorHeartbeat,
+        collector: &mut ListeningCollector,
+        reception: Reception,
+        heartbeat: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
         let Reception {
-            before,
-            heard,
-            orphans,
             now,
-        } = hearing;
+            previous,
+            stored_through,
+            liveness,
+        } = reception;
         let ago = |age: Duration| now - i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
-        let is_double = listener.is_double(before.map(|(sent_at, _)| sent_at));
-        // Whoever is taken over has to be listened to first; and who has a double never has listened for long enough.
-        let begins_anew = (is_double || !orphans.is_empty()).then_some(now);
-        let sent_at = ago(sign.age);
-        let lost_at = sign.lost.map(ago).max(begins_anew);
-        let before = before.map(|(_, before)| before);
-        let listening = Listening::after(before, heard, Heartbeat { sent_at, lost_at });
-        let collector = listener.collector.as_str();
-        if listener.written.is_none() {
-            // Those that no host was last heard by.
-            let text = "DELETE FROM ha_collector WHERE sent_at < ? \
-                 AND collector NOT IN (SELECT collector FROM ha_observer)";
-            let values = values![now - REMEMBERED_MICROS];
-            self.session
-                .run("failed to delete stale collector records", text, values)
+        let sent_at = ago(heartbeat.age);
+        let is_double = collector.is_double(previous);
+        let lost_at = heartbeat.lost.map(ago).max(is_double.then_some(now));
+        let is_migrated = liveness.is_some();
+        let mut tables = liveness.unwrap_or_default();
+        let before = tables.listeners.remove(OWN).map(|it| it.period);
+        let before = before.or(collector.own_period.filter(|_| !is_migrated));
+        let own = Period::after_heartbeat(before, sent_at, lost_at);
+        let (traffic, delayed) = self.receptions.lock().summarize(self.now);
+        let known = tables.listeners.keys().chain(traffic.keys());
+        let listeners = known.filter_map(|path| {
+            let (before, traffic) = (tables.listeners.get(path), traffic.get(path));
+            let listener = Listener::after(before.copied(), path, traffic.copied(), own)?;
+            Some((path.clone(), listener))
+        });
+        let mut listeners: BTreeMap<String, Listener> = listeners.collect();
+
+        let name = collector.collector.as_str();
+        self.record_clock_skew(heartbeat.clocks_off.iter().map(|it| (it, ago(it.age))))
+            .await?;
+        if is_migrated {
+            if collector.written.is_none() {
+                self.delete_unused_collectors(now).await?;
+            }
+            if let Some(deliveries) = &tables.deliveries {
+                self.drop_moved_paths(name, &mut listeners, deliveries, sent_at)
+                    .await?;
+            }
+            self.put_listeners(name, own, &listeners).await?;
+            self.adopt(name, &tables.orphans, &listeners, sent_at)
+                .await?;
+            let refused = collector.refused_hosts.iter();
+            let refused = refused.map(|(host, reason, age)| (host.clone(), (ago(*age), *reason)));
+            let delayed = delayed.into_iter().map(|(host, at)| (host, (at, DELAYED)));
+            let unusable: Unusable = delayed.chain(refused).collect();
+            let period = |host: &str, path: &str| {
+                let listener = listeners.get(path)?;
+                (listener.is_remote || is_same_host(host, &collector.host))
+                    .then_some(listener.period)
+            };
+            let through = stored_through.unwrap_or(sent_at);
+            self.put_silence(&tables.overdue, &unusable, period, (sent_at, through))
                 .await?;
         }
+        // The path with the most recent traffic from other machines stands for the collector.
+        let best = listeners.values();
+        let best = best.max_by_key(|it| (it.is_remote, it.period.until, it.hosts));
+        let (period, hosts) = best.map_or((own, 0), |it| (it.period, it.hosts));
+        let refused = serde_json::to_string(&heartbeat.refused).unwrap_or_default();
         let row = vec![
-            ("collector", collector.into()),
+            ("collector", name.into()),
             ("sent_at", sent_at.into()),
             ("stored_at", self.now.into()),
-            ("listened_since", listening.since.into()),
-            ("listened_until", listening.until.into()),
-            ("hosts", listening.hosts.into()),
-            (
-                "refused",
-                serde_json::to_string(&sign.refused)
-                    .unwrap_or_default()
-                    .into(),
-            ),
+            ("listened_since", period.since.into()),
+            ("listened_until", period.until.into()),
+            ("hosts", hosts.into()),
+            ("refused", refused.into()),
         ];
         self.session.put(&COLLECTORS, vec![row]).await?;
-        for (silent, path) in orphans {
-            // Of which this way was open when they were heard last.
-            let text = "UPDATE ha_observer SET collector = ? WHERE collector = ? \
-                 AND EXISTS (SELECT 1 FROM ha_path WHERE ha_path.observer = ha_observer.observer \
-                 AND ha_path.path = ? AND ha_path.received_at >= ha_observer.received_at - ha_observer.believed_for)";
-            let values = values![collector, silent, path];
-            self.session
-                .run(
-                    "failed to take over hosts from an unresponsive collector",
-                    text,
-                    values,
-                )
-                .await?;
+        (collector.written, collector.own_period) = (Some(sent_at), Some(own));
+        let deaf_for = best.and_then(|it| it.interrupted_for(sent_at));
+        Ok(Listened {
+            hosts: hosts.unsigned_abs(),
+            deaf_for: deaf_for.map(|micros| Duration::from_micros(micros.unsigned_abs())),
+            is_double,
+        })
+    }
+
+    async fn delete_unused_collectors(&mut self, now: i64) -> Result<(), StoreError> {
+        let operation = "failed to delete stale collector records";
+        let text = "DELETE FROM ha_collector WHERE sent_at < ? \
+             AND collector NOT IN (SELECT collector FROM ha_observer)";
+        let values = values![now - REMEMBERED_MICROS];
+        self.session.run(operation, text, values).await?;
+        let text =
+            "DELETE FROM ha_listener WHERE collector NOT IN (SELECT collector FROM ha_collector)";
+        self.session.run(operation, text, vec![]).await.map(drop)
+    }
+
+    /// Drops idle paths that now deliver to another collector, as a virtual IP address can, or that
+    /// the hosts no longer use.
+    async fn drop_moved_paths(
+        &mut self,
+        collector: &str,
+        listeners: &mut BTreeMap<String, Listener>,
+        deliveries: &BTreeMap<String, i64>,
+        sent_at: i64,
+    ) -> Result<(), StoreError> {
+        let newest = deliveries.values().max().copied().unwrap_or(sent_at);
+        let is_gone = |path: &String, it: &mut Listener| {
+            let is_elsewhere = |at: &i64| *at > it.received_at + it.timeout;
+            let is_unused = newest - it.received_at > REMEMBERED_MICROS;
+            it.is_remote
+                && it.is_idle(sent_at)
+                && (is_unused || deliveries.get(path).is_none_or(is_elsewhere))
+        };
+        let gone: Vec<(String, Listener)> = listeners.extract_if(.., is_gone).collect();
+        for (path, _) in gone {
+            self.receptions.lock().forget(&path);
+            let text = "DELETE FROM ha_listener WHERE collector = ? AND path = ?";
+            let values = values![collector, path];
+            self.session.run(LISTENERS.operation, text, values).await?;
         }
-        for off in sign.clocks_off {
-            // Its history has to have grown. That of whoever sends again what it said before doesn't; an epoch that is
-            // refused has none.
+        Ok(())
+    }
+
+    async fn put_listeners(
+        &mut self,
+        collector: &str,
+        own: Period,
+        listeners: &BTreeMap<String, Listener>,
+    ) -> Result<(), StoreError> {
+        let own = Listener {
+            period: own,
+            received_at: own.until,
+            timeout: HEARTBEAT_GAP_MICROS,
+            hosts: 0,
+            is_remote: false,
+        };
+        let paths = listeners.iter();
+        let mut rows = vec![listener_row(collector, OWN, &own)];
+        rows.extend(paths.map(|(path, listener)| listener_row(collector, path, listener)));
+        self.session.put(&LISTENERS, rows).await
+    }
+
+    /// Takes over the hosts of stopped collectors that use a path on which this one receives, so
+    /// that their readings stay valid.
+    async fn adopt(
+        &mut self,
+        collector: &str,
+        orphans: &[(String, String)],
+        listeners: &BTreeMap<String, Listener>,
+        sent_at: i64,
+    ) -> Result<(), StoreError> {
+        let is_working = |it: &Listener| it.is_remote && sent_at - it.period.until <= it.timeout;
+        for (stopped, path) in orphans {
+            if listeners.get(path).is_some_and(is_working) {
+                let text = AssertSqlSafe(format!(
+                    "UPDATE ha_observer SET collector = ? WHERE collector = ? \
+                     AND EXISTS (SELECT 1 FROM ha_path WHERE {USED_UNTIL_THE_END} AND path = ?)"
+                ));
+                let operation = "failed to take over hosts from an unresponsive collector";
+                let values = values![collector, stopped, path];
+                self.session.run(operation, text, values).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn record_clock_skew(
+        &mut self,
+        hosts: impl Iterator<Item = (&ClockOff, i64)>,
+    ) -> Result<(), StoreError> {
+        for (off, seen_at) in hosts {
+            // The host's history must have grown, which a replay cannot cause. A refused epoch has no history.
             let text = "UPDATE ha_observer SET clock_off_at = ? WHERE observer = ? \
                  AND (epoch < ? OR EXISTS (SELECT 1 FROM ha_seen WHERE ha_seen.observer = ha_observer.observer \
                  AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))";
-            let heard_at = ago(off.age);
             let epoch = i64::try_from(off.epoch).unwrap_or(i64::MAX);
-            let values = values![heard_at, off.observer, epoch, epoch, heard_at - LATE_MICROS];
+            let recently = seen_at - HEARTBEAT_GAP_MICROS;
+            let values = values![seen_at, &off.observer, epoch, epoch, recently];
             self.session
                 .run("failed to record host clock skew", text, values)
                 .await?;
         }
-        listener.written = Some(sent_at);
-        let deaf_for = listening.deaf_for(sent_at, heard.patience);
-        Ok(Listened {
-            hosts: u64::try_from(listening.hosts).unwrap_or(0),
-            deaf_for: deaf_for.map(Duration::from_micros),
-            is_double,
-        })
+        Ok(())
     }
 }
 
-/// Collectors that give no sign any more, with the ways by which hosts of theirs reported to the last that bring
-/// others to this collector since.
-async fn orphans(
-    session: &mut DbSession,
-    listener: &ListeningCollector,
-    now: i64,
-) -> Result<Vec<(String, String)>, StoreError> {
-    let ListeningCollector {
-        collector, host, ..
-    } = listener;
-    let operation = "failed to check for unresponsive collectors";
-    let late = now - LATE_MICROS;
-    let text = "SELECT count(*) FROM ha_collector WHERE collector <> ? AND sent_at < ?";
-    let silent: i64 = session
-        .ask_one(operation, text, values![collector, late])
-        .await?;
-    if silent == 0 {
-        return Ok(Vec::new());
-    }
-    let text = "SELECT DISTINCT silent.collector, path.path \
-         FROM ha_collector AS silent JOIN ha_observer AS who ON who.collector = silent.collector \
-         JOIN ha_path AS path ON path.observer = who.observer \
-         JOIN (SELECT open.path AS path, max(open.received_at) AS heard_at \
-         FROM ha_path AS open JOIN ha_observer AS heard ON heard.observer = open.observer \
-         WHERE heard.collector = ? AND heard.observer <> ? AND heard.observer NOT LIKE '%@%' \
-         GROUP BY open.path) AS mine \
-         ON mine.path = path.path \
-         WHERE silent.collector <> ? AND silent.sent_at < ? AND mine.heard_at > silent.sent_at + ? \
-         AND path.received_at >= who.received_at - who.believed_for";
-    let values = values![collector, host, collector, late, LATE_MICROS];
-    session.ask(operation, text, values).await
+fn listener_row(collector: &str, path: &str, listener: &Listener) -> Vec<SqlColumn> {
+    let Listener {
+        period: Period { since, until },
+        received_at,
+        timeout,
+        hosts,
+        is_remote,
+    } = *listener;
+    vec![
+        ("collector", collector.into()),
+        ("path", path.into()),
+        ("listened_since", since.into()),
+        ("listened_until", until.into()),
+        ("received_at", received_at.into()),
+        ("timeout", timeout.into()),
+        ("hosts", hosts.into()),
+        ("is_remote", is_remote.into()),
+    ]
 }

@@ -5,6 +5,8 @@
 //! `state` and `quarantine`.
 
 mod cache;
+#[cfg(feature = "collector")]
+mod cross_check;
 mod export_lease;
 pub(super) mod heartbeat;
 pub(super) mod history;
@@ -12,6 +14,7 @@ mod notifications;
 mod postdated;
 mod quarantine;
 pub(super) mod report;
+mod silence;
 pub(super) mod state;
 mod state_lookup;
 pub(super) mod transaction;
@@ -58,6 +61,7 @@ impl Database {
         listener: &mut ListeningCollector,
         sign: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
+        self.receptions.lock().start(&listener.host);
         let mut fresh = ManagedConnection::new(self.target.clone(), Access::Read);
         let (mut session, _) = fresh.take().await?;
         let hearing = heartbeat::look(&mut session, listener).await;
@@ -71,6 +75,16 @@ impl Database {
         with_writer!(self, false, |transaction| {
             transaction.prove_listening(listener, hearing, sign)
         })
+    }
+
+    /// Compares external probe results with what the agents report, and stores what changed.
+    #[cfg(feature = "collector")]
+    pub(crate) async fn cross_check(&self) -> Result<(), StoreError> {
+        let corrections = super::database::with_reader!(self, |it| cross_check::find(it))?;
+        if corrections.is_empty() {
+            return Ok(());
+        }
+        with_writer!(self, false, |transaction| transaction.correct(corrections))
     }
 
     /// Stores Nova notifications, ignoring duplicates.

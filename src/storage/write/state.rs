@@ -11,7 +11,9 @@ use crate::storage::plan::batch::{
     self, ByState, HistoryPart, KnownState, MAX_PATHS, Sorted, StateChange, StateKey, Windows,
     distinct,
 };
-use crate::storage::plan::identity::{self, IdentityConflict, ObserverChange, ObserverEpoch};
+use crate::storage::plan::identity::{
+    self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch,
+};
 use crate::storage::plan::instance_rounds::{self, InstanceRound};
 use crate::storage::plan::rounds::{self, InRound, Moved, SharedRound};
 use crate::storage::plan::rows::{AgentReading, Row};
@@ -124,6 +126,7 @@ impl Transaction {
         windows: &Windows<'_>,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
+        self.record_receptions(sorted);
         self.put_states(changes).await?;
         // Before paths, which only observers have that are there.
         self.put_observers(sorted, report).await?;
@@ -131,6 +134,19 @@ impl Transaction {
         self.put_key_uses(sorted).await?;
         // After states, which a round confirms.
         self.put_instance_rounds(sorted, windows).await
+    }
+
+    /// Notes the arrivals, including those of readings that another collector has stored.
+    fn record_receptions(&self, sorted: &Sorted<'_>) {
+        let mut receptions = self.receptions.lock();
+        for row in sorted.new.iter().chain(&sorted.duplicates) {
+            if let (Some(reading), Some(path)) = (row.live(), &row.received.path) {
+                receptions.record(path, &reading, self.now);
+                if row.received.meter.name == *meters::SHUTDOWN.name {
+                    receptions.record_shutdown(reading.observer);
+                }
+            }
+        }
     }
 
     /// Finds out what a batch does to states.
@@ -344,10 +360,10 @@ impl Transaction {
                 ("collector", self.collector.as_str().into()),
             ]);
             self.memory.observer_mut(observer).life = Some(life);
-            rivals.extend(rival.map(|rival| (observer, life.epoch, rival)));
+            rivals.extend(rival.map(|rival| (observer, life, rival)));
         }
         self.session.put(&OBSERVERS, rows).await?;
-        for (observer, epoch, (rival_epoch, at)) in rivals {
+        for (observer, life, (rival_epoch, at)) in rivals {
             // A sign that is older than another one changes nothing.
             let text = "UPDATE ha_observer SET rival_epoch = ?, rival_at = ? \
                  WHERE observer = ? AND coalesce(rival_at, 0) < ?";
@@ -355,13 +371,38 @@ impl Transaction {
             self.session
                 .run("failed to record a duplicate host name", text, values)
                 .await?;
+            self.record_conflict(observer, life, at).await?;
             report.conflicts.push(IdentityConflict {
                 observer: observer.to_owned(),
-                epoch,
+                epoch: life.epoch,
                 rival_epoch,
             });
         }
         Ok(())
+    }
+
+    /// Marks the changes of an epoch as contested, from its start until a rival was last seen.
+    async fn record_conflict(
+        &mut self,
+        observer: &str,
+        life: ObserverEpoch,
+        seen_at: i64,
+    ) -> Result<(), StoreError> {
+        let text = "DELETE FROM ha_change WHERE observer = ? AND since = ? AND meter = ?";
+        let values = values![observer, life.began_at, CONFLICT];
+        self.session.run(CHANGES.operation, text, values).await?;
+        let row = vec![
+            ("since", life.began_at.into()),
+            ("observer", observer.into()),
+            ("meter", CONFLICT.into()),
+            ("resource_id", observer.into()),
+            ("epoch", life.epoch.into()),
+            ("seq", 0.into()),
+            ("volume", 1.0.into()),
+            ("before_volume", 1.0.into()),
+            ("before_until", seen_at.into()),
+        ];
+        self.session.put(&CHANGES, vec![row]).await
     }
 
     fn life(&self, observer: &str) -> Option<ObserverEpoch> {

@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::cache::WriterCache;
 use super::report::StoreReport;
 use crate::model::{Received, UtcTime, Value};
@@ -10,6 +12,7 @@ use crate::storage::error::StoreError;
 use crate::storage::plan::batch::{self, EpochKey, EpochWindow, Sorted, Windows, distinct};
 use crate::storage::plan::bisect::BatchPart;
 use crate::storage::plan::downsampling::Downsampling;
+use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::storage::plan::seq_set::SeqSet;
 use crate::storage::session::{DbSession, Engine, Existing, SqlTable, SqlValue, table, values};
@@ -54,6 +57,8 @@ pub(crate) struct Transaction {
     pub(crate) memory: WriterCache,
     /// The collector that heard what is stored; empty if none did.
     pub(crate) collector: String,
+    /// What that collector has received on each path.
+    pub(crate) receptions: Arc<Mutex<Receptions>>,
     /// How much of it history gets.
     pub(crate) thinning: Downsampling,
 }

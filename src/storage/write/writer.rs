@@ -2,6 +2,10 @@
 //!
 //! A batch is one transaction unless the database rejects individual rows; then it is bisected.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
 use super::cache::WriterCache;
 use super::report::StoreReport;
 use super::transaction::Transaction;
@@ -12,6 +16,7 @@ use crate::model::{Received, Shared};
 use crate::storage::connection::ManagedConnection;
 use crate::storage::error::{StoreError, is_about_a_missing_row, is_about_data};
 use crate::storage::plan::bisect::BatchParts;
+use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rows::RowRefusal;
 use crate::storage::schema;
 use crate::storage::session::{Access, DbSession, DbTarget};
@@ -25,17 +30,23 @@ pub(crate) struct Writer {
     /// How much history it writes.
     pub(crate) history: Shared<HistorySettings>,
     is_taken_over: Option<bool>,
+    receptions: Arc<Mutex<Receptions>>,
 }
 
 impl Writer {
     /// Leaves connecting to the first batch.
-    pub(crate) fn new(target: DbTarget, history: Shared<HistorySettings>) -> Self {
+    pub(crate) fn new(
+        target: DbTarget,
+        history: Shared<HistorySettings>,
+        receptions: Arc<Mutex<Receptions>>,
+    ) -> Self {
         Writer {
             link: ManagedConnection::new(target, Access::Write),
             memory: WriterCache::default(),
             collector: String::new(),
             history,
             is_taken_over: None,
+            receptions,
         }
     }
 
@@ -97,6 +108,7 @@ impl Writer {
             ahead: now.saturating_sub(clock::utc().unix_micros()),
             memory,
             collector: self.collector.clone(),
+            receptions: Arc::clone(&self.receptions),
             thinning: self.history.get().interval(is_taken_over).into(),
         })
     }

@@ -8,5 +8,6 @@ mod consumer;
 mod leaks;
 mod notifier;
 mod nova_events;
+mod silence;
 mod spool;
 mod spool_releases;

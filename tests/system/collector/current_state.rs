@@ -229,11 +229,14 @@ fn what_is_held_back_on_its_way_is_as_old_as_it_is() {
         held.sample.timestamp = later(last.sample.timestamp, f64::from(held_back) / 4.0);
         site.store_one(&held);
         let row = read(&site, "node-1");
-        assert_eq!(
-            (&row["verdict"], &row["reason"]),
-            (&"unknown".into(), &"stale".into())
-        );
+        assert_eq!(row["verdict"], "unknown");
         assert!(row["age"].as_f64() > Some(3.0), "{row}");
+        // The collector records the delay with its next heartbeat.
+        wait_for("the delay to be recorded", || {
+            let delayed =
+                "SELECT count(*) FROM ha_host WHERE reason = 'stale' AND unusable = 'delayed'";
+            (site.number(delayed) == 1).then_some(())
+        });
     }
     let last = believed(&site, "node-1", seq + 9, 1, || {});
     believed(&site, "node-1", last.identity.seq, 0, || {});

@@ -6,5 +6,6 @@ mod gnocchi;
 mod history;
 mod keys;
 mod listening;
+mod liveness;
 mod overload;
 mod secret_rotation;

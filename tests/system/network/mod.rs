@@ -1,5 +1,6 @@
 //! ICMP probing over real links in network namespaces.
 
+mod dead_hosts;
 mod external_probes;
 mod faults;
 mod gateways;

@@ -15,3 +15,4 @@ mod quarantine;
 mod queries;
 mod retention;
 mod rounds;
+mod silence;

@@ -106,12 +106,14 @@ on_each_engine! {
         let lines = connection(&scratch);
         old.dbsync(&first, &lines);
         let old_collector = old.collector(&first, &lines);
-        let _new_agent = new.agent(&first, "");
+        let new_agent = new.agent(&first, "");
         wait_for_more_readings(&first);
+        let status = run(new.command("compute-ha", &first.path("collector.conf")).arg("status"));
+        assert!(status.contains("node-1"), "{status}");
 
         let new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
         new_collector.wait_for_log("applied migration 1");
-        let _old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
+        let old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
         for site in [&first, &second] {
             wait_for_more_readings(site);
             assert_eq!(site.refused_messages(), 0);
@@ -124,6 +126,13 @@ on_each_engine! {
         wait_for_storage(&scratch, &["up|shared_secret|1"; 2]);
         let status = run(old.command("compute-ha", &first.path("collector.conf")).arg("status"));
         assert!(status.contains("node-2"), "{status}");
+
+        // Each collector detects the silence of the host that only it receives.
+        new_agent.kill();
+        old_agent.kill();
+        wait_for_rows(&scratch, "SELECT state FROM ha_host", &["silent"; 2]);
+        let status = run(old.command("compute-ha", &first.path("collector.conf")).arg("status"));
+        assert!(status.contains("node-1, node-2 have"), "{status}");
     }
 
     async fn a_3bc7489_agent_reports_until_it_is_upgraded(scratch: Scratch) {

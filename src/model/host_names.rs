@@ -1,0 +1,153 @@
+//! Matches host names from probe lists, Nova and operators to the names that agents report.
+//!
+//! Two spellings may name one host if they differ only in letter case, a trailing dot or a domain
+//! suffix. A name that fits several hosts is ambiguous and is never resolved.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// The names of the hosts that run an agent.
+#[derive(Debug, Default)]
+pub(crate) struct HostNames<'a>(BTreeMap<String, Vec<&'a str>>);
+
+/// What a name refers to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Resolved<'a> {
+    /// Exactly one agent, under the agent's spelling.
+    Host(&'a str),
+    /// Any of these agents.
+    Ambiguous(Vec<&'a str>),
+    /// No agent.
+    Unknown,
+}
+
+impl<'a> FromIterator<&'a str> for HostNames<'a> {
+    fn from_iter<I: IntoIterator<Item = &'a str>>(agents: I) -> Self {
+        let mut names = HostNames::default();
+        for agent in agents {
+            names.0.entry(short_name(agent)).or_default().push(agent);
+        }
+        names
+    }
+}
+
+impl<'a> HostNames<'a> {
+    /// Resolves one name. An exact match always wins.
+    pub(crate) fn resolve(&self, name: &str) -> Resolved<'a> {
+        let similar = self.similar(name);
+        match (similar.iter().find(|agent| **agent == name), &similar[..]) {
+            (Some(agent), _) | (None, [agent]) => Resolved::Host(agent),
+            (None, []) => Resolved::Unknown,
+            (None, _) => Resolved::Ambiguous(similar),
+        }
+    }
+
+    /// Resolves the names of one source together, which also reveals `a.east` and `a.west` both
+    /// fitting the agent `a`. Names that are unknown or match exactly are left out.
+    pub(crate) fn resolve_all<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n str>,
+    ) -> BTreeMap<&'n str, Resolved<'a>> {
+        let mut resolved = BTreeMap::new();
+        let mut spellings: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for name in names {
+            match self.resolve(name) {
+                Resolved::Host(agent) if agent != name => {
+                    spellings.entry(agent).or_default().push(name);
+                }
+                Resolved::Host(_) | Resolved::Unknown => {}
+                ambiguous => drop(resolved.insert(name, ambiguous)),
+            }
+        }
+        for (agent, names) in spellings {
+            let fits_all = |name: &&str| names.iter().all(|other| is_same_host(name, other));
+            let result = match names.iter().all(fits_all) {
+                true => Resolved::Host(agent),
+                false => Resolved::Ambiguous(vec![agent]),
+            };
+            resolved.extend(names.iter().map(|name| (*name, result.clone())));
+        }
+        resolved
+    }
+
+    /// The agents whose names may denote the same host as `name`.
+    pub(crate) fn similar(&self, name: &str) -> Vec<&'a str> {
+        let agents = self.0.get(&short_name(name)).into_iter().flatten().copied();
+        agents.filter(|agent| is_same_host(agent, name)).collect()
+    }
+}
+
+/// Whether two spellings may denote one host.
+pub(crate) fn is_same_host(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|name| name.trim_end_matches('.'));
+    let mut labels = one.split('.').zip(other.split('.'));
+    labels.all(|(a, b)| a.eq_ignore_ascii_case(b)) && is_address(one) == is_address(other)
+}
+
+fn is_address(name: &str) -> bool {
+    name.parse::<IpAddr>().is_ok()
+}
+
+/// The first label in lower case, or the whole of an IP address.
+fn short_name(name: &str) -> String {
+    let label = name.split('.').next().filter(|_| !is_address(name));
+    label.unwrap_or(name).to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Resolved::{Ambiguous, Host, Unknown};
+    use super::*;
+
+    const AGENTS: [&str; 6] = [
+        "a.cloud.example",
+        "B",
+        "c.east",
+        "c.west",
+        "10.0.0.1",
+        "a-1",
+    ];
+
+    #[test]
+    fn only_case_and_domain_may_differ() {
+        let names = HostNames::from_iter(AGENTS);
+        for (name, expected) in [
+            ("a.cloud.example", Host("a.cloud.example")),
+            ("a", Host("a.cloud.example")),
+            ("A.Cloud", Host("a.cloud.example")),
+            ("a.cloud.example.", Host("a.cloud.example")),
+            ("a.other.example", Unknown),
+            ("b.cloud.example", Host("B")),
+            ("c", Ambiguous(vec!["c.east", "c.west"])),
+            ("C.west", Host("c.west")),
+            ("10", Unknown),
+            ("10.0.0.10", Unknown),
+            ("a-10", Unknown),
+            ("", Unknown),
+        ] {
+            assert_eq!(names.resolve(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn an_exact_match_wins() {
+        let names = HostNames::from_iter(["a", "A", "a.example"]);
+        assert_eq!(names.resolve("A"), Host("A"));
+        assert_eq!(names.similar("A"), ["a", "A", "a.example"]);
+    }
+
+    #[test]
+    fn two_hosts_that_fit_one_agent_are_both_ambiguous() {
+        let names = HostNames::from_iter(AGENTS);
+        let resolved = names.resolve_all(["b.east", "b.west", "a", "A.cloud", "a-1", "router"]);
+        let expected = [
+            ("A.cloud", Host("a.cloud.example")),
+            ("a", Host("a.cloud.example")),
+            ("b.east", Ambiguous(vec!["B"])),
+            ("b.west", Ambiguous(vec!["B"])),
+        ];
+        assert_eq!(resolved, expected.into());
+    }
+}

@@ -1,0 +1,71 @@
+//! Defines the rows of the `ha_host` view, which decides whether a host is silent or dead.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::UtcTime;
+
+/// Whether a host is running, as far as the evidence shows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Liveness {
+    /// Its readings arrive.
+    #[default]
+    Up,
+    /// Its readings are missing or untrusted, but the host may not be at fault.
+    Unknown,
+    /// Its readings have stopped although a collector was able to receive them.
+    Silent,
+    /// It is silent, fails external probes, and is neither in maintenance nor rebooting.
+    Dead,
+}
+
+/// An orderly shutdown that an agent announced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Shutdown {
+    /// Only the agent stopped.
+    Stop,
+    /// The host is rebooting.
+    Reboot,
+    /// The host powered off.
+    Poweroff,
+}
+
+/// A period in which a host's problems are expected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct Maintenance {
+    /// When it expires, by the database clock (ISO 8601, UTC, no zone suffix).
+    #[serde(serialize_with = "crate::model::as_text")]
+    #[cfg_attr(feature = "decider", schema(value_type = String))]
+    pub(crate) until: UtcTime,
+    /// The reason that the operator gave.
+    pub(crate) reason: String,
+    /// The operator, as `user@host`.
+    pub(crate) set_by: String,
+}
+
+/// One row of `ha_host`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LivenessRow {
+    pub(crate) state: Liveness,
+    /// Since when all conditions of `silent` or `dead` have held.
+    pub(crate) since: Option<UtcTime>,
+    /// Why the readings that do arrive are not used: a refusal reason, or `delayed`.
+    pub(crate) unusable: Option<String>,
+    /// The host kept reporting while it failed external probes.
+    pub(crate) ignores_pings: bool,
+    pub(crate) shutdown: Option<Shutdown>,
+    /// Maintenance or an announced shutdown explains its silence.
+    pub(crate) is_excused: bool,
+    pub(crate) maintenance: Option<Maintenance>,
+}
+
+/// The rows of `ha_host` by host. A host that is up and unremarkable has none.
+pub(crate) type LivenessRows = BTreeMap<String, LivenessRow>;

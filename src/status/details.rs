@@ -1,0 +1,237 @@
+//! Collects what is known about each agent's host beyond [`HostView`](super::HostView): liveness,
+//! maintenance, identity and evidence that contradicts its probes.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+use serde::Serialize;
+
+use super::i18n::{Language, tr};
+use super::rows::{HostRows, is_now, text_of};
+use super::text::printable;
+use super::view::{FleetView, OutsideView};
+use crate::model::{
+    Liveness, LivenessRow, LivenessRows, Maintenance, Place, Shutdown, StateRow, UtcTime, Value,
+    Verdict, meters,
+};
+
+/// A snapshot of all monitored hosts.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct FleetStatus {
+    #[serde(flatten)]
+    pub(crate) view: FleetView,
+    /// Liveness, maintenance and identity of each host that runs an agent, by name.
+    pub(crate) host_details: BTreeMap<String, HostDetails>,
+}
+
+impl Deref for FleetStatus {
+    type Target = FleetView;
+
+    fn deref(&self) -> &FleetView {
+        &self.view
+    }
+}
+
+/// The details of each host that runs an agent, by name.
+pub(crate) type Details = BTreeMap<String, HostDetails>;
+
+/// Liveness, maintenance and identity of a host that runs an agent.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct HostDetails {
+    /// The host's state in the SQL view `ha_host`.
+    pub(crate) liveness: Liveness,
+    /// Since when all conditions of `silent` or `dead` have held (ISO 8601, UTC, no zone suffix).
+    #[serde(serialize_with = "crate::model::as_text")]
+    #[cfg_attr(feature = "decider", schema(value_type = Option<String>))]
+    pub(crate) since: Option<UtcTime>,
+    /// Why messages that arrive from it are not used: a refusal reason, or `delayed`.
+    pub(crate) unusable: Option<String>,
+    /// It kept reporting while it failed external probes, so these cannot show that it is dead.
+    pub(crate) ignores_pings: bool,
+    /// The shutdown that its agent announced.
+    pub(crate) announced: Option<Shutdown>,
+    /// Maintenance or the announced shutdown explains its silence.
+    pub(crate) excused: bool,
+    /// Its current maintenance period.
+    pub(crate) maintenance: Option<Maintenance>,
+    /// The kernel's boot ID, which changes with each reboot.
+    pub(crate) boot_id: Option<String>,
+    /// The SMBIOS system UUID, if the agent can read it.
+    pub(crate) system_uuid: Option<String>,
+    /// Its addresses, as `ADDRESS/PREFIX`.
+    pub(crate) addresses: Vec<String>,
+    /// Other spellings of its name under which it is probed.
+    pub(crate) aliases: Vec<String>,
+    /// Names that may denote this host or another one. They are not resolved.
+    pub(crate) ambiguous_names: Vec<String>,
+    /// Publishers that still deliver over the storage network although storage is reported lost.
+    pub(crate) storage_network_paths: Vec<String>,
+    /// Gateways that answer small pings but not those of the full MTU.
+    pub(crate) mtu_failures: Vec<MtuFailure>,
+    /// What the writable disks of its instances are on, by UUID, as `KIND:SOURCE`.
+    pub(crate) disks: BTreeMap<String, Vec<String>>,
+}
+
+/// A gateway that full-size packets do not reach.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct MtuFailure {
+    /// The gateway, as configured on the host.
+    pub(crate) gateway: String,
+    /// The probed packet size in bytes.
+    pub(crate) mtu: Option<u64>,
+    /// When it began (ISO 8601, UTC, no zone suffix).
+    #[serde(serialize_with = "crate::model::as_text")]
+    #[cfg_attr(feature = "decider", schema(value_type = String))]
+    pub(crate) since: UtcTime,
+}
+
+impl HostDetails {
+    /// The details that a host's own readings contain.
+    pub(super) fn of(rows: &HostRows<'_>) -> Self {
+        let info = rows.get(&meters::HOST, rows.host);
+        let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
+        let text = |row: Option<&StateRow>, key| row?.metadata.get(key).and_then(text_of);
+        let storage = rows.get(&meters::STORAGE_CONNECTIVITY, rows.host);
+        let lost = storage.filter(|row| row.verdict == Verdict::Down);
+        let mut storage_network_paths = texts(lost, "storage_network_paths");
+        storage_network_paths.retain(|path| {
+            let held = lost.map_or(0.0, |row| rows.held_seconds(row));
+            let mut paths = rows.paths.iter();
+            paths.any(|row| {
+                row.path == *path && row.is_fresh && row.age_seconds <= held + SKEW_SECONDS
+            })
+        });
+        let mtu = rows.of_meter(&meters::GATEWAY_MTU).into_iter();
+        let mtu = mtu.filter(|row| is_now(row) && row.volume == 0.0);
+        let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
+        let instances = instances.filter(|row| row.place != Some(Place::Gone));
+        let disks = instances.map(|row| (printable(&row.resource_id), texts(Some(row), "disks")));
+        HostDetails {
+            boot_id: text(heartbeat, "boot_id"),
+            system_uuid: text(info, "system_uuid"),
+            addresses: texts(info, "addresses"),
+            storage_network_paths,
+            mtu_failures: (mtu.map(|row| MtuFailure {
+                gateway: text(Some(row), "gateway").unwrap_or_default(),
+                mtu: text(Some(row), "mtu").and_then(|mtu| mtu.parse().ok()),
+                since: row.since,
+            }))
+            .collect(),
+            disks: disks.filter(|(_, disks)| !disks.is_empty()).collect(),
+            ..HostDetails::default()
+        }
+    }
+
+    fn set_liveness(&mut self, row: LivenessRow) {
+        self.liveness = row.state;
+        self.since = row.since;
+        self.unusable = row.unusable.as_deref().map(printable);
+        self.ignores_pings = row.ignores_pings;
+        self.announced = row.shutdown;
+        self.excused = row.is_excused;
+        self.maintenance = row.maintenance.map(|it| Maintenance {
+            until: it.until,
+            reason: printable(&it.reason),
+            set_by: printable(&it.set_by),
+        });
+    }
+
+    /// What an operator should know before reading the host's state, one sentence each.
+    pub(crate) fn notices(&self, language: Language) -> Vec<String> {
+        let aliases = (!self.aliases.is_empty())
+            .then(|| tr!(language, "host-aliases", names = self.aliases.join(", ")));
+        let notices = [
+            self.maintenance_words(language),
+            self.shutdown_words(language),
+            self.unusable_words(language),
+            aliases,
+        ];
+        notices.into_iter().flatten().collect()
+    }
+
+    /// Describes its maintenance period, if it is in one.
+    pub(crate) fn maintenance_words(&self, language: Language) -> Option<String> {
+        let Maintenance {
+            until,
+            reason,
+            set_by,
+        } = self.maintenance.as_ref()?;
+        let until = until.to_second_text();
+        Some(tr!(
+            language,
+            "host-maintenance",
+            until = until,
+            reason = reason,
+            user = set_by
+        ))
+    }
+
+    /// Describes the shutdown that its agent announced, if any.
+    pub(crate) fn shutdown_words(&self, language: Language) -> Option<String> {
+        Some(language.text(match (self.announced?, self.excused) {
+            (Shutdown::Stop, _) => "shutdown-stop",
+            (Shutdown::Reboot, true) => "shutdown-reboot",
+            (Shutdown::Reboot, false) => "shutdown-reboot-overdue",
+            (Shutdown::Poweroff, true) => "shutdown-poweroff",
+            (Shutdown::Poweroff, false) => "shutdown-poweroff-with-instances",
+        }))
+    }
+
+    /// Explains why messages that arrive from it are not used, if that is so.
+    pub(crate) fn unusable_words(&self, language: Language) -> Option<String> {
+        Some(match self.unusable.as_deref()? {
+            "delayed" => language.text("evidence-delayed"),
+            reason => tr!(language, "evidence-refused", reason = reason),
+        })
+    }
+}
+
+/// How much the ages of rows from different queries of one snapshot can differ, in seconds.
+const SKEW_SECONDS: f64 = 0.1;
+
+/// Sets every host's liveness from `ha_host`. Without that view, it is derived from the readings.
+pub(super) fn set_liveness(details: &mut Details, fleet: &FleetView, rows: Option<LivenessRows>) {
+    let rows = rows.unwrap_or_else(|| derived_liveness(fleet)).into_iter();
+    let mut rows: LivenessRows = rows.map(|(host, row)| (printable(&host), row)).collect();
+    for (host, details) in details {
+        details.set_liveness(rows.remove(host).unwrap_or_default());
+    }
+}
+
+fn derived_liveness(fleet: &FleetView) -> LivenessRows {
+    let row = |name: &String, outside: &[OutsideView]| {
+        let has = |answers| outside.iter().any(|view| view.answers == Some(answers));
+        let state = match has(false) && !has(true) {
+            true => Liveness::Dead,
+            false => Liveness::Silent,
+        };
+        let row = LivenessRow {
+            state,
+            ..LivenessRow::default()
+        };
+        (name.clone(), row)
+    };
+    let is_collector_blamed = fleet.collectors.iter().any(|it| it.trouble.is_some());
+    let observers = fleet.observers.iter().filter(|it| match &it.heartbeat {
+        Some(heartbeat) => heartbeat.silent,
+        None => it.stale && !is_collector_blamed,
+    });
+    let observers = observers.filter(|it| !it.is_host);
+    let hosts = fleet.hosts.iter().filter(|host| host.is_silent());
+    (hosts.map(|it| row(&it.host, &it.outside)))
+        .chain(observers.map(|it| row(&it.observer, &it.outside)))
+        .collect()
+}
+
+/// A list of strings from a reading's metadata.
+fn texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
+    match row.and_then(|row| row.metadata.get(key)) {
+        Some(Value::List(items)) => items.iter().filter_map(text_of).collect(),
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,93 @@
+//! Defines the SQL conditions on hosts and collectors that the views and queries share.
+//!
+//! They expect the aliases `clock` for `ha_clock` and `who` for `ha_observer`.
+//!
+//! Pure: no I/O and no clock.
+
+use crate::storage::plan::silence::VALID_MICROS;
+
+/// How far in the future a reading may be, in microseconds, before the database's clock is assumed to have been set
+/// back. The servers of one database cluster differ by less.
+pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
+
+/// How long a second agent with the same name counts as a conflict, in microseconds: two polls at Ceilometer's
+/// usual 30 s interval.
+const CONFLICT_MICROS: i64 = 60_000_000;
+
+/// How old a collector's newest heartbeat may be, in microseconds. It sends one every second.
+pub(crate) const SIGN_MICROS_MAX: i64 = VALID_MICROS;
+
+/// Joins a host's heartbeat (round 0) and what the collectors concluded about it.
+pub(crate) const JOINS: &str =
+    "LEFT JOIN ha_round AS beat ON beat.observer = who.observer AND beat.round = 0
+        AND beat.epoch = who.epoch
+    LEFT JOIN ha_liveness AS live ON live.observer = who.observer";
+
+/// Joins the host's collector. `own` is null for a release that does not write `ha_liveness`.
+pub(super) const COLLECTOR_JOINS: &str =
+    "LEFT JOIN ha_collector AS ear ON ear.collector = who.collector
+    LEFT JOIN ha_listener AS own ON own.collector = ear.collector AND own.path = ''
+        AND own.listened_until >= ear.sent_at";
+
+/// How long after its last reading a host is overdue.
+pub(crate) const TIMEOUT: &str = "coalesce(beat.believed_for, who.believed_for)";
+
+/// Whether two agents currently use the host name.
+pub(crate) fn is_shared() -> String {
+    format!(
+        "who.rival_at BETWEEN clock.now - {CONFLICT_MICROS} AND clock.now + {FUTURE_MICROS_MAX}"
+    )
+}
+
+/// Whether no reading of any meter has arrived within the host's timeout.
+pub(super) fn is_overdue() -> String {
+    format!("who.received_at < clock.now - {TIMEOUT}")
+}
+
+/// Whether a collector's proof of silence is still valid and no message has arrived since it began.
+pub(super) fn is_proven() -> String {
+    format!(
+        "live.silent_until BETWEEN clock.now AND clock.now + {SIGN_MICROS_MAX} + {FUTURE_MICROS_MAX}
+                AND live.silent_since >= who.received_at AND live.silent_since >= coalesce(live.unusable_at, 0)
+                AND live.silent_since >= coalesce(who.clock_off_at, 0)"
+    )
+}
+
+/// Whether the host's collector has stopped sending heartbeats.
+pub(super) fn is_collector_silent() -> String {
+    format!("ear.sent_at < clock.now - {SIGN_MICROS_MAX}")
+}
+
+/// Whether the host's collector has been receiving for less than `timeout` since `last`.
+pub(super) fn is_unheard(last: &str, timeout: &str) -> String {
+    format!(
+        "ear.listened_until <= {timeout} + {}",
+        later("ear.listened_since", last)
+    )
+}
+
+/// Why an overdue host is unknown; `silent` is the SQL result if it is silent. The last case keeps
+/// the rule of release f54a2a6 for the hosts of its collectors.
+pub(super) fn overdue_reason(silent: &str) -> String {
+    let (is_proven, is_collector_silent) = (is_proven(), is_collector_silent());
+    let (is_unheard, is_unusable) = (is_unheard("who.received_at", TIMEOUT), is_unusable());
+    format!(
+        "CASE WHEN {is_proven} THEN {silent}
+                WHEN {is_collector_silent} THEN 'collector_silent'
+                WHEN {is_unheard} THEN 'collector_deaf'
+                WHEN who.clock_off_at >= clock.now - {TIMEOUT} THEN 'clock_off'
+                WHEN {is_unusable} THEN 'stale'
+                WHEN own.collector IS NOT NULL THEN 'collector_deaf'
+                ELSE {silent} END"
+    )
+}
+
+/// Whether the host recently sent messages that were refused or delayed.
+pub(super) fn is_unusable() -> String {
+    format!("live.unusable_at >= clock.now - {TIMEOUT} - {SIGN_MICROS_MAX}")
+}
+
+/// The later of two times, or the second if the first is null.
+pub(super) fn later(first: &str, second: &str) -> String {
+    format!("CASE WHEN {first} > {second} THEN {first} ELSE {second} END")
+}

@@ -1,0 +1,81 @@
+//! Defines the view `ha_host`, which alone decides whether a host is dead.
+//!
+//! Pure: no I/O and no clock.
+
+use super::conditions::{
+    COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, is_overdue, is_proven, is_shared, is_unusable,
+    later, overdue_reason,
+};
+use crate::storage::session::Engine;
+
+/// How long an announced reboot explains a host's silence: 15 minutes.
+const REBOOT_MICROS_MAX: i64 = 900_000_000;
+
+/// How long a host must keep reporting after it failed external probes to show that it ignores
+/// them. A host that has just returned is reported as down until the next probe.
+const IGNORING_MICROS: i64 = 2_000_000;
+
+/// How long a probe result outlives a failed poll, so that one late poll does not make a dead host flap.
+const FAILED_PROBE_SECONDS: i64 = 3;
+
+/// The definition of `ha_host`, which follows the statement's `CREATE VIEW`.
+pub(super) fn definition(engine: Engine) -> String {
+    let (is_shared, is_overdue, is_proven) = (is_shared(), is_overdue(), is_proven());
+    let (overdue_reason, is_unusable) = (overdue_reason("'silent'"), is_unusable());
+    let unproven_since = later("ear.listened_since", "who.received_at");
+    let dead_since = later("probed_since", "silent_since");
+    let running = engine.choose(
+        "json_extract(ending.metadata, '$.running_instances')",
+        "(JSON_EXTRACT(ending.metadata, '$.running_instances') + 0)",
+    );
+    let is_dead = "answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
+    format!(
+        "ha_host AS
+SELECT host,
+    CASE WHEN reason IS NULL THEN 'up' WHEN reason <> 'silent' THEN 'unknown'
+        WHEN {is_dead} THEN 'dead' ELSE 'silent' END AS state,
+    CASE WHEN reason = 'silent' THEN CASE WHEN {is_dead} THEN {dead_since} ELSE silent_since END END AS since,
+    age, reason, unusable, ignores_pings, announced, excuse,
+    maintenance_until, maintenance_reason, maintenance_by
+FROM (
+    SELECT who.observer AS host,
+        (clock.now - who.received_at) / 1e6 AS age,
+        CASE WHEN {is_shared} THEN 'identity_conflict'
+            WHEN who.received_at > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
+            WHEN {is_overdue} THEN {overdue_reason} END AS reason,
+        CASE WHEN {is_proven} THEN live.silent_since ELSE {unproven_since} END AS silent_since,
+        CASE WHEN {is_proven} THEN NULL WHEN {is_overdue} AND {is_unusable} THEN live.unusable_reason END AS unusable,
+        CASE WHEN who.received_at > live.ping_failed_at + {IGNORING_MICROS} THEN 1 ELSE 0 END AS ignores_pings,
+        CASE WHEN pulse.quality = 'legacy' THEN 1 ELSE 0 END AS is_legacy,
+        probes.answers AS answers,
+        probes.since AS probed_since,
+        CASE ending.volume WHEN 1 THEN 'stop' WHEN 2 THEN 'reboot' WHEN 3 THEN 'poweroff' END AS announced,
+        CASE WHEN planned.observer IS NOT NULL THEN 'maintenance'
+            WHEN ending.volume = 2 AND who.received_at > clock.now - {REBOOT_MICROS_MAX} THEN 'reboot'
+            WHEN ending.volume = 3 AND {running} = 0 THEN 'poweroff' END AS excuse,
+        planned.expires_at AS maintenance_until,
+        planned.reason AS maintenance_reason,
+        planned.set_by AS maintenance_by
+    FROM ha_clock AS clock
+    CROSS JOIN ha_observer AS who
+    {JOINS}
+    {COLLECTOR_JOINS}
+    LEFT JOIN ha_state AS pulse ON pulse.observer = who.observer AND pulse.meter = 'compute.heartbeat'
+        AND pulse.resource_id = who.observer
+    LEFT JOIN ha_state AS ending ON ending.observer = who.observer AND ending.meter = 'compute.shutdown'
+        AND ending.resource_id = who.observer AND ending.epoch = who.epoch
+    LEFT JOIN ha_maintenance AS planned ON planned.observer = who.observer AND planned.expires_at > clock.now
+    LEFT JOIN (
+        SELECT coalesce(alias.observer, probe.host) AS host, max(probe.value) AS answers, max(probe.since) AS since
+        FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
+        WHERE probe.meter = 'host.connectivity'
+            AND (probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS})
+            AND probe.observer <> coalesce(alias.observer, probe.host)
+            AND (probe.value = 1 OR probe.fit_for_fencing = 1)
+        GROUP BY coalesce(alias.observer, probe.host)
+    ) AS probes ON probes.host = who.observer
+    WHERE instr(who.observer, '@') = 0
+) AS judged;
+"
+    )
+}

@@ -1,0 +1,96 @@
+//! Reads the hosts whose readings are overdue, and stores which of them are silent.
+
+use std::collections::BTreeMap;
+
+use sqlx::AssertSqlSafe;
+
+use super::transaction::Transaction;
+use crate::storage::error::StoreError;
+use crate::storage::plan::listening::Period;
+use crate::storage::plan::silence::{OverdueHost, Silence};
+use crate::storage::schema::conditions::{JOINS, TIMEOUT};
+use crate::storage::session::{DbSession, Existing, FromRow, SqlRow, SqlTable, table, values};
+
+/// What the collectors have concluded about hosts. Each writer sets only its own columns.
+pub(super) const LIVENESS: SqlTable = table(
+    "ha_liveness",
+    "failed to store host liveness",
+    Existing::Changes(&["observer"]),
+);
+
+/// When each host last sent a message that could not be used, and why.
+pub(super) type Unusable = BTreeMap<String, (i64, &'static str)>;
+
+/// An overdue host and one of the paths that it used until its last reading.
+pub(super) struct Overdue {
+    name: String,
+    path: String,
+    host: OverdueHost,
+}
+
+impl FromRow for Overdue {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let (name, path, timeout) = (row.read()?, row.read()?, row.read()?);
+        let seen: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
+        let (since, until): (Option<i64>, Option<i64>) = (row.read()?, row.read()?);
+        let host = OverdueHost {
+            last_seen: seen.into_iter().flatten().max().unwrap_or_default(),
+            timeout,
+            proof: (since.zip(until)).map(|(since, until)| Silence { since, until }),
+        };
+        Ok(Overdue { name, path, host })
+    }
+}
+
+/// The hosts that are overdue `now`, in order, once for each of their paths.
+pub(super) async fn overdue_hosts(
+    session: &mut DbSession,
+    now: i64,
+) -> Result<Vec<Overdue>, StoreError> {
+    // The first condition is the shortest timeout. It spares the joins for nearly all hosts.
+    let text = AssertSqlSafe(format!(
+        "SELECT who.observer, path.path, {TIMEOUT}, who.received_at, who.clock_off_at, \
+         live.unusable_at, live.silent_since, live.silent_until FROM ha_observer AS who {JOINS} \
+         LEFT JOIN ha_path AS path ON path.observer = who.observer \
+         WHERE who.received_at < ? - 3000000 AND who.received_at + {TIMEOUT} < ? \
+         AND path.received_at >= who.received_at - {TIMEOUT} ORDER BY who.observer"
+    ));
+    let operation = "failed to list hosts with overdue readings";
+    session.ask(operation, text, values![now, now]).await
+}
+
+impl Transaction {
+    /// Records which overdue hosts sent unusable messages, and proves the silence of the others.
+    ///
+    /// `period` returns this collector's listening period for a host and path.
+    pub(super) async fn put_silence(
+        &mut self,
+        overdue: &[Overdue],
+        unusable: &Unusable,
+        period: impl Fn(&str, &str) -> Option<Period>,
+        (sent_at, stored_through): (i64, i64),
+    ) -> Result<(), StoreError> {
+        let (mut doubts, mut proofs) = (Vec::new(), Vec::new());
+        for paths in overdue.chunk_by(|a, b| a.name == b.name) {
+            let Some(Overdue { name, host, .. }) = paths.first() else {
+                continue;
+            };
+            let periods = paths.iter().filter_map(|it| period(name, &it.path));
+            if let Some((at, reason)) = unusable.get(name).filter(|it| it.0 > host.last_seen) {
+                doubts.push(vec![
+                    ("observer", name.into()),
+                    ("unusable_at", (*at).into()),
+                    ("unusable_reason", (*reason).into()),
+                ]);
+            } else if let Some(proof) = host.prove(periods, sent_at, stored_through) {
+                proofs.push(vec![
+                    ("observer", name.into()),
+                    ("silent_since", proof.since.into()),
+                    ("silent_until", proof.until.into()),
+                ]);
+            }
+        }
+        self.session.put(&LIVENESS, doubts).await?;
+        self.session.put(&LIVENESS, proofs).await
+    }
+}

@@ -1,0 +1,87 @@
+//! A failing broker or consumer makes no host silent, although the collectors' own heartbeats go over UDP.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use ceilometer_ha::clock;
+use nix::sys::signal::Signal;
+
+use crate::support::process::Process;
+use crate::support::rabbitmq::Server;
+use crate::support::site::{Lock, SECRET, Site};
+use crate::support::{program, query, wait_until};
+
+fn agent(site: &Site, server: &Server, host: &str) -> Process {
+    let pipeline = "sources:\n  - {name: s, interval: 1, meters: [compute.heartbeat], sinks: [k]}\n\
+                    sinks:\n  - {name: k, publishers: ['notifier://?policy=drop']}\n";
+    fs::write(site.path("pipeline_ha.yaml"), pipeline).unwrap();
+    let config = site.path(&format!("{host}.conf"));
+    let text = format!(
+        "[DEFAULT]\nhost = {host}\nstate_path = {}\ntransport_url = {}\n[agent]\nhttp_listen =\n\
+         [publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n",
+        site.path(host).display(),
+        server.url()
+    );
+    fs::write(&config, text).unwrap();
+    let mut command = Command::new(program("ceilometer-polling-ha"));
+    let log = site.path(&format!("{host}.log"));
+    Process::start(command.arg("--config-file").arg(config), &log)
+}
+
+/// Waits for the heartbeat verdicts of hosts `a` and `b`, for at least `seconds`. No host may be
+/// silent meanwhile unless that is expected.
+#[track_caller]
+fn wait_for(site: &Site, expected: [&str; 2], seconds: u64) {
+    let until = clock::now() + Duration::from_secs(seconds);
+    let sql = "SELECT coalesce(reason, verdict) AS state FROM ha_present \
+               WHERE meter = 'compute.heartbeat' ORDER BY host";
+    wait_until(&format!("{expected:?}"), || {
+        let rows = query(&site.database(), sql);
+        let states = Vec::from_iter(rows.iter().map(|row| row["state"].as_str().unwrap()));
+        for (state, expected) in states.iter().zip(expected) {
+            assert!(*state != "silent" || expected == "silent", "{states:?}");
+        }
+        let is_over = states == expected && clock::now() > until;
+        is_over.then_some(()).ok_or(format!("{states:?}"))
+    });
+}
+
+#[test]
+fn a_hung_broker_or_consumer_makes_no_host_silent() {
+    let (server, site, other) = (Server::start(), Site::new(), Site::new());
+    let lines = format!(
+        "[database]\nconnection = sqlite:///{}\n[DEFAULT]\ntransport_url = {}\n",
+        site.database().display(),
+        server.url()
+    );
+    let collectors = [
+        site.collector_with(&lines),
+        other.collector_with(&format!("{lines}host = controller-2")),
+    ];
+    let [a, _b] = ["a", "b"].map(|host| agent(&site, &server, host));
+    wait_for(&site, ["up"; 2], 4);
+
+    server.signal(Signal::SIGSTOP);
+    wait_for(&site, ["collector_deaf"; 2], 7);
+    server.signal(Signal::SIGCONT);
+    wait_for(&site, ["up"; 2], 4);
+
+    for collector in &collectors {
+        // It must not be stopped while it holds the database's lock.
+        let lock = Lock::hold(&site.database());
+        collector.signal(Signal::SIGSTOP);
+        lock.release();
+        let until = clock::now() + Duration::from_secs(7);
+        wait_until("the end of the pause", || {
+            let silent = site.number("SELECT count(*) FROM ha_present WHERE reason = 'silent'");
+            assert_eq!(silent, 0);
+            (clock::now() > until).then_some(()).ok_or_else(String::new)
+        });
+        collector.signal(Signal::SIGCONT);
+        wait_for(&site, ["up"; 2], 0);
+    }
+
+    a.kill();
+    wait_for(&site, ["silent", "up"], 0);
+}

@@ -1,0 +1,394 @@
+//! Refused hosts, clones, similar names, announced shutdowns and maintenance, on loopback.
+
+use std::fs;
+use std::process::Command;
+
+use ceilometer_ha::clock;
+use ceilometer_ha::model::{Meter, Reading, UtcTime, Value, Volume, meters};
+use serde_json::{Value as Json, json};
+
+use crate::support::cloud::{missing_hosts, problem, problems};
+use crate::support::process::Process;
+use crate::support::site::{Daemon, EPOCH, SECRET, Site, reading, signed, signed_with};
+use crate::support::store::block;
+use crate::support::{program, query, run, run_unchecked, sqlite3, wait_for, wait_until};
+
+/// A collector, and hosts that report whenever the status is polled.
+struct Fleet {
+    site: Site,
+    _collector: Process,
+    seq: u64,
+    /// The hosts that report, with their secrets.
+    reporting: Vec<(&'static str, &'static str)>,
+    /// The hosts that the observer `ctl` reports as unreachable.
+    unreachable: Vec<&'static str>,
+}
+
+impl Fleet {
+    fn start(hosts: &[&'static str]) -> Self {
+        let site = Site::new();
+        let mut fleet = Fleet {
+            _collector: site.collector(),
+            site,
+            seq: 0,
+            reporting: hosts.iter().map(|host| (*host, SECRET)).collect(),
+            unreachable: Vec::new(),
+        };
+        fleet.wait("all hosts", |status| {
+            let all = status["hosts"].as_array().unwrap().iter();
+            all.filter(|host| host["storage"]["verdict"] == "reachable")
+                .count()
+                == hosts.len()
+        });
+        fleet
+    }
+
+    fn reading(&mut self, host: &str, meter: Meter, volume: i64) -> Reading {
+        self.seq += 1;
+        let mut reading = reading(host, self.seq);
+        (reading.sample.meter, reading.sample.volume) = (meter, Volume::Int(volume));
+        let interval = ("interval".to_owned(), Value::from(1.0));
+        reading.sample.metadata.extend([interval]);
+        reading
+    }
+
+    /// Lets the hosts report until the status is as wanted, and returns it.
+    #[track_caller]
+    fn wait(&mut self, what: &str, mut is_it: impl FnMut(&Json) -> bool) -> Json {
+        wait_until(what, || {
+            for (host, secret) in self.reporting.clone() {
+                for meter in [meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY] {
+                    let reading = self.reading(host, meter, 1);
+                    self.site.send(&signed_with(&reading, "udp://test", secret));
+                }
+            }
+            for host in self.unreachable.clone() {
+                let mut probe = self.reading("ctl", meters::HOST_CONNECTIVITY, 0);
+                probe.sample.resource_id = host.to_owned();
+                self.site.send(&signed(&probe));
+            }
+            let status = self.site.fleet().ok_or("no status")?;
+            let seen = format!("{:#}", status["problems"]);
+            is_it(&status).then_some(status).ok_or(seen)
+        })
+    }
+
+    #[track_caller]
+    fn wait_for_problem(&mut self, name: &str) -> Json {
+        let status = self.wait(name, |status| problem(status, name).is_some());
+        problem(&status, name).unwrap().clone()
+    }
+
+    fn kill(&mut self, host: &'static str) {
+        self.reporting.retain(|(name, _)| *name != host);
+        self.unreachable.push(host);
+    }
+
+    fn dead_hosts(&self) -> Vec<Json> {
+        let rows = query(&self.site.database(), block("dead_hosts").unwrap());
+        rows.iter().map(|row| row["host"].clone()).collect()
+    }
+
+    fn compute_ha(&self, arguments: &[&str]) -> (Option<i32>, String) {
+        let mut command = Command::new(program("compute-ha"));
+        command
+            .args(arguments)
+            .env("COLUMNS", "400")
+            .arg("--config-file");
+        let output = run_unchecked(command.arg(self.site.path("collector.conf")));
+        let text = [output.stdout, output.stderr].concat();
+        (output.status.code(), String::from_utf8(text).unwrap())
+    }
+}
+
+fn words(problem: &Json) -> &str {
+    problem["words"].as_str().unwrap()
+}
+
+#[test]
+fn a_host_whose_messages_are_refused_is_not_silent() {
+    let mut fleet = Fleet::start(&["a", "b", "c", "d"]);
+    fleet.reporting[0].1 = "another secret";
+    fleet.unreachable.push("a");
+    fleet.kill("b");
+    let status = fleet.wait("the dead host, and the refusal", |status| {
+        assert!(!missing_hosts(status).iter().any(|it| it.ends_with(" a")));
+        let refused = problem(status, "storage_unknown a");
+        missing_hosts(status) == ["host_dead b"]
+            && refused.is_some_and(|it| words(it).contains("rejected (bad_signature)"))
+    });
+    assert_eq!(
+        problem(&status, "storage_unknown a").unwrap()["urgent"],
+        true
+    );
+    assert_eq!(fleet.dead_hosts(), ["b"]);
+
+    fleet.reporting.remove(0);
+    fleet.wait_for_problem("host_dead a");
+}
+
+#[test]
+fn a_changed_secret_is_urgent_and_names_the_refusals() {
+    let mut fleet = Fleet::start(&["a", "b", "controller"]);
+    fleet.reporting[0].1 = "another secret";
+    fleet.reporting[1].1 = "another secret";
+    let deaf = fleet.wait_for_problem("collector_deaf");
+    assert!(words(&deaf).contains("bad signature"), "{deaf:#}");
+    assert_eq!(fleet.compute_ha(&["status", "--problems"]).0, Some(3));
+}
+
+#[test]
+fn silence_after_a_restore_counts_from_the_restore() {
+    let mut fleet = Fleet::start(&["a", "b", "c"]);
+    let (file, backup) = (fleet.site.database(), fleet.site.path("collector/backup"));
+    run(sqlite3(&file).arg(format!(".backup {}", backup.display())));
+    let until = clock::utc().before(-5.0);
+    fleet.wait("the backup to age", |_| clock::utc() > until);
+    fleet.reporting.remove(0);
+    let restored_at = clock::utc();
+    fs::rename(&backup, &file).unwrap();
+    let silent = fleet.wait_for_problem("host_silent a");
+    let since = UtcTime::parse(silent["since"].as_str().unwrap()).unwrap();
+    // The collector's heartbeat that follows the restore may have been sent just before it.
+    assert!(since > restored_at.before(2.0), "{restored_at} {silent:#}");
+}
+
+#[test]
+fn a_clone_without_storage_causes_no_storage_loss() {
+    let mut fleet = Fleet::start(&["a", "b"]);
+    let lose_storage = |fleet: &mut Fleet, host, epoch| {
+        for (meter, volume) in [(meters::HEARTBEAT, 1), (meters::STORAGE_CONNECTIVITY, 0)] {
+            let mut reading = fleet.reading(host, meter, volume);
+            reading.identity.epoch = epoch;
+            fleet.site.send(&signed(&reading));
+        }
+    };
+    let wait = |fleet: &mut Fleet, host, name: &str| {
+        wait_for(name, || {
+            lose_storage(fleet, host, EPOCH + 1);
+            let status = fleet.wait("a status", |_| true);
+            assert!(problem(&status, "storage_lost a").is_none(), "{status:#}");
+            problem(&status, name).map(drop)
+        });
+    };
+    wait(&mut fleet, "a", "identity_conflict a");
+    // An agent that crashed and finds its storage gone is believed after a moment.
+    fleet.reporting.pop();
+    wait(&mut fleet, "b", "storage_lost b");
+    let (_, events) = fleet.compute_ha(&["events"]);
+    assert!(
+        events.contains(" b lost storage") && !events.contains(" a"),
+        "{events}"
+    );
+}
+
+#[test]
+fn similar_names_are_reported_and_never_guessed() {
+    let mut fleet = Fleet::start(&["a", "A.example", "b.east", "b.west", "c"]);
+    fleet.kill("b.east");
+    fleet.unreachable = vec!["b"];
+    let status = fleet.wait("the ambiguous names", |status| {
+        missing_hosts(status) == ["host_silent b.east"] && problems(status).len() == 5
+    });
+    for (host, other) in [
+        ("a", "A.example"),
+        ("A.example", "a"),
+        ("b.east", "b"),
+        ("b.west", "b"),
+    ] {
+        let ambiguous = problem(&status, &format!("identity_conflict {host}")).unwrap();
+        let sentence = format!("cannot tell whether {other} and {host} are the same host");
+        assert_eq!(
+            (words(ambiguous), &ambiguous["urgent"]),
+            (&*sentence, &json!(false))
+        );
+    }
+    let (code, text) = fleet.compute_ha(&["maintenance", "b", "--until", "1h", "--reason", "x"]);
+    assert!(
+        code == Some(1) && text.contains("b fits several hosts: b.east, b.west"),
+        "{text}"
+    );
+}
+
+#[test]
+fn nova_events_are_found_under_the_agent_s_name() {
+    let fleet = Fleet::start(&["a", "b"]);
+    let insert = format!(
+        "INSERT INTO ha_notification (message_id, sent_at, event, host) \
+         VALUES ('m', {}, 'service.disabled', 'A.cloud.example')",
+        clock::utc().before(60.0).unix_micros()
+    );
+    run(sqlite3(&fleet.site.database()).arg(insert));
+    for (host, is_listed) in [("a", true), ("a.cloud.example", true), ("b", false)] {
+        let (_, events) = fleet.compute_ha(&["events", "--host", host]);
+        assert_eq!(events.contains("  a was disabled"), is_listed, "{events}");
+    }
+}
+
+#[test]
+fn only_a_reboot_or_an_empty_power_off_excuses_a_host() {
+    let announcements = [
+        ("stop", 1, 0),
+        ("reboot", 2, 3),
+        ("empty", 3, 0),
+        ("full", 3, 2),
+    ];
+    let mut fleet = Fleet::start(&["stop", "reboot", "empty", "full", "up"]);
+    for (host, kind, running) in announcements {
+        let mut reading = fleet.reading(host, meters::SHUTDOWN, kind);
+        let running = ("running_instances".to_owned(), Value::Int(running));
+        reading.sample.metadata.extend([running]);
+        fleet.site.send(&signed(&reading));
+        fleet.kill(host);
+    }
+    for (name, is_urgent, evidence) in [
+        ("host_dead stop", true, "its agent was stopped"),
+        ("host_silent reboot", false, "it announced a reboot"),
+        ("host_silent empty", false, "it announced a power-off"),
+        (
+            "host_dead full",
+            true,
+            "while instances may have been running",
+        ),
+    ] {
+        let found = fleet.wait_for_problem(name);
+        assert!(
+            found["urgent"] == is_urgent && words(&found).contains(evidence),
+            "{found:#}"
+        );
+    }
+    let sixteen_minutes =
+        "UPDATE ha_observer SET received_at = received_at - 960000000 WHERE observer = 'reboot'";
+    run(sqlite3(&fleet.site.database()).arg(sixteen_minutes));
+    let overdue = fleet.wait_for_problem("host_dead reboot");
+    assert!(
+        words(&overdue).contains("over 15 minutes ago"),
+        "{overdue:#}"
+    );
+    assert_eq!(fleet.dead_hosts(), ["full", "reboot", "stop"]);
+}
+
+#[test]
+fn maintenance_mutes_a_host_everywhere_until_it_ends_or_expires() {
+    let mut fleet = Fleet::start(&["a", "b", "c"]);
+    let reason = "DIMM <b>'B2'</b>";
+    let start = |fleet: &Fleet, until| {
+        let arguments = [
+            "maintenance",
+            "A.example",
+            "--until",
+            until,
+            "--reason",
+            reason,
+        ];
+        let (code, text) = fleet.compute_ha(&arguments);
+        assert!(
+            code == Some(0) && text.starts_with("a is in maintenance until"),
+            "{text}"
+        );
+    };
+    start(&fleet, "2h");
+    fleet.kill("a");
+    let muted = fleet.wait_for_problem("host_silent a");
+    assert!(
+        muted["urgent"] == false && words(&muted).ends_with("in maintenance"),
+        "{muted:#}"
+    );
+    assert_eq!(fleet.dead_hosts(), [""; 0]);
+    assert_eq!(fleet.compute_ha(&["status", "--problems"]).0, Some(0));
+    for command in ["status", "maintenance"] {
+        assert!(fleet.compute_ha(&[command]).1.contains(reason), "{command}");
+    }
+    assert!(
+        fleet
+            .compute_ha(&["doctor"])
+            .1
+            .contains("1 host in maintenance")
+    );
+
+    let address = format!("{}:8780", fleet.site.ip);
+    let mut serve = Command::new(program("compute-ha"));
+    serve
+        .arg("serve")
+        .env("OS_DASHBOARD__HTTP_LISTEN", &address);
+    serve
+        .arg("--config-file")
+        .arg(fleet.site.path("collector.conf"));
+    let _dashboard = Process::start(&mut serve, &fleet.site.path("dashboard.log"));
+    let get = |path: &str| {
+        let output =
+            run_unchecked(Command::new("curl").args(["-s", &format!("http://{address}{path}")]));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    fleet.wait("the pages and the API to show it as text", |_| {
+        let shows = |path| get(path).contains("DIMM &lt;b&gt;'B2'&lt;/b&gt;");
+        let host: Json = serde_json::from_str(&get("/v1/hosts/a")).unwrap_or_default();
+        shows("/") && shows("/hosts/a") && host["details"]["maintenance"]["reason"] == reason
+    });
+    let metrics = wait_until("the metrics to show it", || {
+        fleet.wait("a status", |_| true);
+        let text = fleet.site.scrape(Daemon::Collector);
+        let is_shown = text.contains("ceilometer_ha_host_maintenance{cluster=\"\",host=\"a\"} 1");
+        is_shown.then(|| text.clone()).ok_or(text)
+    });
+    assert!(
+        !metrics.contains("ceilometer_ha_host_silent_seconds{"),
+        "{metrics}"
+    );
+
+    assert_eq!(fleet.compute_ha(&["maintenance", "a", "--end"]).0, Some(0));
+    assert_eq!(fleet.wait_for_problem("host_dead a")["urgent"], true);
+    start(&fleet, "3s");
+    assert_eq!(fleet.dead_hosts(), [""; 0]);
+    fleet.wait_for_problem("host_dead a");
+}
+
+#[test]
+fn invalid_maintenance_changes_nothing() {
+    let fleet = Fleet::start(&["node-1"]);
+    let long = "x".repeat(256);
+    for (arguments, code, message) in [
+        (&["node-1"][..], 2, "--until"),
+        (&["node-1", "--until", "2h"], 2, "--reason"),
+        (&["--until", "2h", "--reason", "x"], 2, "<HOST>"),
+        (
+            &["node-1", "--end", "--until", "2h", "--reason", "x"],
+            2,
+            "cannot be used with",
+        ),
+        (&["node-1", "--until", "soon", "--reason", "x"], 2, "'soon'"),
+        (
+            &["node-1", "--until", "2h", "--reason", " "],
+            2,
+            "1 to 255 characters",
+        ),
+        (
+            &["node-1", "--until", "2h", "--reason", &long],
+            2,
+            "1 to 255 characters",
+        ),
+        (
+            &["node-1", "--until", "-2h", "--reason", "x"],
+            1,
+            "is not in the future",
+        ),
+        (
+            &["node-1", "--until", "400d", "--reason", "x"],
+            1,
+            "more than 366 days",
+        ),
+        (
+            &["node-11", "--until", "2h", "--reason", "x"],
+            1,
+            "did you mean node-1",
+        ),
+        (&["node-1", "--end"], 0, "node-1 is not in maintenance"),
+    ] {
+        let (found, text) = fleet.compute_ha(&[&["maintenance"], arguments].concat());
+        assert!(
+            found == Some(code) && text.contains(message),
+            "{arguments:?}: {text}"
+        );
+    }
+    assert_eq!(fleet.site.number("SELECT count(*) FROM ha_maintenance"), 0);
+}

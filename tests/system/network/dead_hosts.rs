@@ -1,0 +1,171 @@
+//! When a host is reported as dead, on real daemons with one or several controllers.
+
+use std::fs;
+
+use ceilometer_ha::clock;
+use ceilometer_ha::model::UtcTime;
+use nix::sys::signal::Signal;
+use serde_json::Value as Json;
+
+use crate::support::cloud::{AGENT, COLLECTOR, Cloud, missing_hosts, problem, problems};
+use crate::support::{query, wait_for};
+
+fn since(problem: &Json) -> UtcTime {
+    UtcTime::parse(problem["since"].as_str().unwrap()).unwrap()
+}
+
+fn words(problem: &Json) -> &str {
+    problem["words"].as_str().unwrap()
+}
+
+#[test]
+fn a_dead_node_stays_dead_with_two_collectors_and_when_one_of_them_fails() {
+    let mut cloud = Cloud::new(5, 2).start();
+    assert_eq!(cloud.dead_hosts(), [""; 0]);
+    cloud.power_off("node-3");
+    cloud.wait_for_problem("host_dead node-3");
+    let is_only_node_3_dead = |status: &Json| missing_hosts(status) == ["host_dead node-3"];
+    cloud.assert_for(5, is_only_node_3_dead);
+    assert_eq!(cloud.dead_hosts(), ["node-3"]);
+    cloud.take("ctl-1", COLLECTOR).kill();
+    cloud.assert_for(8, is_only_node_3_dead);
+}
+
+#[test]
+fn blocking_udp_on_both_controllers_makes_no_node_silent() {
+    let mut cloud = Cloud::new(4, 2).start();
+    let firewall = |cloud: &Cloud, action: &str| {
+        for controller in ["ctl-1", "ctl-2"] {
+            cloud.inside(
+                controller,
+                &format!("iptables {action} INPUT -i mg -p udp -j DROP"),
+            );
+        }
+    };
+    firewall(&cloud, "-A");
+    cloud.assert_for(9, |status| missing_hosts(status).is_empty());
+    cloud.wait_for_problem("collector_deaf");
+    assert_eq!(cloud.compute_ha(&["status", "--problems"]).0, Some(3));
+
+    cloud.power_off("node-2");
+    firewall(&cloud, "-D");
+    cloud.wait_for_status(
+        "only the node that died meanwhile to be missing",
+        |status| {
+            let missing = missing_hosts(status);
+            assert!(
+                missing.iter().all(|it| it.ends_with("node-2")),
+                "{missing:?}"
+            );
+            missing == ["host_dead node-2"]
+        },
+    );
+}
+
+#[test]
+fn a_node_that_dies_with_its_collector_is_dead_in_a_two_node_cloud() {
+    let mut cloud = Cloud::new(2, 0).start();
+    // Its own collector must be the last to store its readings.
+    cloud.take("node-2", COLLECTOR).kill();
+    let stored_by = "SELECT collector FROM ha_observer WHERE observer = 'node-1'";
+    wait_for("its own collector to store it", || {
+        (query(&cloud.path("ha.sqlite"), stored_by)[0]["collector"] == "node-1:4953").then_some(())
+    });
+    cloud.power_off("node-1");
+    cloud.spawn("node-2", COLLECTOR);
+    cloud.wait_for_problem("host_dead node-1");
+    cloud.assert_for(8, |status| missing_hosts(status) == ["host_dead node-1"]);
+}
+
+#[test]
+fn losing_all_nodes_is_urgent_although_the_controller_still_reports() {
+    let mut cloud = Cloud::new(3, 1).start();
+    assert_eq!(cloud.compute_ha(&["status", "--problems"]).0, Some(0));
+    for node in ["node-1", "node-2", "node-3"] {
+        cloud.power_off(node);
+    }
+    cloud.wait_for_problem("collector_deaf");
+    assert_eq!(cloud.compute_ha(&["status", "--problems"]).0, Some(3));
+    assert_eq!(cloud.dead_hosts(), [""; 0]);
+}
+
+#[test]
+fn a_host_is_dead_only_since_both_its_agent_and_its_pings_stopped() {
+    let mut cloud = Cloud::new(3, 1).start();
+    assert!(cloud.take("node-1", AGENT).terminate().success());
+    let silent = cloud.wait_for_problem("host_silent node-1");
+    let cut_at = clock::utc();
+    cloud.power_off("node-1");
+    let dead = cloud.wait_for_problem("host_dead node-1");
+    assert!(
+        since(&silent) < cut_at && cut_at < since(&dead),
+        "{silent:#} {dead:#}"
+    );
+    assert!(words(&dead).contains("its agent was stopped"), "{dead:#}");
+}
+
+#[test]
+fn a_stopped_collector_makes_no_observer_silent() {
+    let mut cloud = Cloud::new(3, 1).start();
+    let collector = cloud.take("ctl-1", COLLECTOR);
+    collector.signal(Signal::SIGSTOP);
+    cloud.assert_for(7, |status| missing_hosts(status).is_empty());
+    cloud.wait_for_problem("collector_silent");
+    collector.signal(Signal::SIGCONT);
+    cloud.wait_until_healthy();
+    cloud.take("ctl-1", AGENT).kill();
+    cloud.wait_for_problem("host_silent ctl-1");
+}
+
+#[test]
+fn a_node_that_filters_icmp_is_flagged_and_never_dead() {
+    let mut cloud = Cloud::new(4, 1);
+    cloud.reporting_network = 1;
+    let mut cloud = cloud.start();
+    cloud.inside("node-1", "iptables -A INPUT -p icmp -j DROP");
+    cloud.wait_for_status("both contradictions", |status| {
+        let has = |name, text| problem(status, name).is_some_and(|it| words(it).contains(text));
+        has(
+            "storage_lost node-1",
+            "still arrive over the storage network",
+        ) && has("network_lost node-1", "may be filtering ICMP")
+    });
+    let fit =
+        "SELECT host FROM ha_present WHERE meter = 'storage_connectivity' AND fit_for_fencing = 0";
+    let unfit = query(&cloud.path("ha.sqlite"), fit);
+    assert_eq!(unfit, [serde_json::json!({"host": "node-1"})]);
+
+    cloud.take("node-1", AGENT).kill();
+    cloud.power_off("node-2");
+    cloud.wait_for_problem("host_dead node-2");
+    let silent = cloud.wait_for_problem("host_silent node-1");
+    assert!(
+        words(&silent).contains("failed pings prove nothing"),
+        "{silent:#}"
+    );
+    assert_eq!(cloud.dead_hosts(), ["node-2"]);
+}
+
+#[test]
+fn probes_under_another_spelling_count_for_the_agent() {
+    let mut cloud = Cloud::new(3, 1);
+    let hosts = "NODE-1.cloud.example mg 10.79.2.11\nnode-2 mg 10.79.2.12\nnode-3. mg 10.79.2.13\n";
+    fs::write(cloud.path("hosts"), hosts).unwrap();
+    cloud.options = "[central]\nhosts_file = hosts\nlearn_hosts = false".to_owned();
+    let mut cloud = cloud.start();
+    let status = cloud.status().unwrap();
+    assert_eq!(status["hosts"].as_array().unwrap().len(), 3);
+    assert_eq!(
+        status["host_details"]["node-1"]["aliases"][0],
+        "NODE-1.cloud.example"
+    );
+
+    cloud.power_off("node-1");
+    cloud.wait_for_status("one dead host", |it| problems(it) == ["host_dead node-1"]);
+    assert_eq!(cloud.dead_hosts(), ["node-1"]);
+    let (code, events) = cloud.compute_ha(&["events", "--host", "Node-1.cloud.example"]);
+    assert!(
+        code == Some(0) && events.contains("node-1 stopped reporting"),
+        "{events}"
+    );
+}
