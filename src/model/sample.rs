@@ -115,6 +115,7 @@ pub mod meters {
         let states = [
             STORAGE_CONNECTIVITY,
             GATEWAY_STATUS,
+            GATEWAY_MTU,
             INSTANCE_STATE,
             HYPERVISOR_CONNECTIVITY,
             HOST_CONNECTIVITY,
