@@ -1,4 +1,4 @@
-//! Detects steps of the system clock and starts a new epoch after each.
+//! Detects steps of the system clock, and then gives the agent a new epoch (run ID) as a restart would.
 //!
 //! A step typically happens once, when NTP corrects the clock after boot.
 

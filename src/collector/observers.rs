@@ -21,7 +21,7 @@ metrics! {
     OBSERVERS = Gauge::new("ceilometer_ha_observers", &[],
         "Agents with a reading stored in the last minute");
     CLOCK_AHEAD = Gauge::new("ceilometer_ha_observer_clock_ahead_seconds", &[],
-        "Maximum lead of an agent's clock over the collector's; 0 if none is ahead");
+        "Maximum number of seconds by which an agent's clock is ahead of the collector's; 0 if none is ahead");
     CLOCK_BEHIND = Gauge::new("ceilometer_ha_observer_clock_behind_seconds", &[],
         "Maximum age of an agent's latest reading on arrival, caused by a slow clock or delayed delivery");
     CONFLICTS = Gauge::new("ceilometer_ha_identity_conflicts", &[],

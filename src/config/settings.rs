@@ -141,7 +141,7 @@ impl HistorySettings {
 
     /// What whoever runs a database has to know that was taken over, as long as not both are set.
     pub const OF_TAKEN_OVER: &str = "the database was taken over from Ceilometer or migrated from \
-        release 3bc7489, so by default it keeps every reading forever; [database] \
+        ceilometer-ha's first release, so by default it keeps every reading forever; [database] \
         history_interval and metering_time_to_live limit its growth";
 
     /// From one sample to the next; zero for every reading.

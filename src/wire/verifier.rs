@@ -1,4 +1,4 @@
-//! Verifies a received message: shared signature, per-host MAC, origin, epoch and timestamp.
+//! Verifies a received message: its signature, per-host authentication code, sender's rights, epoch (run ID) and time.
 //!
 //! Pure: no I/O and no clock.
 
