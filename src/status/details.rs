@@ -141,6 +141,11 @@ impl HostDetails {
         });
     }
 
+    /// Whether it is silent or dead.
+    pub(super) fn is_missing(&self) -> bool {
+        matches!(self.liveness, Liveness::Silent | Liveness::Dead)
+    }
+
     /// What an operator should know before reading the host's state, one sentence each.
     pub(crate) fn notices(&self, language: Language) -> Vec<String> {
         let aliases = (!self.aliases.is_empty())

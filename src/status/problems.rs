@@ -201,7 +201,7 @@ impl Problems<'_> {
 
     fn of_host(&mut self, host: &HostView, dead: &BTreeSet<&str>) {
         self.of_storage(host);
-        if host.is_silent() || self.details.unusable.is_some() {
+        if host.is_silent() || self.details.is_missing() || self.details.unusable.is_some() {
             return;
         }
         if host.storage.verdict != Verdict::Lost {
@@ -241,6 +241,7 @@ impl Problems<'_> {
         let since = held.map(|seconds| self.now.before(seconds));
         match storage.reason {
             _ if host.conflict.is_some() => self.add(ProblemKind::IdentityConflict, "", held, ""),
+            _ if self.details.is_missing() => self.silent(&host.outside, since),
             None if storage.verdict == Verdict::Lost => {
                 let gateways = lost_gateways(self.language, &host.gateways);
                 let paths = &self.details.storage_network_paths;
@@ -396,7 +397,7 @@ impl Problems<'_> {
                 return self.add(ProblemKind::IdentityConflict, "", None, "");
             }
             self.ambiguous_names();
-            if matches!(self.details.liveness, Liveness::Silent | Liveness::Dead) {
+            if self.details.is_missing() {
                 return self.silent(&observer.outside, Some(self.now.before(age)));
             }
             if let Some(evidence) = self.details.unusable_words(self.language) {

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use ceilometer_ha::clock;
+use ceilometer_ha::model::UtcTime;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -207,7 +208,8 @@ impl Cloud {
         (output.status.code(), String::from_utf8(text).unwrap())
     }
 
-    fn config(&self, machine: &str) -> PathBuf {
+    /// Writes a machine's configuration.
+    pub fn config(&self, machine: &str) -> PathBuf {
         let is_controller = self.controllers.iter().any(|name| name == machine);
         let namespaces = match (machine.starts_with("node"), is_controller) {
             (true, true) => "compute, central",
@@ -263,6 +265,16 @@ pub fn missing_hosts(status: &Json) -> Vec<String> {
     let mut names = problems(status);
     names.retain(|name| name.starts_with("host_"));
     names
+}
+
+/// When a problem began.
+pub fn since(problem: &Json) -> UtcTime {
+    UtcTime::parse(problem["since"].as_str().unwrap()).unwrap()
+}
+
+/// A problem's description.
+pub fn words(problem: &Json) -> &str {
+    problem["words"].as_str().unwrap()
 }
 
 fn name_of(problem: &Json) -> String {

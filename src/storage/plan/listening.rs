@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use super::rows::AgentReading;
 use crate::model::{is_same_host, may_be_host};
@@ -31,6 +31,12 @@ pub(crate) const HEARTBEAT_GAP_MICROS: i64 = 3_000_000;
 /// The most paths that are tracked; a collector normally has one per address and topic. Hosts that
 /// use only further paths are never reported as silent.
 const PATHS_MAX: usize = 64;
+
+/// The most hosts remembered per path, far above any fleet. Further ones are never reported as silent.
+const SERVED_MAX: usize = 65_536;
+
+/// How long a refused or delayed message is remembered: longer than any host's timeout.
+const UNUSABLE_MICROS: i64 = 200_000_000;
 
 /// A period without interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,14 +147,19 @@ pub(crate) struct Receptions {
     /// The collector's machine. Nothing is recorded until it is set.
     own_host: Option<String>,
     paths: BTreeMap<String, PathLog>,
-    /// When each host's readings were last stored more than a polling interval late.
-    delayed: HashMap<String, i64>,
+    /// When each host last sent a message that was refused or delayed, and why.
+    unusable: HashMap<String, (i64, &'static str)>,
 }
 
 #[derive(Debug)]
 struct PathLog {
     traffic: Traffic,
+    /// When the first reading arrived.
+    began_at: i64,
+    /// The hosts that currently use it.
     hosts: HashMap<String, HostLog>,
+    /// All hosts that ever did.
+    served: HashSet<String>,
 }
 
 #[derive(Debug)]
@@ -173,7 +184,7 @@ impl Receptions {
         };
         let is_host = may_be_host(host);
         if is_host && now - at > timeout / 3 {
-            self.delayed.insert(host.to_owned(), now);
+            self.unusable.insert(host.to_owned(), (now, "delayed"));
         }
         if is_host && !self.paths.contains_key(path) && self.paths.len() < PATHS_MAX {
             self.paths
@@ -196,18 +207,36 @@ impl Receptions {
         }
     }
 
-    /// The traffic on each path, and the hosts whose readings were delayed since the last call.
-    pub(crate) fn summarize(
-        &mut self,
-        now: i64,
-    ) -> (BTreeMap<String, Traffic>, Vec<(String, i64)>) {
+    /// Records that a host's message was refused.
+    pub(crate) fn record_refusal(&mut self, host: &str, at: i64, reason: &'static str) {
+        self.unusable.insert(host.to_owned(), (at, reason));
+    }
+
+    /// When a host last sent a message that was refused or delayed, and why.
+    pub(crate) fn unusable(&self, host: &str) -> Option<(i64, &'static str)> {
+        self.unusable.get(host).copied()
+    }
+
+    /// Whether a host that last used a UDP path `at` reached another collector by it, although this one was
+    /// receiving on it. DNS or a load balancer can spread one URL over several collectors.
+    pub(crate) fn went_elsewhere(&self, host: &str, path: &str, at: i64) -> bool {
+        let is_own = |own: &String| is_same_host(host, own);
+        let log = self.paths.get(path).filter(|_| !is_broker(path));
+        log.is_some_and(|log| at > log.began_at && !log.served.contains(host))
+            && !self.own_host.as_ref().is_some_and(is_own)
+    }
+
+    /// The traffic on each path.
+    pub(crate) fn summarize(&mut self, now: i64) -> BTreeMap<String, Traffic> {
+        self.unusable
+            .retain(|_, (at, _)| (0..UNUSABLE_MICROS).contains(&(now - *at)));
         // Arrivals in the future mean that the database's clock was set back.
         let horizon = now + HEARTBEAT_GAP_MICROS;
         self.paths
             .retain(|_, log| log.traffic.received_at <= horizon);
         let paths = self.paths.iter_mut();
         let traffic = paths.map(|(path, log)| (path.clone(), log.summarize()));
-        (traffic.collect(), self.delayed.drain().collect())
+        traffic.collect()
     }
 
     /// Forgets a path that no longer leads to this collector.
@@ -224,8 +253,12 @@ impl PathLog {
             hosts: 0,
             timeout,
         };
-        let hosts = HashMap::default();
-        PathLog { traffic, hosts }
+        PathLog {
+            traffic,
+            began_at: at,
+            hosts: HashMap::default(),
+            served: HashSet::default(),
+        }
     }
 
     fn record_witness(&mut self, host: &str, at: i64, timeout: i64) {
@@ -245,6 +278,9 @@ impl PathLog {
                 timeout_at: at,
             };
             self.hosts.insert(host.to_owned(), log);
+            if self.served.len() < SERVED_MAX {
+                self.served.insert(host.to_owned());
+            }
             return;
         };
         log.received_at = log.received_at.max(at);

@@ -5,7 +5,7 @@
 //! that were refused, delayed or wrongly dated count as received.
 //!
 //! Each heartbeat renews the proof for a few seconds, so it lapses when no collector is listening
-//! but survives a restart or the loss of one collector among several.
+//! but survives the loss of one collector among several, and at short intervals a restart.
 //!
 //! Times are Unix microseconds by the database's clock.
 //!

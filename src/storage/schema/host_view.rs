@@ -23,12 +23,31 @@ pub(super) fn definition(engine: Engine) -> String {
     let (is_shared, is_overdue, is_proven) = (is_shared(), is_overdue(), is_proven());
     let (overdue_reason, is_unusable) = (overdue_reason("'silent'"), is_unusable());
     let unproven_since = later("ear.listened_since", "who.received_at");
-    let dead_since = later("probed_since", "silent_since");
+    // A host is not dead before its last ping reply, nor before an excuse ended.
+    let dead_since = [
+        "down_since",
+        "answered_at",
+        "maintenance_ended_at",
+        "reboot_ended_at",
+    ];
+    let dead_since = dead_since
+        .map(|time| format!("coalesce({time}, 0)"))
+        .join(", ");
+    let dead_since = format!(
+        "{}(silent_since, {dead_since})",
+        engine.choose("max", "GREATEST")
+    );
+    let integer = engine.choose("INTEGER", "SIGNED");
+    let is_valid = format!(
+        "(probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS})
+                AND (probe.value = 1 OR probe.fit_for_fencing = 1)"
+    );
     let running = engine.choose(
         "json_extract(ending.metadata, '$.running_instances')",
         "(JSON_EXTRACT(ending.metadata, '$.running_instances') + 0)",
     );
-    let is_dead = "answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
+    let is_dead =
+        "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
     format!(
         "ha_host AS
 SELECT host,
@@ -42,13 +61,19 @@ FROM (
         (clock.now - who.received_at) / 1e6 AS age,
         CASE WHEN {is_shared} THEN 'identity_conflict'
             WHEN who.received_at > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
+            WHEN {is_overdue} AND ear.collector IS NULL AND NOT coalesce({is_proven}, FALSE) THEN 'stale'
             WHEN {is_overdue} THEN {overdue_reason} END AS reason,
+        CASE WHEN {is_proven} THEN 1 ELSE 0 END AS is_proven,
         CASE WHEN {is_proven} THEN live.silent_since ELSE {unproven_since} END AS silent_since,
         CASE WHEN {is_proven} THEN NULL WHEN {is_overdue} AND {is_unusable} THEN live.unusable_reason END AS unusable,
-        CASE WHEN who.received_at > live.ping_failed_at + {IGNORING_MICROS} THEN 1 ELSE 0 END AS ignores_pings,
-        CASE WHEN pulse.quality = 'legacy' THEN 1 ELSE 0 END AS is_legacy,
+        CASE WHEN who.received_at > live.ping_failed_at + {IGNORING_MICROS}
+            OR probes.answers = 0 AND who.received_at > probes.since + {IGNORING_MICROS} THEN 1 ELSE 0 END AS ignores_pings,
+        CASE WHEN pulse.quality = 'legacy' OR pulse.quality IS NOT NULL AND pulse.tags IS NULL THEN 1 ELSE 0 END AS is_legacy,
         probes.answers AS answers,
-        probes.since AS probed_since,
+        probes.since AS down_since,
+        CAST(clock.now - probes.answered_age * 1e6 AS {integer}) AS answered_at,
+        ended.expires_at AS maintenance_ended_at,
+        CASE WHEN ending.volume = 2 THEN who.received_at + {REBOOT_MICROS_MAX} END AS reboot_ended_at,
         CASE ending.volume WHEN 1 THEN 'stop' WHEN 2 THEN 'reboot' WHEN 3 THEN 'poweroff' END AS announced,
         CASE WHEN planned.observer IS NOT NULL THEN 'maintenance'
             WHEN ending.volume = 2 AND who.received_at > clock.now - {REBOOT_MICROS_MAX} THEN 'reboot'
@@ -65,13 +90,14 @@ FROM (
     LEFT JOIN ha_state AS ending ON ending.observer = who.observer AND ending.meter = 'compute.shutdown'
         AND ending.resource_id = who.observer AND ending.epoch = who.epoch
     LEFT JOIN ha_maintenance AS planned ON planned.observer = who.observer AND planned.expires_at > clock.now
+    LEFT JOIN ha_maintenance AS ended ON ended.observer = who.observer AND ended.expires_at <= clock.now
     LEFT JOIN (
-        SELECT coalesce(alias.observer, probe.host) AS host, max(probe.value) AS answers, max(probe.since) AS since
+        SELECT coalesce(alias.observer, probe.host) AS host,
+            max(CASE WHEN {is_valid} THEN probe.value END) AS answers,
+            max(CASE WHEN {is_valid} THEN probe.since END) AS since,
+            min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
         FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
-        WHERE probe.meter = 'host.connectivity'
-            AND (probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS})
-            AND probe.observer <> coalesce(alias.observer, probe.host)
-            AND (probe.value = 1 OR probe.fit_for_fencing = 1)
+        WHERE probe.meter = 'host.connectivity' AND probe.observer <> coalesce(alias.observer, probe.host)
         GROUP BY coalesce(alias.observer, probe.host)
     ) AS probes ON probes.host = who.observer
     WHERE instr(who.observer, '@') = 0

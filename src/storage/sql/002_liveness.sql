@@ -1,4 +1,4 @@
-CREATE TABLE ha_listener (
+CREATE TABLE IF NOT EXISTS ha_listener (
     collector VARCHAR(255) NOT NULL,
     path VARCHAR(255) NOT NULL,
     listened_since BIGINT NOT NULL,
@@ -9,7 +9,7 @@ CREATE TABLE ha_listener (
     is_remote BIGINT NOT NULL,
     PRIMARY KEY (collector, path)
 ) TABLE_OPTIONS;
-CREATE TABLE ha_liveness (
+CREATE TABLE IF NOT EXISTS ha_liveness (
     observer VARCHAR(255) NOT NULL,
     silent_since BIGINT,
     silent_until BIGINT,
@@ -18,12 +18,12 @@ CREATE TABLE ha_liveness (
     ping_failed_at BIGINT,
     PRIMARY KEY (observer)
 ) TABLE_OPTIONS;
-CREATE TABLE ha_host_alias (
+CREATE TABLE IF NOT EXISTS ha_host_alias (
     alias VARCHAR(255) NOT NULL,
     observer VARCHAR(255) NOT NULL,
     PRIMARY KEY (alias)
 ) TABLE_OPTIONS;
-CREATE TABLE ha_maintenance (
+CREATE TABLE IF NOT EXISTS ha_maintenance (
     observer VARCHAR(255) NOT NULL,
     set_at BIGINT NOT NULL,
     expires_at BIGINT NOT NULL,

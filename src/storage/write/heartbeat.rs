@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sqlx::AssertSqlSafe;
 
-use super::silence::{self, Overdue, Unusable};
+use super::silence::{self, Overdue};
 use super::transaction::Transaction;
 use crate::model::{ClockOff, is_same_host};
 use crate::storage::error::StoreError;
@@ -37,9 +37,6 @@ const REMEMBERED_MICROS: i64 = 24 * 3600 * 1_000_000;
 
 /// After this many consecutive heartbeats from another process, two collectors share a name.
 const STRANGERS_MAX: u32 = 3;
-
-/// The reason recorded for readings that are stored over a polling interval after they were sent.
-const DELAYED: &str = "delayed";
 
 /// A collector as the database knows it.
 #[derive(Debug, Clone)]
@@ -244,7 +241,13 @@ impl Transaction {
         let before = tables.listeners.remove(OWN).map(|it| it.period);
         let before = before.or(collector.own_period.filter(|_| !is_migrated));
         let own = Period::after_heartbeat(before, sent_at, lost_at);
-        let (traffic, delayed) = self.receptions.lock().summarize(self.now);
+        let traffic = {
+            let mut receptions = self.receptions.lock();
+            for (host, reason, age) in &collector.refused_hosts {
+                receptions.record_refusal(host, ago(*age), reason);
+            }
+            receptions.summarize(self.now)
+        };
         let known = tables.listeners.keys().chain(traffic.keys());
         let listeners = known.filter_map(|path| {
             let (before, traffic) = (tables.listeners.get(path), traffic.get(path));
@@ -267,17 +270,13 @@ impl Transaction {
             self.put_listeners(name, own, &listeners).await?;
             self.adopt(name, &tables.orphans, &listeners, sent_at)
                 .await?;
-            let refused = collector.refused_hosts.iter();
-            let refused = refused.map(|(host, reason, age)| (host.clone(), (ago(*age), *reason)));
-            let delayed = delayed.into_iter().map(|(host, at)| (host, (at, DELAYED)));
-            let unusable: Unusable = delayed.chain(refused).collect();
             let period = |host: &str, path: &str| {
                 let listener = listeners.get(path)?;
                 (listener.is_remote || is_same_host(host, &collector.host))
                     .then_some(listener.period)
             };
             let through = stored_through.unwrap_or(sent_at);
-            self.put_silence(&tables.overdue, &unusable, period, (sent_at, through))
+            self.put_silence(&tables.overdue, period, (sent_at, through))
                 .await?;
         }
         // The path with the most recent traffic from other machines stands for the collector.

@@ -1,7 +1,5 @@
 //! Reads the hosts whose readings are overdue, and stores which of them are silent.
 
-use std::collections::BTreeMap;
-
 use sqlx::AssertSqlSafe;
 
 use super::transaction::Transaction;
@@ -18,19 +16,19 @@ pub(super) const LIVENESS: SqlTable = table(
     Existing::Changes(&["observer"]),
 );
 
-/// When each host last sent a message that could not be used, and why.
-pub(super) type Unusable = BTreeMap<String, (i64, &'static str)>;
-
 /// An overdue host and one of the paths that it used until its last reading.
 pub(super) struct Overdue {
     name: String,
     path: String,
+    /// When that path last delivered it.
+    delivered_at: i64,
     host: OverdueHost,
 }
 
 impl FromRow for Overdue {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let (name, path, timeout) = (row.read()?, row.read()?, row.read()?);
+        let (name, path, delivered_at) = (row.read()?, row.read()?, row.read()?);
+        let timeout = row.read()?;
         let seen: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
         let (since, until): (Option<i64>, Option<i64>) = (row.read()?, row.read()?);
         let host = OverdueHost {
@@ -38,7 +36,12 @@ impl FromRow for Overdue {
             timeout,
             proof: (since.zip(until)).map(|(since, until)| Silence { since, until }),
         };
-        Ok(Overdue { name, path, host })
+        Ok(Overdue {
+            name,
+            path,
+            delivered_at,
+            host,
+        })
     }
 }
 
@@ -49,7 +52,7 @@ pub(super) async fn overdue_hosts(
 ) -> Result<Vec<Overdue>, StoreError> {
     // The first condition is the shortest timeout. It spares the joins for nearly all hosts.
     let text = AssertSqlSafe(format!(
-        "SELECT who.observer, path.path, {TIMEOUT}, who.received_at, who.clock_off_at, \
+        "SELECT who.observer, path.path, path.received_at, {TIMEOUT}, who.received_at, who.clock_off_at, \
          live.unusable_at, live.silent_since, live.silent_until FROM ha_observer AS who {JOINS} \
          LEFT JOIN ha_path AS path ON path.observer = who.observer \
          WHERE who.received_at < ? - 3000000 AND who.received_at + {TIMEOUT} < ? \
@@ -66,7 +69,6 @@ impl Transaction {
     pub(super) async fn put_silence(
         &mut self,
         overdue: &[Overdue],
-        unusable: &Unusable,
         period: impl Fn(&str, &str) -> Option<Period>,
         (sent_at, stored_through): (i64, i64),
     ) -> Result<(), StoreError> {
@@ -75,12 +77,18 @@ impl Transaction {
             let Some(Overdue { name, host, .. }) = paths.first() else {
                 continue;
             };
-            let periods = paths.iter().filter_map(|it| period(name, &it.path));
-            if let Some((at, reason)) = unusable.get(name).filter(|it| it.0 > host.last_seen) {
+            let receptions = self.receptions.lock();
+            let ours = |it: &&Overdue| !receptions.went_elsewhere(name, &it.path, it.delivered_at);
+            let periods = paths
+                .iter()
+                .filter(ours)
+                .filter_map(|it| period(name, &it.path));
+            if let Some((at, reason)) = receptions.unusable(name).filter(|it| it.0 > host.last_seen)
+            {
                 doubts.push(vec![
                     ("observer", name.into()),
-                    ("unusable_at", (*at).into()),
-                    ("unusable_reason", (*reason).into()),
+                    ("unusable_at", at.into()),
+                    ("unusable_reason", reason.into()),
                 ]);
             } else if let Some(proof) = host.prove(periods, sent_at, stored_through) {
                 proofs.push(vec![

@@ -204,6 +204,22 @@ fn a_host_that_only_the_dead_collector_heard_is_not_silent() {
     });
 }
 
+/// As behind a load balancer, or with a DNS name that has several addresses.
+#[test]
+fn a_collector_does_not_vouch_for_hosts_that_reached_another_one_by_the_same_url() {
+    let (mut fleet, gone, _second) = two_collectors("second");
+    let began = clock::now();
+    wait_until("both collectors to receive for a while", || {
+        fleet.beat(&["c", "d"], 1);
+        let seen = fleet.beat(&["a", "b"], 0);
+        let is_over = seen.len() == 4 && clock::now() > began + STAYS;
+        is_over.then_some(()).ok_or(format!("{seen:?}"))
+    });
+    gone.kill();
+    let (a, b) = (("a", "collector_deaf"), ("b", "collector_deaf"));
+    fleet.wait((&["c"], 1), &[a, b, ("c", "up"), ("d", "silent")], &["d"]);
+}
+
 /// As with a configuration that was copied.
 #[test]
 fn a_collector_does_not_vouch_for_the_hosts_of_another_one_of_its_name() {

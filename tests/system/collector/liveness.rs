@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use ceilometer_ha::clock;
-use ceilometer_ha::model::{Meter, Reading, UtcTime, Value, Volume, meters};
+use ceilometer_ha::model::{Meter, Reading, Value, Volume, meters};
 use serde_json::{Value as Json, json};
 
-use crate::support::cloud::{missing_hosts, problem, problems};
+use crate::support::cloud::{missing_hosts, problem, problems, since, words};
 use crate::support::process::Process;
 use crate::support::site::{Daemon, EPOCH, SECRET, Site, reading, signed, signed_with};
 use crate::support::store::block;
@@ -101,10 +101,6 @@ impl Fleet {
     }
 }
 
-fn words(problem: &Json) -> &str {
-    problem["words"].as_str().unwrap()
-}
-
 #[test]
 fn a_host_whose_messages_are_refused_is_not_silent() {
     let mut fleet = Fleet::start(&["a", "b", "c", "d"]);
@@ -148,9 +144,26 @@ fn silence_after_a_restore_counts_from_the_restore() {
     let restored_at = clock::utc();
     fs::rename(&backup, &file).unwrap();
     let silent = fleet.wait_for_problem("host_silent a");
-    let since = UtcTime::parse(silent["since"].as_str().unwrap()).unwrap();
     // The collector's heartbeat that follows the restore may have been sent just before it.
-    assert!(since > restored_at.before(2.0), "{restored_at} {silent:#}");
+    assert!(
+        since(&silent) > restored_at.before(2.0),
+        "{restored_at} {silent:#}"
+    );
+}
+
+#[test]
+fn a_host_is_not_dead_since_before_its_last_ping_reply() {
+    let mut fleet = Fleet::start(&["a", "b"]);
+    fleet.kill("a");
+    fleet.wait_for_problem("host_dead a");
+    let answered_at = clock::utc().before(0.01);
+    let mut reply = fleet.reading("other-ctl", meters::HOST_CONNECTIVITY, 1);
+    reply.sample.resource_id = "a".to_owned();
+    fleet.site.send(&signed(&reply));
+    fleet.wait_for_problem("host_silent a");
+    // The second observer reports nothing more.
+    let dead = fleet.wait_for_problem("host_dead a");
+    assert!(since(&dead) > answered_at, "{answered_at} {dead:#}");
 }
 
 #[test]
@@ -336,8 +349,14 @@ fn maintenance_mutes_a_host_everywhere_until_it_ends_or_expires() {
         "{metrics}"
     );
 
+    // SQLite's clock counts milliseconds.
+    let ended_at = clock::utc().before(0.01);
     assert_eq!(fleet.compute_ha(&["maintenance", "a", "--end"]).0, Some(0));
-    assert_eq!(fleet.wait_for_problem("host_dead a")["urgent"], true);
+    let dead = fleet.wait_for_problem("host_dead a");
+    assert!(
+        dead["urgent"] == true && since(&dead) > ended_at,
+        "{dead:#}"
+    );
     start(&fleet, "3s");
     assert_eq!(fleet.dead_hosts(), [""; 0]);
     fleet.wait_for_problem("host_dead a");

@@ -117,7 +117,7 @@ fn standalone(site: &Site) -> Process {
 
 /// Metrics that a healthy daemon doesn't show: they count what has not happened, or belong to what the
 /// shipped configuration doesn't run.
-const NOT_SHOWN: [&str; 16] = [
+const NOT_SHOWN: [&str; 17] = [
     "ceilometer_ha_broker_connected",
     "ceilometer_ha_deliveries_acknowledged_total",
     "ceilometer_ha_deliveries_lost_total",
@@ -127,6 +127,7 @@ const NOT_SHOWN: [&str; 16] = [
     "ceilometer_ha_deliveries_unacknowledged",
     "ceilometer_ha_gnocchi_waiting_samples",
     "ceilometer_ha_host_lost_seconds",
+    "ceilometer_ha_host_maintenance",
     "ceilometer_ha_host_silent_seconds",
     "ceilometer_ha_hosts",
     "ceilometer_ha_plugin_samples_refused_total",

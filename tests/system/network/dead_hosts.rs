@@ -1,22 +1,18 @@
 //! When a host is reported as dead, on real daemons with one or several controllers.
 
 use std::fs;
+use std::process::Command;
 
 use ceilometer_ha::clock;
-use ceilometer_ha::model::UtcTime;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
-use crate::support::cloud::{AGENT, COLLECTOR, Cloud, missing_hosts, problem, problems};
-use crate::support::{query, wait_for};
-
-fn since(problem: &Json) -> UtcTime {
-    UtcTime::parse(problem["since"].as_str().unwrap()).unwrap()
-}
-
-fn words(problem: &Json) -> &str {
-    problem["words"].as_str().unwrap()
-}
+use crate::support::cloud::{
+    AGENT, COLLECTOR, Cloud, missing_hosts, problem, problems, since, words,
+};
+use crate::support::mariadb::Server;
+use crate::support::store::block;
+use crate::support::{program, query, run, wait_for};
 
 #[test]
 fn a_dead_node_stays_dead_with_two_collectors_and_when_one_of_them_fails() {
@@ -29,6 +25,49 @@ fn a_dead_node_stays_dead_with_two_collectors_and_when_one_of_them_fails() {
     assert_eq!(cloud.dead_hosts(), ["node-3"]);
     cloud.take("ctl-1", COLLECTOR).kill();
     cloud.assert_for(8, is_only_node_3_dead);
+}
+
+#[test]
+fn aliases_maintenance_and_the_documented_query_work_on_mariadb() {
+    let server = Server::start();
+    let mut cloud = Cloud::new(3, 2);
+    fs::write(cloud.path("hosts"), "NODE-1.example mg 10.79.2.11\n").unwrap();
+    let url = server.url();
+    cloud.options = format!("[database]\nconnection = {url}\n[central]\nhosts_file = hosts");
+    let mut dbsync = Command::new(program(COLLECTOR));
+    run(dbsync
+        .arg("dbsync")
+        .arg("--config-file")
+        .arg(cloud.config("gw")));
+    let mut cloud = cloud.start();
+    let maintenance = [
+        "maintenance",
+        "node-2",
+        "--until",
+        "1h",
+        "--reason",
+        "caf\u{e9} \u{1f527}",
+    ];
+    assert_eq!(cloud.compute_ha(&maintenance).0, Some(0));
+    for node in ["node-1", "node-2"] {
+        cloud.power_off(node);
+    }
+    let expected = ["host_dead node-1", "host_silent node-2"];
+    let status = cloud.wait_for_status("both nodes", |it| missing_hosts(it) == expected);
+    assert_eq!(
+        status["host_details"]["node-2"]["maintenance"]["reason"],
+        maintenance[5]
+    );
+    let dead = server.sql(block("dead_hosts").unwrap()).concat();
+    assert!(
+        dead.contains("node-1") && !dead.contains("node-2"),
+        "{dead}"
+    );
+    assert_eq!(
+        cloud.compute_ha(&["maintenance", "node-2", "--end"]).0,
+        Some(0)
+    );
+    cloud.wait_for_problem("host_dead node-2");
 }
 
 #[test]

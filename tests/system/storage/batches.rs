@@ -1695,6 +1695,7 @@ mod contract {
                 "-- name: present",
                 "-- name: paths",
                 "-- name: instances",
+                "-- name: dead_hosts",
                 "-- name: last_six",
                 "-- name: last_six (mysql)",
                 "-- name: hosts_by_cluster"
