@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::host_info::identity;
 use super::{Context, Pollster};
 use crate::clock;
+use crate::config::Namespace;
 use crate::model::{Metadata, Sample, metadata, meters};
 
 /// The pollster's name.
@@ -28,6 +29,13 @@ impl Heartbeat {
         ]);
         if let Some(boot_id) = identity::boot_id() {
             metadata.insert("boot_id".to_owned(), boot_id.into());
+        }
+        if !context
+            .settings
+            .polling_namespaces
+            .contains(&Namespace::Compute)
+        {
+            metadata.insert("role".to_owned(), "observer".into());
         }
         if let Some(after) = context.self_fencing {
             metadata.insert("self_fencing".to_owned(), after.as_secs().into());

@@ -47,10 +47,14 @@ impl<'a> ExternalProbes<'a> {
         let failures = rows.failures().into_iter();
         let failures = failures.filter(|(pollster, _)| is_outside_pollster(pollster));
         let all = readings.into_iter().chain(failures.map(|(_, row)| row));
+        // An observer that has no targets yet sends only heartbeats.
+        let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
+        let role = heartbeat.and_then(|row| row.metadata.get("role")?.as_str());
+        let idle = heartbeat.filter(|_| role == Some("observer"));
         Some(ExternalProbes {
             rows,
             hosts,
-            newest: all.max_by_key(|row| order(row))?,
+            newest: all.max_by_key(|row| order(row)).or(idle)?,
         })
     }
 

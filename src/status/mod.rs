@@ -13,6 +13,7 @@ mod events;
 mod external;
 mod fleet;
 mod host;
+mod host_state;
 pub(crate) mod i18n;
 pub(crate) mod identity;
 mod incidents;
@@ -27,8 +28,8 @@ pub(crate) mod table;
 pub(crate) mod text;
 mod view;
 
+pub use self::host_state::HostState;
 pub use self::problem::{Problem, ProblemKind};
-pub use self::problems::HostState;
 pub use event::{Event, EventKind};
 pub use events::{events, render_events, stretch};
 pub use fleet::{renewed, view};

@@ -138,9 +138,8 @@ fn silence_after_a_restore_counts_from_the_restore() {
     let mut fleet = Fleet::start(&["a", "b", "c"]);
     let (file, backup) = (fleet.site.database(), fleet.site.path("collector/backup"));
     run(sqlite3(&file).arg(format!(".backup {}", backup.display())));
-    let until = clock::utc().before(-5.0);
-    fleet.wait("the backup to age", |_| clock::utc() > until);
     fleet.reporting.remove(0);
+    fleet.wait_for_problem("host_silent a");
     let restored_at = clock::utc();
     fs::rename(&backup, &file).unwrap();
     let silent = fleet.wait_for_problem("host_silent a");

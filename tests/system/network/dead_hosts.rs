@@ -5,7 +5,7 @@ use std::process::Command;
 
 use ceilometer_ha::clock;
 use nix::sys::signal::Signal;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use crate::support::cloud::{
     AGENT, COLLECTOR, Cloud, missing_hosts, problem, problems, since, words,
@@ -144,6 +144,18 @@ fn a_host_is_dead_only_since_both_its_agent_and_its_pings_stopped() {
 }
 
 #[test]
+fn a_controller_without_nodes_is_an_idle_observer() {
+    let cloud = Cloud::new(0, 1).start();
+    let status = cloud.wait_for_status("the observer", |it| {
+        it["observers"][0]["observer"] == "ctl-1"
+    });
+    assert_eq!(
+        (&status["hosts"], &status["problems"]),
+        (&json!([]), &json!([]))
+    );
+}
+
+#[test]
 fn a_stopped_collector_makes_no_observer_silent() {
     let mut cloud = Cloud::new(3, 1).start();
     let collector = cloud.take("ctl-1", COLLECTOR);
@@ -172,7 +184,7 @@ fn a_node_that_filters_icmp_is_flagged_and_never_dead() {
     let fit =
         "SELECT host FROM ha_present WHERE meter = 'storage_connectivity' AND fit_for_fencing = 0";
     let unfit = query(&cloud.path("ha.sqlite"), fit);
-    assert_eq!(unfit, [serde_json::json!({"host": "node-1"})]);
+    assert_eq!(unfit, [json!({"host": "node-1"})]);
 
     cloud.take("node-1", AGENT).kill();
     cloud.power_off("node-2");
