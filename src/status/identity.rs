@@ -35,7 +35,7 @@ pub(super) fn match_names<'a>(
                 known.aliases.push(printable(name));
             }
             Resolved::Ambiguous(agents) => {
-                ambiguous.extend(agents.into_iter().map(|it| (it, name)))
+                ambiguous.extend(agents.into_iter().map(|it| (it, name)));
             }
             Resolved::Unknown => {}
         }

@@ -55,7 +55,7 @@ kinds! {
          `compute-ha forget HOST`",
     /// Two agents use the same host name, or a name (the subject) may denote this host or another.
     IdentityConflict =>
-        "give each machine one unique name in `[DEFAULT] host` and in probe lists, restart the agents \
+        "give each machine a unique name in `[DEFAULT] host` and in probe lists, restart the agents \
          concerned, and remove an old name with `compute-ha forget HOST`",
     /// A host's storage state is unknown, and it is not known to be silent.
     StorageUnknown =>

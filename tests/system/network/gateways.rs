@@ -86,8 +86,16 @@ fn metrics_show_each_gateway_and_what_became_of_every_probe() {
     };
     let scrape = wait_for("a scrape between two rounds", || {
         let scrape = lab.inside("node", "curl -s http://127.0.0.1:9180/metrics");
-        let rounds = total(&scrape, "ceilometer_ha_rounds_total", "storage");
-        let counted = total(&scrape, "ceilometer_ha_probes_total", "storage");
+        let rounds = total(
+            &scrape,
+            "ceilometer_ha_rounds_total",
+            "storage_connectivity",
+        );
+        let counted = total(
+            &scrape,
+            "ceilometer_ha_probes_total",
+            "storage_connectivity",
+        );
         let is_shown = probes(&scrape, "silent") > 4.0 && probes(&scrape, "prohibited") > 4.0;
         (is_shown && counted == rounds * 8.0).then_some(scrape)
     });

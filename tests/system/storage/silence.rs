@@ -30,13 +30,16 @@ enum Fault {
     Down,
 }
 
+/// Faults with the steps in which they last.
+type Faults = Vec<(Range<i64>, Fault)>;
+
 #[derive(Debug, Clone)]
 struct Scenario {
     /// The step of each second in which each host reports. Host 0 dies.
     hosts: Vec<i64>,
     dies_at: i64,
     /// Each collector's step and faults.
-    collectors: Vec<(i64, Vec<(Range<i64>, Fault)>)>,
+    collectors: Vec<(i64, Faults)>,
     loss: f64,
 }
 
@@ -63,7 +66,7 @@ fn scenarios() -> impl Strategy<Value = Scenario> {
 struct Collector {
     name: String,
     phase: i64,
-    faults: Vec<(Range<i64>, Fault)>,
+    faults: Faults,
     process: Option<(Database, ListeningCollector)>,
     /// Arrivals that are not stored yet, and all arrivals, as host and step.
     queue: Vec<(usize, i64)>,
