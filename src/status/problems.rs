@@ -132,7 +132,7 @@ impl Problems<'_> {
     fn of_collector(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
         let (name, age) = (&collector.collector, collector.age_seconds);
         let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
-        let has_no_hosts = fleet.host_details.is_empty();
+        let has_no_hosts = fleet.hosts.is_empty();
         let (kind, held) = match collector.trouble {
             Some(UnknownReason::CollectorSilent) => (ProblemKind::CollectorSilent, Some(age)),
             Some(_) => (ProblemKind::CollectorDeaf, collector.heard_seconds),

@@ -83,7 +83,7 @@ fn print_problems(printer: &mut Printer, view: &FleetView) {
     if !incidents.is_empty() {
         printer.line("");
     }
-    if is_empty(view) {
+    if view.hosts.is_empty() {
         let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
         return printer.hanging("", 0, &sentences.join(". "), None);
     }

@@ -166,6 +166,37 @@ fn a_host_is_not_dead_since_before_its_last_ping_reply() {
 }
 
 #[test]
+fn an_instance_runs_twice_only_since_its_second_host_started_it() {
+    let mut fleet = Fleet::start(&["a", "b"]);
+    let report = |fleet: &mut Fleet, host: &str| {
+        let mut reading = fleet.reading(host, meters::INSTANCE_STATE, 1);
+        reading.sample.resource_id = "uuid".to_owned();
+        let disks = ("disks".to_owned(), Value::List(vec!["rbd:vms".into()]));
+        reading.sample.metadata.extend([disks]);
+        fleet.site.send(&signed(&reading));
+        fleet.wait("a status", |_| true)
+    };
+    let second_from = clock::utc().before(-3.0);
+    wait_for("the instance to run for a while", || {
+        report(&mut fleet, "a");
+        (clock::utc() > second_from).then_some(())
+    });
+    let status = wait_for("the conflict", || {
+        report(&mut fleet, "a");
+        Some(report(&mut fleet, "b")).filter(|it| problem(it, "instance_twice a").is_some())
+    });
+    let twice = problem(&status, "instance_twice a").unwrap();
+    assert!(
+        since(twice) > second_from.before(0.01),
+        "{second_from} {twice:#}"
+    );
+    assert_eq!(
+        status["host_details"]["a"]["disks"],
+        json!({"uuid": ["rbd:vms"]})
+    );
+}
+
+#[test]
 fn a_clone_without_storage_causes_no_storage_loss() {
     let mut fleet = Fleet::start(&["a", "b"]);
     let lose_storage = |fleet: &mut Fleet, host, epoch| {

@@ -144,7 +144,7 @@ fn a_host_is_dead_only_since_both_its_agent_and_its_pings_stopped() {
 }
 
 #[test]
-fn a_controller_without_nodes_is_an_idle_observer() {
+fn a_controller_without_nodes_is_an_observer_and_refusals_are_urgent() {
     let cloud = Cloud::new(0, 1).start();
     let status = cloud.wait_for_status("the observer", |it| {
         it["observers"][0]["observer"] == "ctl-1"
@@ -153,6 +153,15 @@ fn a_controller_without_nodes_is_an_idle_observer() {
         (&status["hosts"], &status["problems"]),
         (&json!([]), &json!([]))
     );
+    assert!(
+        cloud
+            .compute_ha(&["status"])
+            .1
+            .contains("No host has reported yet")
+    );
+
+    cloud.inside("gw", "bash -c 'echo garbage > /dev/udp/10.79.2.1/4953'");
+    assert_eq!(cloud.wait_for_problem("collector_deaf")["urgent"], true);
 }
 
 #[test]

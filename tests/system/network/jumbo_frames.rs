@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::support::cloud::words;
 use crate::support::lab::{AgentConfig, Family, Lab, verdict};
-use crate::support::{query, wait_for_value};
+use crate::support::{query, status, wait_for_value};
 
 /// The current `storage_gateway.mtu` readings, by gateway.
 fn mtu_readings(lab: &Lab) -> Vec<Value> {
@@ -52,6 +53,10 @@ fn full_size_pings_find_dropped_jumbo_frames_and_their_repair() {
         gateways.into_iter().zip(values).map(row).collect()
     };
     wait_for_value("the fault", &expected([0, 1, 0, 1]), || mtu_readings(&lab));
+    let problems = &status(&lab.path("collector.conf")).unwrap()["problems"];
+    let mut named: Vec<&Value> = problems.as_array().unwrap().iter().collect();
+    named.retain(|problem| words(problem).contains("full MTU (9000 bytes)"));
+    assert_eq!(named.len(), 2, "{problems:#}");
     lab.inside("switch", "ip link set gw1 mtu 9000");
     wait_for_value("the repair", &expected([1; 4]), || mtu_readings(&lab));
     let verdicts = lab.verdicts();
