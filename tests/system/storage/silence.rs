@@ -54,12 +54,19 @@ fn scenarios() -> impl Strategy<Value = Scenario> {
         3 * SECOND..20 * SECOND,
         prop::collection::vec(collector, 1..=3),
         prop::sample::select(&[0.0, 0.3][..]),
+        (3 * SECOND..16 * SECOND, SECOND..8 * SECOND),
     )
-        .prop_map(|(hosts, dies_at, collectors, loss)| Scenario {
-            hosts,
-            dies_at,
-            collectors,
-            loss,
+        .prop_map(|(hosts, dies_at, mut collectors, loss, (from, lasts))| {
+            // One network outage hits all collectors at once.
+            for (_, faults) in &mut collectors {
+                faults.push((from..from + lasts, Fault::CutOff));
+            }
+            Scenario {
+                hosts,
+                dies_at,
+                collectors,
+                loss,
+            }
         })
 }
 
