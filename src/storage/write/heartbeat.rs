@@ -235,7 +235,8 @@ impl Transaction {
         let ago = |age: Duration| now - i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
         let sent_at = ago(heartbeat.age);
         let is_double = collector.is_double(previous);
-        let lost_at = heartbeat.lost.map(ago).max(is_double.then_some(now));
+        let is_broken = is_double || self.is_rolled_back(collector, previous).await?;
+        let lost_at = heartbeat.lost.map(ago).max(is_broken.then_some(now));
         let is_migrated = liveness.is_some();
         let mut tables = liveness.unwrap_or_default();
         let before = tables.listeners.remove(OWN).map(|it| it.period);
@@ -301,6 +302,22 @@ impl Transaction {
             deaf_for: deaf_for.map(|micros| Duration::from_micros(micros.unsigned_abs())),
             is_double,
         })
+    }
+
+    /// Whether the collector's last heartbeat is missing, and with it possibly readings: after a
+    /// restore, or a failover to a lagging replica. That can also happen between the read of
+    /// `previous` and this transaction.
+    async fn is_rolled_back(
+        &mut self,
+        collector: &ListeningCollector,
+        previous: Option<i64>,
+    ) -> Result<bool, StoreError> {
+        let operation = "failed to read the previous collector heartbeat";
+        let text = "SELECT collector, sent_at FROM ha_collector WHERE collector = ?";
+        let values = values![&collector.collector];
+        let rows: Vec<(String, i64)> = self.session.ask(operation, text, values).await?;
+        let current = rows.first().map(|(_, sent_at)| *sent_at);
+        Ok(previous.min(current) < collector.written)
     }
 
     async fn delete_unused_collectors(&mut self, now: i64) -> Result<(), StoreError> {

@@ -142,6 +142,9 @@ fn silence_after_a_restore_counts_from_the_restore() {
     fleet.wait_for_problem("host_silent a");
     let restored_at = clock::utc();
     fs::rename(&backup, &file).unwrap();
+    // Until the collector notices, readers still find the old write-ahead log.
+    let old_log = format!("{}-wal.replaced", file.display());
+    wait_for("the old log to be renamed", || fs::metadata(&old_log).ok());
     let silent = fleet.wait_for_problem("host_silent a");
     // The collector's heartbeat that follows the restore may have been sent just before it.
     assert!(

@@ -130,14 +130,18 @@ impl Collector {
             database.store(&Vec::from_iter(batch)).await.unwrap();
         }
         if is_due {
-            let heartbeat = CollectorHeartbeat {
-                age: Duration::ZERO,
-                lost: is_starting.then_some(Duration::ZERO),
-                clocks_off: Vec::new(),
-                refused: BTreeMap::new(),
-            };
+            let heartbeat = collector_heartbeat(is_starting);
             database.prove_listening(listener, heartbeat).await.unwrap();
         }
+    }
+}
+
+fn collector_heartbeat(is_first: bool) -> CollectorHeartbeat {
+    CollectorHeartbeat {
+        age: Duration::ZERO,
+        lost: is_first.then_some(Duration::ZERO),
+        clocks_off: Vec::new(),
+        refused: BTreeMap::new(),
     }
 }
 
@@ -245,7 +249,8 @@ async fn simulate(scratch: &Scratch, scenario: &Scenario, random: &mut TestRng) 
     checked
 }
 
-async fn run_seeds(scratch: Scratch, seeds: Range<u8>) {
+/// Makes the database read its time from the table `test_clock`.
+async fn use_test_clock(scratch: &Scratch) {
     scratch.open().await.close().await;
     let replace = match scratch.is_sqlite() {
         true => "DROP VIEW ha_clock; CREATE",
@@ -256,6 +261,10 @@ async fn run_seeds(scratch: Scratch, seeds: Range<u8>) {
          {replace} VIEW ha_clock AS SELECT now FROM test_clock"
     );
     scratch.run(&clock).await;
+}
+
+async fn run_seeds(scratch: Scratch, seeds: Range<u8>) {
+    use_test_clock(&scratch).await;
     let mut checked = 0;
     for seed in seeds {
         println!("seed {seed}");
@@ -278,6 +287,34 @@ async fn received_hosts_are_never_silent_and_dead_ones_stay_so_on_sqlite() {
 #[tokio::test]
 async fn received_hosts_are_never_silent_and_dead_ones_stay_so_on_mariadb() {
     run_seeds(Scratch::mariadb(), 1..3).await;
+}
+
+#[tokio::test]
+async fn a_database_that_lost_the_last_heartbeat_restarts_the_listening_period_on_sqlite() {
+    let scratch = Scratch::sqlite();
+    use_test_clock(&scratch).await;
+    let database = scratch.open().await;
+    let mut listener = ListeningCollector::new("ctl", "ctl");
+    let mut listened_since_at = async |second: i64| {
+        let now = START_MICROS + second * 1_000_000;
+        let set_clock = format!("UPDATE test_clock SET now = {now}");
+        scratch.run(&set_clock).await;
+        let heartbeat = collector_heartbeat(false);
+        let proved = database.prove_listening(&mut listener, heartbeat);
+        proved.await.unwrap();
+        let rows = scratch.cells("SELECT listened_since FROM ha_collector");
+        let since: i64 = rows.await[0][0].as_ref().unwrap().parse().unwrap();
+        (since - START_MICROS) / 1_000_000
+    };
+    for second in 0..3 {
+        assert_eq!(listened_since_at(second).await, 0);
+    }
+    // As after a failover to a replica that is one second behind.
+    let roll_back = "UPDATE ha_collector SET sent_at = sent_at - 1000000; \
+         UPDATE ha_listener SET listened_until = listened_until - 1000000";
+    scratch.run(roll_back).await;
+    assert_eq!(listened_since_at(3).await, 3);
+    assert_eq!(listened_since_at(4).await, 3);
 }
 
 mod long {
