@@ -157,11 +157,26 @@ fn open_socket(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pollsters::ping::icmp::SocketKind;
+    use nix::sched::{CloneFlags, unshare};
     use nix::sys::socket::{setsockopt, sockopt};
 
     /// Opens a real ICMP socket, and so needs root or a group within net.ipv4.ping_group_range.
     #[test]
     fn replies_that_our_own_socket_dropped_void_the_round() {
+        if overflow_voids_the_round() == SocketKind::Raw
+            && unshare(CloneFlags::CLONE_NEWNET).is_ok()
+        {
+            // Root repeats it with an unprivileged socket, which reports drops differently.
+            let allow = "ip link set lo up && echo 0 0 >/proc/sys/net/ipv4/ping_group_range";
+            let mut shell = std::process::Command::new("sh");
+            assert!(shell.args(["-c", allow]).status().unwrap().success());
+            assert_eq!(overflow_voids_the_round(), SocketKind::Datagram);
+        }
+    }
+
+    /// Returns the kind of socket that it tested.
+    fn overflow_voids_the_round() -> SocketKind {
         let plan = Plan {
             count: 1,
             spacing: Duration::from_millis(10),
@@ -178,6 +193,7 @@ mod tests {
         assert_eq!(sockets.why_void(&round), None);
         // The smallest buffer there is: a few replies.
         let socket = sockets.0[&Family::V4].as_ref().unwrap();
+        let kind = socket.kind;
         setsockopt(&socket.socket, sockopt::RcvBuf, &1).unwrap();
         for seq in 0..64 {
             sockets.send(aim, seq).unwrap();
@@ -187,5 +203,6 @@ mod tests {
         sockets.send(aim, 64).unwrap();
         sockets.drain(&mut round);
         assert_eq!(sockets.why_void(&round), Some(FailReason::ReceiveOverflow));
+        kind
     }
 }

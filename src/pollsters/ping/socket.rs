@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType,
-    SockaddrStorage, recvmsg, sendmsg, setsockopt, socket, sockopt,
+    SockaddrStorage, getsockopt, recvmsg, sendmsg, setsockopt, socket, sockopt,
 };
 use rustix::net::sockopt::{
     Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
@@ -36,6 +36,18 @@ const SEND_TRIES_MAX: usize = 32;
 /// Packets read at a time, so that a flood can't keep us from the clock; the rest waits in the
 /// buffer for the next time.
 const DRAIN_MAX: usize = 8192;
+
+/// The socket option `SO_MEMINFO`, whose ninth and last counter is the number of dropped packets.
+#[derive(Clone, Copy)]
+struct MemInfo;
+
+nix::getsockopt_impl!(
+    MemInfo,
+    libc::SOL_SOCKET,
+    libc::SO_MEMINFO,
+    [u32; 9],
+    sockopt::GetStruct<[u32; 9]>
+);
 
 /// One open socket.
 pub struct IcmpSocket {
@@ -121,6 +133,12 @@ impl IcmpSocket {
     pub fn drain(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) {
         let _ = (0..DRAIN_MAX).all(|_| self.read_error(replies));
         let _ = (0..DRAIN_MAX).all(|_| self.read_packet(replies));
+        // Linux accepts SO_RXQ_OVFL on an unprivileged ICMP socket but never delivers the count.
+        if self.kind == SocketKind::Datagram
+            && let Ok([.., dropped]) = getsockopt(&self.socket, MemInfo)
+        {
+            self.dropped = dropped;
+        }
         self.last_read = clock::now();
     }
 
