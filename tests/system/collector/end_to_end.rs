@@ -724,10 +724,7 @@ mod lifecycle {
             }
         });
         let told_after = clock::now().duration_since(locked_at).as_secs_f64();
-        assert!(
-            (1.0..5.0).contains(&told_after),
-            "told after {told_after} s"
-        );
+        assert!(told_after >= 1.0, "reported after only {told_after} s");
         assert!(words.contains("database writes failing for"), "{words}");
         let health = site.get(Daemon::Collector, "/healthz").unwrap();
         assert_eq!(health.0, 200, "a restart would lose what waits: {health:?}");

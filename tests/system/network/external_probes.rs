@@ -548,6 +548,8 @@ fn the_observers_short_outages_are_no_loss() {
         (500, 450),
         (650, 300),
         (650, 500),
+        // Retries can bridge all of the above. This one covers a whole round, so it must be noticed.
+        (250, 2200),
     ] {
         let before = lab.rounds();
         wait_for("the next round", || (lab.rounds() > before).then_some(()));
