@@ -5,14 +5,16 @@
 //! | tier | modules |
 //! |---|---|
 //! | 0 | [`model`] |
-//! | 1 | [`clock`], [`log`], [`metrics`], [`config`], [`wire`], [`pipeline`], [`query`], [`status`] |
-//! | 2 | [`broker`] |
+//! | 1 | [`clock`], [`log`], [`metrics`], [`config`], [`wire`], [`pipeline`], [`query`], [`status`], `decider` |
+//! | 2 | [`broker`], `openstack`, `fence` |
 //! | 3 | [`pollsters`], [`publisher`], [`receiver`], [`storage`] |
 //! | 4 | [`web`] |
 //! | 5 | [`program`] |
-//! | 6 | [`agent`], [`collector`] |
+//! | 6 | [`agent`], [`collector`], `decide` |
 //! | 7 | [`commands`], [`dashboard`], [`doctor`] |
 //! | 8 | [`standalone`] |
+//!
+//! The modules without a link are public only for the programs, tests and benchmarks. They are not a stable interface.
 
 // A program of one feature leaves out modules, and then some things have no use. What has none at all is found by
 // building everything.
@@ -25,6 +27,9 @@ pub mod model;
 
 pub mod clock;
 pub mod config;
+#[cfg(feature = "decider")]
+#[doc(hidden)]
+pub mod decider;
 pub mod log;
 pub mod metrics;
 #[cfg(feature = "publisher")]
@@ -36,6 +41,12 @@ pub mod wire;
 
 #[cfg(feature = "broker")]
 pub mod broker;
+#[cfg(feature = "decider")]
+#[doc(hidden)]
+pub mod fence;
+#[cfg(feature = "openstack")]
+#[doc(hidden)]
+pub mod openstack;
 
 #[cfg(feature = "agent")]
 pub mod pollsters;
@@ -53,6 +64,9 @@ pub mod web;
 pub mod agent;
 #[cfg(feature = "collector")]
 pub mod collector;
+#[cfg(feature = "decider")]
+#[doc(hidden)]
+pub mod decide;
 
 #[cfg(feature = "decider")]
 pub mod commands;

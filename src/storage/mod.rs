@@ -9,12 +9,19 @@
 //! | `write` | the write path: one transaction per batch |
 //! | `plan` | the write path's decisions, as pure functions |
 //! | `queries` | reads of current state and history |
+//! | `evidence` | the decider's reads of host and guest state |
+//! | `journal` | the decider's lease, journal, incidents and operator commands |
 //! | `maintenance` | retention, host removal, quarantine management |
 //! | `session` | connections and SQL dialects |
 
 mod connection;
 mod database;
 mod error;
+#[cfg(feature = "decider")]
+pub(crate) mod evidence;
+#[cfg(feature = "decider")]
+#[doc(hidden)]
+pub mod journal;
 mod json;
 mod maintenance;
 mod plan;

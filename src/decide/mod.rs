@@ -1,0 +1,1 @@
+//! Runs the decider: reads evidence, calls the pure core, journals its decisions and executes them.

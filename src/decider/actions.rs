@@ -1,0 +1,189 @@
+//! Defines what the core asks the executor to do, and the executor's replies.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::cloud::{Guest, Inventory, Service};
+use super::codes::codes;
+
+/// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Request {
+    /// Unique within one [`State`](super::State). Replies to the requests of a discarded state must be dropped.
+    pub id: u64,
+    /// The agent's name; empty for an action on no particular host.
+    pub host: String,
+    pub incident: Option<u64>,
+    pub action: Action,
+}
+
+/// What to do. Each variant names its [`Outcome`]; effects reply with [`Outcome::Done`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "action")]
+pub enum Action {
+    /// Checks that Keystone responds, and lists the `nova-compute` services: [`Outcome::Services`].
+    ListServices,
+    /// Reads the host's instances from Nova, then their guests from the database: [`Outcome::Survey`].
+    Survey {
+        /// The host's name in Nova. If None, Nova is not asked.
+        nova_host: Option<String>,
+        /// Further instances to read, wherever they are now.
+        instances: Vec<String>,
+        /// The instances whose instance actions are searched too.
+        traced: Vec<String>,
+    },
+    /// Reads the power state and system UUID of every level: [`Outcome::Devices`].
+    CheckDevices,
+    /// Reads the power state of one level: [`Outcome::Power`].
+    PowerStatus {
+        level: String,
+    },
+    /// Waits up to [`KDUMP_WAIT`](super::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
+    AwaitKdump,
+    /// Switches off every device of a level.
+    PowerOff {
+        level: String,
+    },
+    /// Switches on every device of a level.
+    PowerOn {
+        level: String,
+    },
+    /// Disables the Nova service with this ID.
+    Disable {
+        service: String,
+        reason: String,
+    },
+    Enable {
+        service: String,
+    },
+    ForceDown {
+        service: String,
+        is_down: bool,
+    },
+    /// Evacuates an instance without a target. The executor must never resend it.
+    Evacuate {
+        instance: String,
+    },
+    /// Starts a stopped instance.
+    Start {
+        instance: String,
+    },
+    /// Releases the lease so that a standby takes it.
+    HandOver,
+}
+
+impl Action {
+    /// Whether it changes a host or the cloud, and so needs the lease and a journal entry.
+    pub fn is_effect(&self) -> bool {
+        match self {
+            Action::ListServices
+            | Action::Survey { .. }
+            | Action::CheckDevices
+            | Action::PowerStatus { .. }
+            | Action::AwaitKdump
+            | Action::HandOver => false,
+            Action::PowerOff { .. }
+            | Action::PowerOn { .. }
+            | Action::Disable { .. }
+            | Action::Enable { .. }
+            | Action::ForceDown { .. }
+            | Action::Evacuate { .. }
+            | Action::Start { .. } => true,
+        }
+    }
+
+    /// The variant's name, for logs and metric labels.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Action::ListServices => "list_services",
+            Action::Survey { .. } => "survey",
+            Action::CheckDevices => "check_devices",
+            Action::PowerStatus { .. } => "power_status",
+            Action::AwaitKdump => "await_kdump",
+            Action::PowerOff { .. } => "power_off",
+            Action::PowerOn { .. } => "power_on",
+            Action::Disable { .. } => "disable",
+            Action::Enable { .. } => "enable",
+            Action::ForceDown { .. } => "force_down",
+            Action::Evacuate { .. } => "evacuate",
+            Action::Start { .. } => "start",
+            Action::HandOver => "hand_over",
+        }
+    }
+}
+
+/// The result of a [`Request`]. The core treats a reply that never arrives as [`FailureKind::Unknown`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Reply {
+    pub id: u64,
+    pub result: Result<Outcome, Failure>,
+}
+
+/// What a successful action returned.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    Done,
+    /// The result of [`match_services`](super::match_services).
+    Services(BTreeMap<String, Service>),
+    Survey(Survey),
+    Devices(Vec<LevelCheck>),
+    Power(Power),
+    /// Whether a notice arrived.
+    Kdump(bool),
+}
+
+/// Why an action failed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Failure {
+    pub kind: FailureKind,
+    /// One line without secrets.
+    pub message: String,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+codes! {
+    /// What a failed action may have changed.
+    FailureKind {
+        /// The request was never sent.
+        NotSent = "not_sent",
+        /// The server definitely refused it (4xx).
+        Refused = "refused",
+        /// It may have taken effect: a timeout, a reset or a 5xx.
+        Unknown = "unknown",
+    }
+
+    /// The power state of a level, which is off only if all its devices are.
+    Power {
+        On = "on",
+        Off = "off",
+    }
+}
+
+/// A host's instances as Nova and the agents see them.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Survey {
+    /// None if Nova was not asked. If it was and failed, the whole action fails.
+    pub nova: Option<Inventory>,
+    /// The guests that the host's agent last reported, and every other agent's reports of the instances in `nova`.
+    pub guests: Vec<Guest>,
+}
+
+/// The result of checking one fence level.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LevelCheck {
+    pub level: String,
+    /// The state, or why a device did not report one.
+    pub power: Result<Power, String>,
+    /// The system UUID, if every device of the level reports the same one.
+    pub system_uuid: Option<String>,
+}

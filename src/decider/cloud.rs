@@ -1,0 +1,119 @@
+//! Defines the records of Nova and libvirt that decisions use.
+//!
+//! Nova's states stay text, so that an unrecognised value is treated as unknown instead of failing a listing.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::codes::codes;
+use crate::model::{HostNames, Resolved, UtcTime};
+
+/// A `nova-compute` service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Service {
+    pub id: String,
+    /// The host's name in Nova.
+    pub host: String,
+    pub is_enabled: bool,
+    pub disabled_reason: Option<String>,
+    pub is_forced_down: bool,
+    /// Whether its `state` is `up`.
+    pub is_up: bool,
+    /// By Nova's clock; only compared with its earlier values.
+    pub updated_at: Option<UtcTime>,
+}
+
+/// Keys services by the name of their host's agent. One that matches no agent, or not exactly one, keeps its own name.
+pub fn match_services<'a>(
+    agents: impl IntoIterator<Item = &'a str>,
+    services: Vec<Service>,
+) -> BTreeMap<String, Service> {
+    let names = services.iter().map(|service| service.host.as_str());
+    let resolved = HostNames::from_iter(agents).resolve_all(names);
+    let mut spellings: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, resolved) in resolved {
+        if let Resolved::Host(agent) = resolved {
+            let names = spellings.entry(agent.to_owned()).or_default();
+            names.push(name.to_owned());
+        }
+    }
+    let keyed = |service: Service| (service.host.clone(), service);
+    let mut matched = BTreeMap::from_iter(services.into_iter().map(keyed));
+    for (agent, names) in spellings {
+        if let ([name], false) = (&names[..], matched.contains_key(&agent))
+            && let Some(service) = matched.remove(name)
+        {
+            matched.insert(agent, service);
+        }
+    }
+    matched
+}
+
+/// Nova's records about one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Inventory {
+    /// The instances on the host and the further ones that were asked for. A deleted one is absent.
+    pub servers: Vec<Server>,
+    /// The migrations from or to the host, of every type.
+    pub migrations: Vec<Migration>,
+}
+
+/// An instance in Nova.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Server {
+    pub id: String,
+    pub name: String,
+    /// Its host's name in Nova.
+    pub host: Option<String>,
+    /// `OS-EXT-STS:vm_state`, such as `active`, `stopped` or `error`.
+    pub vm_state: String,
+    pub task_state: Option<String>,
+    pub metadata: BTreeMap<String, String>,
+    /// For a traced instance, when its newest `evacuate` action started, by Nova's clock.
+    pub evacuation_started_at: Option<UtcTime>,
+}
+
+/// A row of `os-migrations`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Migration {
+    /// Increases within a cell.
+    pub id: u64,
+    pub instance: String,
+    /// `migration_type`, such as `evacuation` or `live-migration`.
+    pub kind: String,
+    pub status: String,
+    pub source: Option<String>,
+    pub destination: Option<String>,
+}
+
+/// One agent's report of a libvirt domain. A domain that a complete poll no longer lists has none.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Guest {
+    /// The instance's UUID in lower case.
+    pub instance: String,
+    /// The agent's name.
+    pub host: String,
+    pub state: GuestState,
+    /// Whether the report is current, which it is not for a silent host or a hung libvirt.
+    pub is_current: bool,
+    /// Since when it has had this state.
+    pub since: UtcTime,
+    /// The writable disks, such as `rbd:vms`; None if the agent does not report them.
+    pub disks: Option<Vec<String>>,
+}
+
+codes! {
+    /// A domain's state.
+    GuestState {
+        Running = "running",
+        /// Paused by an I/O error, or its latest event is one.
+        IoError = "io_error",
+        /// Paused for another reason, including an incoming migration, or in an unrecognised state.
+        Paused = "paused",
+        /// Shut off or crashed.
+        Stopped = "stopped",
+    }
+}

@@ -1,0 +1,67 @@
+//! Defines operator commands, which reach the leader through the database, and its answers.
+//!
+//! Pure: no I/O and no clock.
+
+use serde::{Deserialize, Serialize};
+
+use super::report::HostReport;
+use crate::model::UtcTime;
+
+/// An operator's command. The step that receives it answers it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Command {
+    pub id: u64,
+    /// The operator, as `user@host`.
+    pub by: String,
+    pub reason: String,
+    pub order: Order,
+}
+
+/// What an operator asks for. Host names may be spelled as in Nova.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "command")]
+pub enum Order {
+    Explain {
+        host: String,
+    },
+    /// Allows fencing in all these incidents, or in none if one ID is wrong. In an incident whose host is already
+    /// fenced, it retries the evacuations that Nova refused or could not place.
+    Approve {
+        incidents: Vec<u64>,
+        until: UtcTime,
+    },
+    /// States that the host is powered off.
+    ConfirmOff {
+        incident: u64,
+    },
+    /// Powers an evacuated host on and returns it to service.
+    Recover {
+        incident: u64,
+    },
+    /// Closes an incident without changing the host or Nova.
+    Abandon {
+        incident: u64,
+    },
+    /// States that the configured fence devices belong to this host.
+    ConfirmIdentity {
+        host: String,
+    },
+}
+
+/// The answer to a [`Command`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    pub id: u64,
+    pub response: Response,
+}
+
+/// What became of a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Response {
+    /// It took effect, as described.
+    Done(String),
+    /// It changed nothing, for this reason.
+    Refused(String),
+    Explanation(Box<HostReport>),
+}

@@ -1,0 +1,187 @@
+//! Defines the input of a step. All times are by the database's clock.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::actions::Reply;
+use super::codes::codes;
+use super::commands::Command;
+use crate::model::UtcTime;
+
+/// Everything that a step knows about the outside world. The daemon updates one value in place between steps.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Facts {
+    pub decider: Decider,
+    /// Every host with an agent, by the agent's name. Includes controllers that only probe.
+    pub hosts: BTreeMap<String, Host>,
+    /// The configured fence devices, by agent name.
+    pub devices: BTreeMap<String, Devices>,
+    /// The replies that arrived since the last step.
+    pub replies: Vec<Reply>,
+    /// The operator commands that have not been answered.
+    pub commands: Vec<Command>,
+}
+
+/// What the decider knows about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Decider {
+    /// The host that it runs on.
+    pub host: String,
+    /// The lease, if it holds it.
+    pub lease: Option<Lease>,
+    /// The hosts of other deciders that are running and could take the lease.
+    pub standbys: Vec<String>,
+    /// When the latest read of the evidence began.
+    pub read_at: UtcTime,
+    /// Since when evidence has been read without a gap or a clock jump. Never later than `now`.
+    pub continuous_since: UtcTime,
+    /// Whether the stop file exists.
+    pub is_stopped: bool,
+    /// Whether OpenStack credentials are configured.
+    pub has_nova: bool,
+}
+
+/// The right to act.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Lease {
+    /// Increases with every change of leader.
+    pub token: u64,
+    /// When the last request of the previous leader has certainly ended.
+    pub settled_at: UtcTime,
+}
+
+/// The evidence about one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Host {
+    /// When this was read. It may be old for a host that has not changed and is not in [`Report::relied_on`].
+    ///
+    /// [`Report::relied_on`]: super::Report::relied_on
+    pub read_at: UtcTime,
+    /// Empty if the agent has no `cluster`.
+    pub cluster: String,
+    /// False for a host whose agent only probes others.
+    pub is_compute: bool,
+    /// Its failure domains from host tags, such as `rack=r1`.
+    pub domains: Vec<String>,
+    /// Its further roles from host tags: `storage` or `control`.
+    pub roles: Vec<String>,
+    pub heartbeat: Heartbeat,
+    pub excuse: Option<Excuse>,
+    /// Whether its agent announced that only the agent was stopping.
+    pub is_agent_stopped: bool,
+    pub boot_id: Option<String>,
+    pub system_uuid: Option<String>,
+    pub storage: Storage,
+    pub gateways: Vec<Gateway>,
+    /// One entry for each other host that probes this one, or has done so.
+    pub probes: Vec<Probe>,
+}
+
+/// Whether a host's readings arrive.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum Heartbeat {
+    Alive,
+    /// A collector was listening and has received nothing since this time.
+    Silent {
+        since: UtcTime,
+    },
+    /// The collector cannot vouch for the data. The reason is a code such as `collector_deaf`.
+    Unusable {
+        reason: String,
+    },
+}
+
+codes! {
+    /// Why a host's failure is expected.
+    Excuse {
+        Maintenance = "maintenance",
+        /// It announced a reboot within the last 15 minutes.
+        Reboot = "reboot",
+        /// It announced a power-off while no guest was running.
+        Poweroff = "poweroff",
+    }
+}
+
+/// A host's `storage_connectivity`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum Storage {
+    /// There is no current reading, or its value is not recognised.
+    Unknown,
+    Reachable {
+        since: UtcTime,
+    },
+    Lost {
+        since: UtcTime,
+        /// Consecutive failed rounds.
+        rounds: u32,
+        /// The host's readings still arrive over the storage network, so ICMP may be filtered.
+        is_doubtful: bool,
+    },
+}
+
+/// A storage gateway of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Gateway {
+    /// As configured.
+    pub address: String,
+    /// Since when it has answered the host; None if it is lost or unknown.
+    pub up_since: Option<UtcTime>,
+}
+
+/// One observer's external probes of a host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Probe {
+    pub observer: String,
+    pub result: ProbeResult,
+}
+
+/// The current result of an observer's probes on all networks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum ProbeResult {
+    /// The host answers on at least one network.
+    Answers,
+    /// The host answers on no network, while other addresses do on each.
+    Down {
+        since: UtcTime,
+        /// Whether one of these networks is the host's storage network.
+        on_storage: bool,
+    },
+    /// The result is stale or inconclusive, or the host is known to ignore pings.
+    Unknown,
+}
+
+/// A host's fence devices.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Devices {
+    /// The IDs of its fence levels, in the order to try them. An ID is readable, contains no secret, and changes
+    /// when the level addresses another device.
+    pub levels: Vec<String>,
+    /// Whether the host sends kdump notices.
+    pub has_kdump: bool,
+}
+
+impl Host {
+    pub(super) fn is_alive(&self) -> bool {
+        self.heartbeat == Heartbeat::Alive
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        matches!(self.heartbeat, Heartbeat::Silent { .. })
+    }
+
+    /// Whether it reports and, if it is a compute node, reaches its storage.
+    pub(super) fn is_healthy(&self) -> bool {
+        self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
+    }
+
+    pub(super) fn answers_pings(&self) -> bool {
+        let mut results = self.probes.iter().map(|probe| probe.result);
+        results.any(|result| result == ProbeResult::Answers)
+    }
+}

@@ -1,0 +1,299 @@
+//! Defines the state that survives a restart. The database holds these types as JSON, so a new field needs a default.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::codes::codes;
+use crate::model::UtcTime;
+
+/// Everything that a new leader loads.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Stored {
+    pub fleet: FleetRecord,
+    pub hosts: BTreeMap<String, HostRecord>,
+    /// The open incidents by host.
+    pub incidents: BTreeMap<String, Incident>,
+}
+
+/// A changed record, to be committed before the step's actions run.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Write {
+    Fleet(FleetRecord),
+    Host(String, HostRecord),
+    Incident(Box<Incident>),
+}
+
+impl Stored {
+    /// Applies a write as the database does.
+    pub fn apply(&mut self, write: Write) {
+        match write {
+            Write::Fleet(fleet) => self.fleet = fleet,
+            Write::Host(host, record) => drop(self.hosts.insert(host, record)),
+            Write::Incident(incident) if incident.closed.is_some() => {
+                self.incidents.remove(&incident.host);
+            }
+            Write::Incident(incident) => {
+                self.incidents.insert(incident.host.clone(), *incident);
+            }
+        }
+    }
+}
+
+/// What is remembered about the whole fleet.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FleetRecord {
+    /// The ID of the newest incident.
+    pub last_incident: u64,
+    /// Since when each cluster has been in `auto` mode.
+    pub auto_since: BTreeMap<String, UtcTime>,
+}
+
+/// What is remembered about a host between incidents.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostRecord {
+    /// The fence levels that are known to control this host, by ID.
+    pub verified: BTreeMap<String, Verification>,
+    /// When its devices were last checked.
+    pub checked_at: Option<UtcTime>,
+    /// The levels and system UUID of that check; a change makes the next one due.
+    pub checked: Vec<String>,
+    /// What that check found wrong, by level ID.
+    pub device_problems: BTreeMap<String, DeviceProblem>,
+    /// Its fences of the last 24 hours.
+    pub fences: Vec<PastFence>,
+    /// Its incident was abandoned, so no other opens until it has been healthy.
+    pub is_abandoned: bool,
+}
+
+/// How a fence level was tied to a host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Verification {
+    pub at: UtcTime,
+    /// The operator who confirmed it; None if the system UUIDs matched.
+    pub by: Option<String>,
+    /// The UUID that the agent reported then. Another one voids the verification.
+    pub system_uuid: Option<String>,
+}
+
+/// A failed device check.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DeviceProblem {
+    pub message: String,
+    /// The device evidently controls another machine, or misreports its state.
+    pub is_wrong_device: bool,
+}
+
+/// One confirmed fence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PastFence {
+    pub at: UtcTime,
+    /// The host was found powered off.
+    pub was_off: bool,
+}
+
+/// One failure of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Incident {
+    pub id: u64,
+    pub host: String,
+    pub cluster: String,
+    /// The latest verdict that the host has failed.
+    pub verdict: Verdict,
+    /// When the first evidence of the failure dates from.
+    pub failed_at: UtcTime,
+    pub opened_at: UtcTime,
+    pub phase: Phase,
+    pub phase_since: UtcTime,
+    /// What an operator has to do, if anything.
+    pub needs: Vec<Need>,
+    pub approval: Option<Approval>,
+    /// The host's boot ID when it failed.
+    pub boot_id: Option<String>,
+    /// The instances that were running when it failed, and have not been moved or started since.
+    pub running: BTreeSet<String>,
+    /// Whether a request to disable the Nova service may have been sent.
+    pub has_disabled: bool,
+    /// Whether a request to force the Nova service down may have been sent.
+    pub has_forced_down: bool,
+    /// In `observe` mode, when the host would have been fenced.
+    pub would_fence_at: Option<UtcTime>,
+    /// When the first kdump notice arrived.
+    pub kdump_at: Option<UtcTime>,
+    /// The levels to which `off` may have been sent, in order.
+    pub levels_off: Vec<String>,
+    /// The confirmed fence. A sign of the host removes it.
+    pub fence: Option<Fence>,
+    /// The highest migration ID before the fence; later rows belong to this incident.
+    pub migration_floor: Option<u64>,
+    /// The host's instances by UUID, from the fence onwards.
+    pub instances: BTreeMap<String, Instance>,
+    pub closed: Option<Closure>,
+}
+
+impl Incident {
+    /// What to show as its state: how it ended, `needs_operator`, or its phase.
+    pub fn state(&self) -> &'static str {
+        match &self.closed {
+            Some(closure) => closure.ending.as_str(),
+            None if !self.needs.is_empty() => "needs_operator",
+            None => self.phase.as_str(),
+        }
+    }
+}
+
+/// Something that only an operator can resolve.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Need {
+    pub code: NeedCode,
+    /// Why, and what to do. It does not change while the cause stays the same.
+    pub message: String,
+}
+
+/// An operator's permission to fence.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Approval {
+    pub by: String,
+    pub reason: String,
+    pub at: UtcTime,
+    pub until: UtcTime,
+}
+
+/// The confirmation that a host is off.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fence {
+    pub at: UtcTime,
+    pub by: FencedBy,
+}
+
+/// Who confirmed a fence.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FencedBy {
+    Level(String),
+    Operator(String),
+}
+
+/// The end of an incident.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Closure {
+    pub at: UtcTime,
+    pub ending: Ending,
+    pub message: String,
+}
+
+/// One instance of a fenced host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Instance {
+    pub name: String,
+    pub state: InstanceState,
+    pub since: UtcTime,
+    /// Why it is in this state, where that is not obvious.
+    pub detail: String,
+    /// Higher ones are evacuated first.
+    pub priority: i64,
+    /// Requests that Nova refused or that were never sent.
+    pub refusals: u32,
+    /// Evacuations that ended in `error`.
+    pub errors: u32,
+    /// Migrations up to this ID predate the latest request.
+    pub migration_floor: u64,
+    /// Its new host's name in Nova.
+    pub destination: Option<String>,
+}
+
+codes! {
+    /// The result of the verdict table.
+    Verdict {
+        NotEvaluated = "not_evaluated",
+        FailedStorage = "failed_storage",
+        SharedStorageOutage = "shared_storage_outage",
+        Healthy = "healthy",
+        Suspect = "suspect",
+        Unknown = "unknown",
+        FailedPoweredOff = "failed_powered_off",
+        FailedDead = "failed_dead",
+        Hung = "hung",
+        AgentDown = "agent_down",
+    }
+
+    /// How far an incident has come.
+    Phase {
+        /// Waiting for the grace period and the gates.
+        Failed = "failed",
+        /// `off` may have been sent.
+        Fencing = "fencing",
+        /// Confirmed off; forcing the Nova service down.
+        Fenced = "fenced",
+        Evacuating = "evacuating",
+        /// Off and disabled until `recover`.
+        Evacuated = "evacuated",
+        /// Powering on and on probation.
+        Recovering = "recovering",
+        /// Undoing the decider's changes in Nova, and starting guests after a reboot.
+        Releasing = "releasing",
+    }
+
+    /// How an incident ended.
+    Ending {
+        /// The host came back before it was fenced.
+        Cancelled = "cancelled",
+        /// The host was fenced and is back in service.
+        Recovered = "recovered",
+        Abandoned = "abandoned",
+    }
+
+    /// How far an instance has come.
+    InstanceState {
+        /// To be evacuated when nothing blocks it.
+        Planned = "planned",
+        /// The request may have been sent; Nova shows no trace of it yet.
+        Requested = "requested",
+        Moving = "moving",
+        /// On its new host, but not yet seen running for long enough.
+        Moved = "moved",
+        Recovered = "recovered",
+        /// Its migration ended in `error`; retried when capacity may have changed.
+        NoCapacity = "no_capacity",
+        /// Nova refused every request.
+        Refused = "refused",
+        /// The request got no answer and left no trace. Never resent.
+        Unanswered = "unanswered",
+        /// Its migration failed, so a copy may run on the target. Never retried.
+        Failed = "failed",
+        /// It cannot be evacuated, for example because of a local disk.
+        Ineligible = "ineligible",
+        /// Its metadata excludes it.
+        OptedOut = "opted_out",
+        Deleted = "deleted",
+    }
+
+    /// The reasons for which an incident needs an operator. The guide has a runbook for each.
+    NeedCode {
+        Approval = "approval",
+        Identity = "identity",
+        OwnHost = "own_host",
+        FenceFailed = "fence_failed",
+        NovaRefuses = "nova_refuses",
+        NoCapacity = "no_capacity",
+        InstanceBlocked = "instance_blocked",
+        EvacuationUnanswered = "evacuation_unanswered",
+        EvacuationFailed = "evacuation_failed",
+        InstancesLeft = "instances_left",
+        NotRunning = "not_running",
+        RecoveryStalled = "recovery_stalled",
+        Suspended = "suspended",
+    }
+}
+
+impl Verdict {
+    /// Whether it opens an incident.
+    pub fn is_failure(self) -> bool {
+        use Verdict::{FailedDead, FailedPoweredOff, FailedStorage, Hung};
+        matches!(self, FailedStorage | FailedPoweredOff | FailedDead | Hung)
+    }
+}

@@ -1,0 +1,1 @@
+//! Controls host power through the standard fence agents.

@@ -1,0 +1,1 @@
+//! The client for Keystone, Nova and Gnocchi.

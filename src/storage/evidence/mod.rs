@@ -1,0 +1,1 @@
+//! Reads the decider's evidence about hosts and guests.

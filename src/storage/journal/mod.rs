@@ -1,0 +1,1 @@
+//! Stores the decider's lease, journal, incidents and operator commands.

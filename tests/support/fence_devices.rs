@@ -1,0 +1,1 @@
+//! Simulated BMCs that real fence agents can control.

@@ -1,0 +1,1 @@
+//! The decider daemon on real databases and agents, without OpenStack.

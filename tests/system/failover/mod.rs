@@ -1,0 +1,1 @@
+//! Whole failovers against real Nova, agents and fence agents.

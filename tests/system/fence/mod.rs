@@ -1,0 +1,1 @@
+//! Real fence agents against simulated BMCs.

@@ -1,0 +1,1 @@
+//! The decider's lease, journal and operator commands on real databases.

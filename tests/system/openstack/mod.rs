@@ -1,0 +1,1 @@
+//! The OpenStack client against real Keystone and Nova.
