@@ -164,6 +164,20 @@ pub(crate) fn is_about_a_missing_row(error: &StoreError) -> bool {
         .is_some_and(DatabaseError::is_foreign_key_violation)
 }
 
+/// Whether the server rolled the transaction back because of a deadlock or a Galera certification conflict.
+#[cfg(feature = "decider")]
+pub(crate) fn is_conflict(error: &StoreError) -> bool {
+    let StoreError::Engine {
+        source: sqlx::Error::Database(refused),
+        ..
+    } = error
+    else {
+        return false;
+    };
+    let mysql = refused.try_downcast_ref::<MySqlDatabaseError>();
+    mysql.is_some_and(|mysql| mysql.number() == 1213)
+}
+
 /// SQLite's primary result codes that another try may not meet again (sqlite.org/rescode.html):
 /// BUSY, LOCKED, NOMEM, INTERRUPT, IOERR, FULL, CANTOPEN.
 const SQLITE_PASSING: [u32; 7] = [5, 6, 7, 9, 10, 13, 14];

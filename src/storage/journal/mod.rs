@@ -1,1 +1,33 @@
 //! Stores the decider's lease, journal, incidents and operator commands.
+//!
+//! Every transaction of the leader also changes the lease row, on condition that the leader still holds it. A takeover
+//! changes the same row, so a row lock or Galera's certification lets only one of the two commit.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `handle` | [`Journal`], its connections and transactions |
+//! | `takeover` | when a lease may be taken, as pure functions |
+//! | `lease` | acquiring, renewing and releasing the lease |
+//! | `deciders` | the list of running deciders |
+//! | `commit` | loading the state and committing a step |
+//! | `queue` | operator commands and their answers |
+//! | `history` | reads of incidents, entries and assessments |
+//! | `prune` | deletion of old entries |
+
+mod columns;
+mod commit;
+mod deciders;
+mod error;
+mod handle;
+mod history;
+mod lease;
+mod prune;
+mod queue;
+mod takeover;
+
+pub use self::deciders::{DeciderStatus, RunningDecider};
+pub use self::error::JournalError;
+pub use self::handle::Journal;
+pub use self::history::{Entry, IncidentFilter};
+pub use self::lease::{LEASE_DURATION, Tenure};
+pub use self::queue::{COMMAND_TIMEOUT, Ticket};

@@ -33,6 +33,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../sql/002_liveness.sql"),
         mysql: include_str!("../sql/002_liveness.sql"),
     },
+    Migration {
+        description: "add the decider's lease, journal, incidents and command queue",
+        sqlite: include_str!("../sql/003_decider.sql"),
+        mysql: include_str!("../sql/003_decider.sql"),
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. There are none if a newer build has
@@ -148,6 +153,7 @@ mod tests {
             "25606f3367ce03b7",
             "bbcdadd8e8d23fa2",
             "8912ab0d38064957",
+            "b067dc7bc0a2ce17",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -155,7 +161,7 @@ mod tests {
     #[test]
     fn changed_views_need_a_migration() {
         // The views as of each migration. Append only.
-        let delivered = ["55818de33f3b1b4a", "da48c7d2a9cae5bb"];
+        let delivered = ["55818de33f3b1b4a", "da48c7d2a9cae5bb", "da48c7d2a9cae5bb"];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));
         assert_eq!(

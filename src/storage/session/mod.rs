@@ -136,6 +136,19 @@ impl DbSession {
         either!(self.begin_write()).map_err(during(operation))
     }
 
+    /// Begins a write transaction on tables that collectors do not use. Except on SQLite, it runs beside theirs.
+    #[cfg(feature = "decider")]
+    pub(crate) async fn begin_concurrent_write(
+        &mut self,
+        operation: &'static str,
+    ) -> Result<(), StoreError> {
+        let text = match self {
+            DbSession::Sqlite(_) => "BEGIN IMMEDIATE".to_owned(),
+            DbSession::Mysql(session) => session.start_transaction(),
+        };
+        self.run_all(operation, &text).await
+    }
+
     /// Begins a transaction that sees one moment.
     pub(crate) async fn begin_read(&mut self, operation: &'static str) -> Result<(), StoreError> {
         let text = self.engine().choose(

@@ -462,14 +462,9 @@ impl MysqlSession {
     async fn take_turn(&mut self) -> Result<bool, sqlx::Error> {
         let written = self.written.map(|turn| format!("{} {turn}", self.name));
         self.turn += 1;
-        // MySQL has no idle_transaction_timeout. Its wait_timeout would also close the connection
-        // between transactions, so it is lowered only for their duration.
-        let idle_limit = match self.is_mariadb {
-            true => String::new(),
-            false => format!("SET SESSION wait_timeout = {IDLE_SECONDS_MAX}; "),
-        };
+        let start = self.start_transaction();
         let texts = format!(
-            "{idle_limit}START TRANSACTION; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE; \
+            "{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE; \
              UPDATE ha_writer SET writer = '{} {}' WHERE id = 1",
             self.name, self.turn
         );
@@ -479,7 +474,18 @@ impl MysqlSession {
         Ok(written != Some(last))
     }
 
-    /// Commits or rolls back, and lifts the idle limit that [`Self::take_turn`] set on MySQL.
+    /// The statements that start a write transaction, which the server ends if it stays idle.
+    pub(super) fn start_transaction(&self) -> String {
+        // MySQL has no idle_transaction_timeout. Its wait_timeout would also close the connection
+        // between transactions, so it is lowered only for their duration.
+        let idle_limit = match self.is_mariadb {
+            true => String::new(),
+            false => format!("SET SESSION wait_timeout = {IDLE_SECONDS_MAX}; "),
+        };
+        format!("{idle_limit}START TRANSACTION")
+    }
+
+    /// Commits or rolls back, and lifts the idle limit that [`Self::start_transaction`] set on MySQL.
     async fn end_transaction(&mut self, statement: &'static str) -> Result<(), sqlx::Error> {
         if self.is_mariadb {
             return self.run_text(statement).await;
