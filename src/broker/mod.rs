@@ -17,4 +17,3 @@ pub use connect::{Broker, CONNECT_LIMIT, Link, REPLY_LIMIT, in_time};
 pub use declare::Queue;
 pub use error::BrokerError;
 pub use inspect::QueueState;
-pub(crate) use socket::connector as tls_connector;

@@ -59,9 +59,7 @@ pub(super) async fn open(
 }
 
 /// What speaks TLS, if that is asked for. Files may be on a disk that hangs, and then a thread waits for it that nobody else needs.
-pub(crate) async fn connector(
-    settings: Option<&BrokerTls>,
-) -> Result<Option<RustlsConnector>, BrokerError> {
+async fn connector(settings: Option<&BrokerTls>) -> Result<Option<RustlsConnector>, BrokerError> {
     let Some(settings) = settings.cloned() else {
         return Ok(None);
     };

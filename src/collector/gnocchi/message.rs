@@ -1,4 +1,4 @@
-//! Builds the JSON requests for Keystone and Gnocchi, and parses their responses.
+//! Builds the JSON requests for Gnocchi, and parses its responses.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,44 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::ceilometer;
-use crate::config::CredentialSettings;
-use crate::model::Secret;
+use crate::openstack::Project;
 use crate::storage::StoredSample;
 
 /// How long a unit may be in Gnocchi, in characters; the rest of a longer one is cut off.
 const UNIT_CHARS_MAX: usize = 31;
 
-/// Asks Keystone for a token.
-pub(super) fn login(credentials: &CredentialSettings) -> Value {
-    let domain = |name: &Option<String>, id: &str| match name {
-        Some(name) => json!({"name": name}),
-        None => json!({"id": id}),
-    };
-    let exposed = Secret::expose;
-    if let Some(id) = &credentials.application_credential_id {
-        let secret = exposed(&credentials.application_credential_secret);
-        let credential = json!({"id": id, "secret": secret});
-        let method = "application_credential";
-        return json!({"auth": {"identity": {"methods": [method], method: credential}}});
-    }
-    let user = json!({
-        "name": credentials.username,
-        "password": exposed(&credentials.password),
-        "domain": domain(&credentials.user_domain_name, &credentials.user_domain_id),
-    });
-    let project = json!({
-        "name": credentials.project_name,
-        "domain": domain(&credentials.project_domain_name, &credentials.project_domain_id),
-    });
-    let identity = json!({"methods": ["password"], "password": {"user": user}});
-    json!({"auth": {"identity": identity, "scope": {"project": project}}})
-}
-
-/// The id of the project that is meant, as far as the answer to a login tells: by its name, that of our own project.
-pub(super) fn project_id(answer: &Value, meant: &str) -> String {
-    let own = |key: &str| answer.pointer(&format!("/token/project/{key}"))?.as_str();
-    let id = own("id").filter(|_| own("name") == Some(meant));
-    id.unwrap_or(meant).to_owned()
+/// The ID of a project that is given by ID or, if it is our own, by name.
+pub(super) fn project_id(own: Option<Project>, meant: &str) -> String {
+    let own = own.filter(|own| own.name == meant);
+    own.map_or_else(|| meant.to_owned(), |own| own.id)
 }
 
 /// The points that a new archive policy keeps: those of Gnocchi's own `medium`.
@@ -170,29 +142,12 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_by_password_or_by_an_application_credential() {
-        let mut credentials = CredentialSettings {
-            password: Secret::new("s"),
-            project_domain_name: Some("d".to_owned()),
-            ..CredentialSettings::default()
-        };
-        let user = json!({"name": "ceilometer", "password": "s", "domain": {"id": "default"}});
-        let project = json!({"name": "service", "domain": {"name": "d"}});
-        let identity = json!({"methods": ["password"], "password": {"user": user}});
-        let expected = json!({"auth": {"identity": identity, "scope": {"project": project}}});
-        assert_eq!(login(&credentials), expected);
-        credentials.application_credential_id = Some("i".to_owned());
-        let identity = json!({
-            "methods": ["application_credential"],
-            "application_credential": {"id": "i", "secret": ""},
-        });
-        assert_eq!(login(&credentials), json!({"auth": {"identity": identity}}));
-    }
-
-    #[test]
     fn a_project_is_meant_by_its_id_or_by_our_own_name_of_it() {
-        let answer = json!({"token": {"project": {"id": "1", "name": "service"}}});
-        assert_eq!(project_id(&answer, "service"), "1");
-        assert_eq!(project_id(&answer, "2"), "2");
+        let own = Project {
+            id: "1".to_owned(),
+            name: "service".to_owned(),
+        };
+        assert_eq!(project_id(Some(own.clone()), "service"), "1");
+        assert_eq!(project_id(Some(own), "2"), "2");
     }
 }

@@ -4,9 +4,7 @@
 //! resumes from there.
 
 mod api;
-mod catalog;
 mod ceilometer;
-mod http;
 mod message;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Finds Gnocchi in the service catalog of a Keystone token.
+//! Finds a service in the catalog of a Keystone token.
 //!
 //! Pure: no I/O and no clock.
 
@@ -6,47 +6,51 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::config::CatalogSettings;
-
 /// How many endpoints an error lists.
 const LISTED_MAX: usize = 12;
 
-/// Why the catalog does not identify one endpoint.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CatalogError {
-    #[error(
-        "Keystone's catalog has no metric service; register Gnocchi or set [dispatcher_gnocchi] url"
-    )]
-    NoService,
-    #[error(
-        "no metric endpoint in Keystone's catalog matches [service_credentials] interface and region_name; it has {0}"
-    )]
-    NoMatch(String),
-    #[error(
-        "Keystone's catalog has metric endpoints in several regions ({0}); set [service_credentials] region_name"
-    )]
-    SeveralRegions(String),
+/// Which endpoint to use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    /// The service type, such as `compute`.
+    pub(crate) service: &'static str,
+    /// The API's version in URLs, such as `v2.1`.
+    pub(crate) version: &'static str,
+    pub(crate) interface: String,
+    pub(crate) region: Option<String>,
+    /// Used instead of the catalog.
+    pub(crate) url: Option<String>,
+    /// The option that sets `url`, for errors.
+    pub(crate) url_option: &'static str,
 }
 
-/// The URL of the metric service for the configured interface and region.
-pub(super) fn endpoint<'a>(
-    token: &'a Value,
-    wanted: &CatalogSettings,
-) -> Result<&'a str, CatalogError> {
+/// Why the catalog does not identify one endpoint.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CatalogError {
+    #[error("Keystone's catalog has no {0} service; register it or set {1}")]
+    NoService(&'static str, &'static str),
+    #[error("no {0} endpoint in Keystone's catalog matches interface and region_name; it has {1}")]
+    NoMatch(&'static str, String),
+    #[error("Keystone's catalog has {0} endpoints in several regions ({1}); set region_name")]
+    SeveralRegions(&'static str, String),
+}
+
+/// The URL of the service for the configured interface and region.
+pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, CatalogError> {
     let services = list(token.pointer("/token/catalog"));
-    let services = services.filter(|service| text(service, "type") == "metric");
+    let services = services.filter(|service| text(service, "type") == wanted.service);
     let all = services.flat_map(|service| list(service.get("endpoints")));
     let interface = wanted.interface.to_ascii_lowercase();
     let mut matching = all.clone().filter(|endpoint| {
-        let name = wanted.region_name.as_deref();
+        let name = wanted.region.as_deref();
         text(endpoint, "interface") == interface.trim_end_matches("url")
             && name.is_none_or(|name| name == region(endpoint))
     });
     match (matching.next(), all.clone().next()) {
-        (_, None) => Err(CatalogError::NoService),
-        (None, _) => Err(CatalogError::NoMatch(describe(all))),
+        (_, None) => Err(CatalogError::NoService(wanted.service, wanted.url_option)),
+        (None, _) => Err(CatalogError::NoMatch(wanted.service, describe(all))),
         (Some(first), _) if matching.any(|other| region(other) != region(first)) => {
-            Err(CatalogError::SeveralRegions(describe(all)))
+            Err(CatalogError::SeveralRegions(wanted.service, describe(all)))
         }
         (Some(first), _) => Ok(text(first, "url")),
     }
@@ -91,20 +95,25 @@ mod tests {
                 {"interface": "internal", "region_id": "b", "url": "internal-b"},
             ]},
         ]}});
+        let wanted = |interface: &str, region: Option<&str>| Endpoint {
+            service: "metric",
+            version: "v1",
+            interface: interface.to_owned(),
+            region: region.map(str::to_owned),
+            url: None,
+            url_option: "url",
+        };
         for (interface, region, expected) in [
             ("public", Some("b"), "public-b"),
             ("internalURL", None, "internal-b"),
             ("public", None, "several regions"),
             ("admin", Some("a"), "it has internal in \"b\""),
         ] {
-            let wanted = CatalogSettings {
-                interface: interface.to_owned(),
-                region_name: region.map(str::to_owned),
-            };
-            let found = endpoint(&token, &wanted).map_or_else(|it| it.to_string(), str::to_owned);
+            let wanted = wanted(interface, region);
+            let found = find(&token, &wanted).map_or_else(|it| it.to_string(), str::to_owned);
             assert!(found.contains(expected), "{found}");
         }
-        let none = endpoint(&Value::Null, &CatalogSettings::default());
-        assert!(matches!(none, Err(CatalogError::NoService)));
+        let none = find(&Value::Null, &wanted("public", None));
+        assert!(matches!(none, Err(CatalogError::NoService(..))));
     }
 }

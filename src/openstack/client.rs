@@ -1,0 +1,225 @@
+//! Calls one OpenStack service with a Keystone token, which it obtains and renews.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use reqwest::header::{HeaderMap, HeaderValue};
+use reqwest::{Method, StatusCode};
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+use super::auth::{self, Credentials, Project};
+use super::catalog::{self, Endpoint};
+use super::error::Error;
+use super::http::{Api, parse_url, with_version};
+use super::tls::TlsFiles;
+use crate::clock;
+
+/// How to reach a service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(crate) auth_url: String,
+    pub(crate) credentials: Credentials,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) tls: TlsFiles,
+}
+
+/// One request.
+pub(crate) struct Call<'a> {
+    pub(crate) method: Method,
+    /// The segments after the API's version.
+    pub(crate) path: &'a [&'a str],
+    pub(crate) query: &'a [(&'a str, &'a str)],
+    pub(crate) body: Option<&'a Value>,
+}
+
+/// A client that concurrent tasks can share.
+pub(crate) struct Client {
+    settings: Settings,
+    timeout: Duration,
+    /// Sent with every call.
+    headers: HeaderMap,
+    /// Locked during a login, so that concurrent calls share one.
+    session: Mutex<Option<Arc<Session>>>,
+}
+
+/// The result of a login. TLS files and the catalog are read again with each.
+struct Session {
+    keystone: Api,
+    service: Api,
+    token: HeaderValue,
+    project: Option<Project>,
+    started_at: Instant,
+    usable_for: Duration,
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn get(path: &'a [&'a str], query: &'a [(&'a str, &'a str)]) -> Self {
+        Call {
+            method: Method::GET,
+            path,
+            query,
+            body: None,
+        }
+    }
+
+    pub(crate) fn with_body(method: Method, path: &'a [&'a str], body: &'a Value) -> Self {
+        Call {
+            method,
+            path,
+            query: &[],
+            body: Some(body),
+        }
+    }
+}
+
+impl Client {
+    /// Does no I/O.
+    pub(crate) fn new(settings: Settings, timeout: Duration) -> Self {
+        Client {
+            settings,
+            timeout,
+            headers: HeaderMap::new(),
+            session: Mutex::new(None),
+        }
+    }
+
+    /// Requests a microversion, such as `compute 2.59`.
+    pub(super) fn with_microversion(mut self, version: &'static str) -> Self {
+        let version = HeaderValue::from_static(version);
+        self.headers.insert("openstack-api-version", version);
+        self
+    }
+
+    /// When an operation that starts now has to end, however many requests it makes.
+    pub(crate) fn deadline(&self) -> Instant {
+        clock::now() + self.timeout
+    }
+
+    /// Returns the body of a 2xx response.
+    ///
+    /// The request is sent again only if a token from an earlier call gets a 401, which precedes any processing.
+    pub(crate) async fn call(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
+        let started_at = clock::now();
+        let session = self.session(deadline).await?;
+        match self.send(&session, call, deadline).await {
+            Err(error)
+                if error.status() == Some(StatusCode::UNAUTHORIZED)
+                    && session.started_at < started_at =>
+            {
+                let session = self.session(deadline).await?;
+                self.send(&session, call, deadline).await
+            }
+            result => result,
+        }
+    }
+
+    /// The token's project.
+    pub(crate) async fn project(&self, deadline: Instant) -> Result<Option<Project>, Error> {
+        Ok(self.session(deadline).await?.project.clone())
+    }
+
+    /// Requests Keystone's version document. Services cache tokens, so their responses do not show that it is up.
+    pub(super) async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
+        let keystone = &self.session(deadline).await?.keystone;
+        let url = keystone.url(&[], &[]);
+        let sending = keystone.send(Method::GET, url, HeaderMap::new(), None, deadline);
+        sending.await.map(drop)
+    }
+
+    async fn send(
+        &self,
+        session: &Arc<Session>,
+        call: &Call<'_>,
+        deadline: Instant,
+    ) -> Result<Value, Error> {
+        let mut headers = self.headers.clone();
+        headers.insert("x-auth-token", session.token.clone());
+        let (api, method) = (&session.service, call.method.clone());
+        let url = api.url(call.path, call.query);
+        let result = api.send(method, url, headers, call.body, deadline).await;
+        let is_stale = match &result {
+            // The endpoint may have moved, or its CA changed.
+            Err(Error::Connect { .. } | Error::NoResponse { .. }) => true,
+            Err(error) => error.status() == Some(StatusCode::UNAUTHORIZED),
+            Ok(_) => false,
+        };
+        if is_stale {
+            // A login that holds the lock beyond the deadline replaces the session anyway.
+            let locking = tokio::time::timeout_at(deadline.into(), self.session.lock());
+            if let Ok(mut current) = locking.await {
+                current.take_if(|current| Arc::ptr_eq(current, session));
+            }
+        }
+        result.map(|response| response.body)
+    }
+
+    /// A login gets half of the remaining time, so that no request is sent just before its deadline.
+    async fn session(&self, deadline: Instant) -> Result<Arc<Session>, Error> {
+        let getting = async {
+            let mut current = self.session.lock().await;
+            let is_usable = |it: &&Arc<Session>| clock::now() - it.started_at < it.usable_for;
+            if let Some(session) = current.as_ref().filter(is_usable) {
+                return Ok(Arc::clone(session));
+            }
+            let session = Arc::new(self.login(deadline).await?);
+            Ok(Arc::clone(current.insert(session)))
+        };
+        let limit = deadline.saturating_duration_since(clock::now()) / 2;
+        let result = tokio::time::timeout(limit, getting).await;
+        result.unwrap_or_else(|_| Err(Error::Login("timed out".into())))
+    }
+
+    async fn login(&self, deadline: Instant) -> Result<Session, Error> {
+        let Settings {
+            auth_url,
+            credentials,
+            endpoint,
+            tls,
+        } = &self.settings;
+        let started_at = clock::now();
+        // Shorter than what a login leaves, so that an unreachable server is known not to have got the request.
+        let connect_timeout = self.timeout / 3;
+        let root = with_version(parse_url(auth_url, "auth_url")?, "v3");
+        let keystone = Api::open(root, tls, connect_timeout).await?;
+        let query = endpoint.url.as_ref().map(|_| ("nocatalog", ""));
+        let url = keystone.url(&["auth", "tokens"], query.as_slice());
+        let body = credentials.request();
+        let sending = keystone.send(Method::POST, url, HeaderMap::new(), Some(&body), deadline);
+        let mut response = sending.await.map_err(login_error)?;
+        let token = response.headers.remove("x-subject-token");
+        let mut token = token
+            .ok_or_else(|| Error::Login("the response has no token; check auth_url".into()))?;
+        token.set_sensitive(true);
+        let root = match &endpoint.url {
+            Some(url) => parse_url(url, endpoint.url_option)?,
+            None => parse_url(
+                catalog::find(&response.body, endpoint)?,
+                "the endpoint in Keystone's catalog",
+            )?,
+        };
+        let root = with_version(root, endpoint.version);
+        Ok(Session {
+            keystone,
+            service: Api::open(root, tls, connect_timeout).await?,
+            token,
+            project: auth::project(&response.body),
+            started_at,
+            usable_for: auth::usable_for(&response.body),
+        })
+    }
+}
+
+/// Omits the response's body, which might repeat the secret.
+fn login_error(error: Error) -> Error {
+    let Error::Status { url, status, .. } = error else {
+        return Error::Login(error.into());
+    };
+    let hint = match status {
+        StatusCode::UNAUTHORIZED => "; check the credentials and the user's role in the project",
+        StatusCode::NOT_FOUND => "; check auth_url, and that any application credential exists",
+        _ if status.is_redirection() => "; set auth_url to the redirect's target",
+        _ => "",
+    };
+    Error::Login(format!("{url} returned {status}{hint}").into())
+}

@@ -1,0 +1,63 @@
+//! Defines why a request failed, in terms of what the server may have done.
+
+use std::io;
+
+use reqwest::StatusCode;
+use serde_json::Value;
+
+use super::catalog::CatalogError;
+use crate::status::text::harmless;
+
+/// How many characters of an error response are quoted.
+const QUOTED_CHARS_MAX: usize = 300;
+
+/// A lower layer's error.
+pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// A failed request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("cannot use {name}")]
+    Tls { name: String, source: io::Error },
+    /// The URL is not quoted, because it may contain a password.
+    #[error("{0} is not an HTTP or HTTPS URL without user, query and fragment")]
+    Url(&'static str),
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    /// The request itself was not sent.
+    #[error("Keystone login failed")]
+    Login(#[source] Cause),
+    #[error("cannot connect to {url}")]
+    Connect { url: String, source: Cause },
+    /// The request may have been sent.
+    #[error("no complete response from {url}")]
+    NoResponse { url: String, source: Cause },
+    /// The status is not 2xx. The body is null unless it is JSON.
+    #[error("{url} returned {status}{}", quote(.body))]
+    Status {
+        url: String,
+        status: StatusCode,
+        body: Value,
+    },
+}
+
+impl Error {
+    /// The HTTP status with which the service answered.
+    pub(crate) fn status(&self) -> Option<StatusCode> {
+        match self {
+            Error::Status { status, .. } => Some(*status),
+            _ => None,
+        }
+    }
+}
+
+/// Nova wraps its message in an object named after the error. Other bodies are quoted as JSON.
+fn quote(body: &Value) -> String {
+    let mut values = body.as_object().into_iter().flat_map(|it| it.values());
+    let text = match values.find_map(|value| value.get("message")?.as_str()) {
+        Some(message) => message.to_owned(),
+        None if body.is_null() => return String::new(),
+        None => body.to_string(),
+    };
+    harmless(&format!(": {text:.QUOTED_CHARS_MAX$}"))
+}

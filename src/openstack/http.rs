@@ -1,0 +1,188 @@
+//! Sends each HTTP request exactly once, on a connection of its own.
+//!
+//! - No pooling: a request on a connection that a load balancer has just closed looks like one that was lost after
+//!   it took effect.
+//! - No redirects: they would carry the token or password to another server.
+//! - No proxies: `http_proxy` and its relatives usually lead to the internet, not to the control plane.
+
+use std::time::{Duration, Instant};
+
+use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderMap};
+use reqwest::{Method, Url, redirect, retry};
+use serde_json::Value;
+
+use super::error::{Cause, Error};
+use super::tls::{self, TlsFiles};
+use crate::clock;
+
+/// The largest response body. A page of instances with the most user data and metadata that Nova allows fits.
+const BODY_BYTES_MAX: usize = 16 << 20;
+
+/// A 2xx response.
+pub(super) struct Response {
+    pub(super) headers: HeaderMap,
+    /// Null unless it is JSON.
+    pub(super) body: Value,
+}
+
+/// The root URL of one API.
+pub(super) struct Api {
+    root: Url,
+    client: reqwest::Client,
+}
+
+/// Parses the root URL of an API. `name` identifies it in the error.
+pub(super) fn parse_url(text: &str, name: &'static str) -> Result<Url, Error> {
+    let is_plain = |url: &Url| {
+        matches!(url.scheme(), "http" | "https")
+            && url.username().is_empty()
+            && url.password().or(url.query()).or(url.fragment()).is_none()
+    };
+    let url = Url::parse(text).ok().filter(is_plain);
+    url.ok_or(Error::Url(name))
+}
+
+/// Makes `version` the URL's last segment, in place of any version such as `v2.0` and whatever follows it.
+pub(super) fn with_version(mut url: Url, version: &str) -> Url {
+    let is_version = |segment: &&str| {
+        let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
+        !number.is_empty() && number.chars().all(|c| c.is_ascii_digit() || c == '.')
+    };
+    let mut segments = Vec::from_iter(url.path().split('/').filter(|it| !it.is_empty()));
+    if let Some(last) = segments.iter().rposition(is_version) {
+        segments.truncate(last);
+    }
+    segments.push(version);
+    url.set_path(&segments.join("/"));
+    url
+}
+
+impl Api {
+    /// Reads the TLS files if the URL needs them.
+    pub(super) async fn open(
+        root: Url,
+        files: &TlsFiles,
+        connect_timeout: Duration,
+    ) -> Result<Api, Error> {
+        let failed = |source: Cause| Error::Connect {
+            url: root.to_string(),
+            source,
+        };
+        let files = (root.scheme() == "https").then(|| files.clone());
+        let reading = tokio::task::spawn_blocking(move || tls::config(files.as_ref()));
+        let config = reading.await.map_err(|error| failed(error.into()))??;
+        let client = reqwest::Client::builder()
+            .tls_backend_preconfigured(config)
+            .pool_max_idle_per_host(0)
+            .redirect(redirect::Policy::none())
+            .retry(retry::never())
+            .no_proxy()
+            .connect_timeout(connect_timeout)
+            .user_agent(concat!("ceilometer-ha/", env!("CARGO_PKG_VERSION")))
+            .build()
+            .map_err(|error| failed(error.into()))?;
+        Ok(Api { root, client })
+    }
+
+    /// Appends path segments and a query to the root, escaping them.
+    pub(super) fn url(&self, path: &[&str], query: &[(&str, &str)]) -> Url {
+        let mut url = self.root.clone();
+        if let Ok(mut segments) = url.path_segments_mut() {
+            segments.extend(path);
+        }
+        if !query.is_empty() {
+            url.query_pairs_mut().extend_pairs(query);
+        }
+        url
+    }
+
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        url: Url,
+        headers: HeaderMap,
+        body: Option<&Value>,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let request = self.client.request(method, url.clone());
+        let mut request = request
+            .timeout(deadline.saturating_duration_since(clock::now()))
+            .headers(headers)
+            // Gnocchi's errors are HTML otherwise.
+            .header(ACCEPT, "application/json");
+        if let Some(body) = body {
+            request = request.header(CONTENT_TYPE, "application/json");
+            request = request.body(body.to_string());
+        }
+        let url = url.to_string();
+        let mut response = match request.send().await {
+            Ok(response) => response,
+            Err(error) if error.is_connect() => {
+                let source = cause(error);
+                return Err(Error::Connect { url, source });
+            }
+            Err(error) => {
+                let source = cause(error);
+                return Err(Error::NoResponse { url, source });
+            }
+        };
+        let headers = std::mem::take(response.headers_mut());
+        let status = response.status();
+        match read_body(response).await {
+            Ok(body) if status.is_success() => Ok(Response { headers, body }),
+            Ok(body) => Err(Error::Status { url, status, body }),
+            Err(source) => Err(Error::NoResponse { url, source }),
+        }
+    }
+}
+
+async fn read_body(mut response: reqwest::Response) -> Result<Value, Cause> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(cause)? {
+        if bytes.len() + chunk.len() > BODY_BYTES_MAX {
+            return Err(format!("the body exceeds {} MiB", BODY_BYTES_MAX >> 20).into());
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(serde_json::from_slice(&bytes).unwrap_or_default())
+}
+
+/// The innermost error. The outer ones only name the library's layers.
+#[allow(clippy::needless_pass_by_value)] // for `map_err`
+fn cause(error: reqwest::Error) -> Cause {
+    if error.is_timeout() {
+        return "timed out".into();
+    }
+    let mut inner: &dyn std::error::Error = &error;
+    while let Some(source) = inner.source() {
+        inner = source;
+    }
+    inner.to_string().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_replaces_any_other() {
+        for (given, expected) in [
+            ("http://a:5000", "http://a:5000/v3"),
+            ("http://v3/", "http://v3/v3"),
+            ("https://a/identity/v2.0/", "https://a/identity/v3"),
+            ("https://a/v3/auth/tokens", "https://a/v3"),
+            ("https://[::1]/vault", "https://[::1]/vault/v3"),
+        ] {
+            let url = with_version(parse_url(given, "it").unwrap(), "v3");
+            assert_eq!(url.as_str(), expected);
+        }
+    }
+
+    #[test]
+    fn unusable_urls_are_rejected_without_quoting_them() {
+        for url in ["a:5000", "ftp://a", "http://u:pw@a", "http://a?pw", ""] {
+            let error = parse_url(url, "auth_url").unwrap_err().to_string();
+            assert!(error.starts_with("auth_url is not") && !error.contains("pw"));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Converts Nova's JSON into the decider's records.
+//!
+//! Nova omits or ignores what a user has no right to, without an error. These functions detect that.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use reqwest::Url;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::decider::{Migration, Server, Service};
+use crate::model::UtcTime;
+
+const HOST: &str = "OS-EXT-SRV-ATTR:host";
+
+/// Why a 2xx response cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("unexpected {0} in Nova's response: {1}")]
+    Malformed(&'static str, String),
+    #[error("Nova {0}; grant the policy rule os_compute_api:{1}")]
+    MissingRight(&'static str, &'static str),
+}
+
+pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        id: String,
+        host: String,
+        status: String,
+        state: String,
+        disabled_reason: Option<String>,
+        forced_down: bool,
+        updated_at: Option<String>,
+    }
+    let fields: Fields = parse("service", value)?;
+    Ok(Service {
+        id: fields.id,
+        host: fields.host,
+        is_enabled: fields.status == "enabled",
+        disabled_reason: fields.disabled_reason,
+        is_forced_down: fields.forced_down,
+        is_up: fields.state == "up",
+        updated_at: fields.updated_at.as_deref().map(time).transpose()?,
+    })
+}
+
+pub(super) fn server(value: &Value) -> Result<Server, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        id: String,
+        name: Option<String>,
+        #[serde(rename = "OS-EXT-SRV-ATTR:host")]
+        host: Option<String>,
+        #[serde(rename = "OS-EXT-STS:vm_state")]
+        vm_state: Option<String>,
+        #[serde(rename = "OS-EXT-STS:task_state")]
+        task_state: Option<String>,
+        metadata: BTreeMap<String, Option<String>>,
+    }
+    let fields: Fields = parse("instance", value)?;
+    if value.get(HOST).is_none() {
+        return Err(RecordError::MissingRight(
+            "hides the hosts of instances",
+            "os-extended-server-attributes",
+        ));
+    }
+    let metadata = fields.metadata.into_iter();
+    Ok(Server {
+        id: fields.id,
+        name: fields.name.unwrap_or_default(),
+        host: fields.host,
+        vm_state: fields.vm_state.unwrap_or_default(),
+        task_state: fields.task_state,
+        metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
+        evacuation_started_at: None,
+    })
+}
+
+/// An instance from the listing of one host.
+pub(super) fn server_on(host: &str, value: &Value) -> Result<Server, RecordError> {
+    let server = server(value)?;
+    // Nova's database compares host names without case.
+    match &server.host {
+        Some(actual) if actual.eq_ignore_ascii_case(host) => Ok(server),
+        _ => Err(RecordError::MissingRight(
+            "ignored the host filter and listed instances of other hosts",
+            "servers:allow_all_filters",
+        )),
+    }
+}
+
+/// A migration from the listing of one host.
+pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        id: u64,
+        instance_uuid: String,
+        migration_type: Option<String>,
+        status: Option<String>,
+        source_compute: Option<String>,
+        dest_compute: Option<String>,
+    }
+    let fields: Fields = parse("migration", value)?;
+    if fields.source_compute.is_none() && fields.dest_compute.is_none() {
+        return Err(RecordError::MissingRight(
+            "hides the hosts of migrations",
+            "os-migrations:index:host",
+        ));
+    }
+    Ok(Migration {
+        id: fields.id,
+        instance: fields.instance_uuid,
+        kind: fields.migration_type.unwrap_or_default(),
+        status: fields.status.unwrap_or_default(),
+        source: fields.source_compute,
+        destination: fields.dest_compute,
+    })
+}
+
+/// When an instance action started, if it is an evacuation.
+pub(super) fn evacuation_start(value: &Value) -> Result<Option<UtcTime>, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        action: Option<String>,
+        start_time: String,
+    }
+    let fields: Fields = parse("instance action", value)?;
+    let is_evacuation = fields.action.as_deref() == Some("evacuate");
+    is_evacuation.then(|| time(&fields.start_time)).transpose()
+}
+
+/// The items of one page.
+pub(super) fn items<'a>(page: &'a Value, key: &str) -> Result<&'a Vec<Value>, RecordError> {
+    let items = page.get(key).and_then(Value::as_array);
+    items.ok_or_else(|| RecordError::Malformed("page", format!("it has no list {key:?}")))
+}
+
+/// The marker of the next page. The link itself is not followed: behind a proxy it often names the wrong server.
+pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, RecordError> {
+    let links = page.get(format!("{key}_links")).or(page.get("links"));
+    let mut links = links.and_then(Value::as_array).into_iter().flatten();
+    let Some(next) = links.find(|link| link.get("rel").is_some_and(|rel| rel == "next")) else {
+        return Ok(None);
+    };
+    let marker = || {
+        let url = Url::parse(next.get("href")?.as_str()?).ok()?;
+        let (_, marker) = url.query_pairs().find(|(name, _)| name == "marker")?;
+        Some(marker.into_owned())
+    };
+    let missing = || RecordError::Malformed("link", "it has no marker".to_owned());
+    marker().map(Some).ok_or_else(missing)
+}
+
+fn parse<T: DeserializeOwned>(what: &'static str, value: &Value) -> Result<T, RecordError> {
+    T::deserialize(value)
+        .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
+}
+
+fn time(text: &str) -> Result<UtcTime, RecordError> {
+    UtcTime::parse(text).map_err(|error| RecordError::Malformed("time", error.to_string()))
+}

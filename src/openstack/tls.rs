@@ -1,0 +1,83 @@
+//! Builds the TLS configuration from CA and client certificate files.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls_connector::rustls::crypto::ring;
+use rustls_connector::rustls::{ClientConfig, RootCertStore};
+use rustls_connector::rustls_native_certs;
+use rustls_connector::rustls_pki_types::pem::PemObject;
+use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::error::{Cause, Error};
+
+/// How much of a PEM file is read. A system's whole CA bundle has a quarter of this.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+const SYSTEM_CAS: &str = "the system's CA certificates";
+
+/// The PEM files for HTTPS.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct TlsFiles {
+    /// Replaces the system's CAs.
+    pub(crate) ca: Option<PathBuf>,
+    /// The client certificate and its key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// Reads the files, which blocks. Without any, as for plain HTTP, the result trusts no server.
+pub(super) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
+    let roots = files.map_or(Ok(RootCertStore::empty()), |it| roots(it.ca.as_deref()))?;
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| unusable(Path::new("TLS"), error))?
+        .with_root_certificates(roots);
+    let Some((certificate, key)) = files.and_then(|files| files.identity.as_ref()) else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let key = PrivateKeyDer::from_pem_slice(&read(key)?)
+        .map_err(|_| unusable(key, "the file contains no unencrypted PEM private key"))?;
+    builder
+        .with_client_auth_cert(certificates(certificate)?, key)
+        .map_err(|error| unusable(certificate, error))
+}
+
+fn roots(ca: Option<&Path>) -> Result<RootCertStore, Error> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(match ca {
+        Some(path) => certificates(path)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    });
+    if roots.is_empty() {
+        let name = ca.unwrap_or(Path::new(SYSTEM_CAS));
+        return Err(unusable(name, "found no valid certificate"));
+    }
+    Ok(roots)
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) => Err(unusable(path, "the file contains no PEM certificate")),
+        Err(error) => Err(unusable(path, error)),
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+        .map_err(|error| unusable(path, error))?;
+    // A byte order mark would hide the first PEM block.
+    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
+    Ok(text.to_vec())
+}
+
+fn unusable(path: &Path, why: impl Into<Cause>) -> Error {
+    Error::Tls {
+        name: path.display().to_string(),
+        source: io::Error::other(why),
+    }
+}
