@@ -30,7 +30,7 @@ impl Draft {
         problems.retain(|problem| {
             let is_odd = match problem.severity {
                 Severity::Error => false,
-                Severity::Warning => self.purpose.tolerates(problem),
+                Severity::Warning => self.ignores(problem),
                 Severity::Note => true,
             };
             !(is_odd && self.purpose == Purpose::Operator)
@@ -68,7 +68,7 @@ impl Draft {
             settings.broker.is_usable = false;
             return true;
         }
-        self.purpose.tolerates(problem)
+        self.ignores(problem)
     }
 }
 

@@ -47,6 +47,7 @@ pub struct Inputs<'a> {
 #[derive(Clone, Default)]
 pub struct Draft {
     pub(super) purpose: Purpose,
+    pub(super) is_decider: bool,
     pub(super) strict: bool,
     pub(super) files: Vec<PathBuf>,
     pub(super) merged: Merged,
@@ -93,6 +94,7 @@ impl Draft {
         });
         Draft {
             purpose,
+            is_decider: false,
             strict: inputs.strict,
             files: inputs.files.iter().map(|file| file.path.clone()).collect(),
             merged,
@@ -103,7 +105,7 @@ impl Draft {
 
     /// The files that options name for their secrets, of those that this program uses.
     pub fn secret_files(&self) -> Vec<PathBuf> {
-        let used = in_files().filter(|(secret, _)| self.purpose.uses(&secret.title()));
+        let used = in_files().filter(|(secret, _)| self.uses(&secret.title()));
         used.filter_map(|(_, file)| self.named_file(file)).collect()
     }
 

@@ -14,6 +14,9 @@ mod broker;
 mod check;
 mod command;
 mod connection;
+mod decider;
+#[cfg(feature = "decider")]
+mod decider_policy;
 mod dns_name;
 mod draft;
 pub mod foreign;
@@ -34,6 +37,7 @@ mod secret_text;
 mod settings;
 mod sources;
 pub mod spec;
+mod subnet;
 mod substitution;
 mod transport;
 mod value;
@@ -46,12 +50,13 @@ pub use command::{CommandLine, PluginFormat, PluginSpec};
 pub use connection::{
     Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode,
 };
+pub use decider::{ClusterMode, DeciderMode};
 pub use draft::{Draft, Inputs};
 pub use options::{
     AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
-    DashboardSettings, DatabaseSettings, Dispatcher, GnocchiSettings, IpmiSettings,
-    LearningSettings, LegacySettings, LibvirtSettings, LogSettings, Namespace, NotifierSettings,
-    PluginSettings, ProcessSettings, PublisherSettings, RatioMeaning, Reserved,
+    DashboardSettings, DatabaseSettings, DeciderSettings, Dispatcher, GnocchiSettings,
+    IpmiSettings, LearningSettings, LegacySettings, LibvirtSettings, LogSettings, Namespace,
+    NotifierSettings, PluginSettings, ProcessSettings, PublisherSettings, RatioMeaning, Reserved,
     SelfFencingSettings, Settings, TrustSettings,
 };
 pub use origin::{Origin, SetOption};
@@ -63,6 +68,7 @@ pub use settings::{
     EFFECTIVE_TIMEOUT_MIN, FACILITIES, HistorySettings, RECEIVE_BUFFER, RETENTION_CALM,
     effective_timeout,
 };
+pub use subnet::Subnet;
 pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared};
 
 pub(crate) use connection::{host_in, joined};
@@ -160,6 +166,9 @@ const OF_COLLECTORS: &[&str] = &[
 /// Likewise of those that only operators' programs read.
 const OF_OPERATORS: &[&str] = &["[dashboard]"];
 
+/// The section that only the decider reads. [`Purpose`] is released, so the decider is [`Draft::for_decider`].
+const OF_DECIDERS: &[&str] = &["[decider]"];
+
 impl Purpose {
     /// The program that reads a configuration for this.
     fn program(self) -> &'static str {
@@ -173,12 +182,19 @@ impl Purpose {
 
     fn unused(self) -> impl Iterator<Item = &'static str> {
         let lists: &[&[&str]] = match self {
-            Purpose::Agent => &[OF_COLLECTORS, OF_OPERATORS, &["[database]"]],
-            Purpose::Collector => &[OF_AGENTS, OF_OPERATORS],
-            Purpose::Operator => &[OF_AGENTS, OF_BROKER, OF_COLLECTORS, &["[publisher]"]],
+            Purpose::Agent => &[OF_COLLECTORS, OF_OPERATORS, OF_DECIDERS, &["[database]"]],
+            Purpose::Collector => &[OF_AGENTS, OF_OPERATORS, OF_DECIDERS],
+            Purpose::Operator => &[
+                OF_AGENTS,
+                OF_BROKER,
+                OF_COLLECTORS,
+                OF_DECIDERS,
+                &["[publisher]"],
+            ],
             Purpose::Wire => &[
                 OF_AGENTS,
                 OF_OPERATORS,
+                OF_DECIDERS,
                 &["[database]", "[DEFAULT] meter_dispatchers"],
             ],
             Purpose::Everything => &[],
@@ -190,9 +206,37 @@ impl Purpose {
     fn uses(self, title: &str) -> bool {
         !self.unused().any(|beginning| title.starts_with(beginning))
     }
+}
 
-    fn tolerates(self, problem: &Problem) -> bool {
+impl Draft {
+    /// Turns an operator's configuration into the decider's, which has `[decider]` in place of `[dashboard]`.
+    #[cfg(feature = "decider")]
+    pub(crate) fn for_decider(self) -> Self {
+        Draft {
+            is_decider: true,
+            ..self
+        }
+    }
+
+    /// Whether this program reads a section, or the section of an option.
+    fn uses(&self, title: &str) -> bool {
+        let is_in = |sections: &[&str]| sections.iter().any(|name| title.starts_with(name));
+        match self.is_decider {
+            true => is_in(OF_DECIDERS) || (self.purpose.uses(title) && !is_in(OF_OPERATORS)),
+            false => self.purpose.uses(title),
+        }
+    }
+
+    fn ignores(&self, problem: &Problem) -> bool {
         !self.uses(problem.option.as_deref().unwrap_or_default())
+    }
+
+    /// The name of this program's log file, without the extension.
+    fn program(&self) -> &'static str {
+        match self.is_decider {
+            true => "compute-ha-decide",
+            false => self.purpose.program(),
+        }
     }
 }
 

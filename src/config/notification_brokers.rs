@@ -33,7 +33,7 @@ pub(super) fn check(settings: &Settings, values: &mut Values<'_>) {
     let option = &NotificationSettings::messaging_urls;
     let draft = values.draft;
     let is_unset = draft.setting(option).iter().all(|url| url.text.is_empty());
-    if is_unset || !draft.purpose.uses(&option.title()) {
+    if is_unset || !draft.uses(&option.title()) {
         return;
     }
     if settings.collector.notification_topics.is_empty() {

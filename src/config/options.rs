@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::command::{CommandLine, PluginSpec};
+use super::decider::{ClusterMode, DeciderMode};
 use super::quorum::Quorum;
 use super::rules::{database_url, gateways, http_url, interface, keystone_url, sources};
 use super::spec::Form::Multi;
@@ -22,6 +23,7 @@ use super::spec::{
     DEFAULT, Defaults, OptionSpec, OptionType, Reader, TRANSPORT_URL, TypedOption, Wrong, later,
     options, wrong,
 };
+use super::subnet::Subnet;
 use super::transport::BrokerSettings;
 use super::value::{one_of, words};
 use crate::model::Secret;
@@ -502,6 +504,80 @@ options! {
         key_file: Option<PathBuf>, reload: Restart;
         /// Addresses of authenticating proxies, whose requests with X-Forwarded-User need no token.
         proxies: Vec<IpAddr>, reload: Restart;
+    }
+
+    /// Fencing and evacuation by compute-ha decide.
+    #[non_exhaustive]
+    DeciderSettings in "decider" {
+        /// observe: change nothing, and record what would have been done. approve: fence after an operator's
+        /// approval. auto: fence when all gates are open.
+        mode: DeciderMode = "observe";
+        /// Modes of single clusters, as named by [compute] cluster; they override mode.
+        cluster_modes: Vec<ClusterMode>, takes: "list of CLUSTER:MODE";
+        /// OpenStack credentials in clouds.yaml format; empty for none. Only observe mode works without them.
+        clouds_file: Option<PathBuf> = "decider/clouds.yaml";
+        /// Entry of clouds_file to use. Default: its only one.
+        cloud: Option<String>;
+        /// Each host's fence devices; empty for none. The default file need not exist.
+        fence_devices_file: Option<PathBuf> = "decider/fence_devices.yaml";
+        /// While this file exists, or its directory cannot be searched, this decider changes nothing.
+        stop_file: PathBuf = "decider/stop";
+        /// Address of the decider's unauthenticated /metrics, /healthz and /readyz; empty disables them.
+        http_listen: Option<SocketAddr> = "127.0.0.1:9182", reload: Restart;
+        /// Subnets through which hosts reach routed storage. A subnet that contains one of a host's gateways needs
+        /// no entry.
+        storage_networks: Vec<Subnet>, takes: "list of ADDRESS/PREFIX";
+        /// Keys of [compute] host_tags whose values name failure domains.
+        domain_tags: Vec<String> = "rack, chassis, power_feed";
+        /// Keys of [compute] host_tags that mark a further role, as in storage:true. Fencing a powered host needs
+        /// approval while another host with its role is down.
+        role_tags: Vec<String> = "storage, control";
+        /// Seconds that a storage loss or a host's death must last before fencing; doubled with only one witness or
+        /// observer. The default outlasts a bond failover or a firewall reload.
+        grace_period: Duration = "30", range: 1.0..=3600.0;
+        /// The grace period when several hosts of one failure domain have failed. The default outlasts a switch
+        /// reboot.
+        domain_grace_period: Duration = "300", range: 1.0..=86_400.0;
+        /// Seconds of continuous evidence needed before fencing, after a start, a database outage or a clock jump.
+        startup_period: Duration = "30", range: 1.0..=3600.0;
+        /// Nova's report_interval. A dead host's service must miss three reports; too low a value makes live
+        /// services look stale.
+        nova_report_interval: Duration = "10", range: 1.0..=600.0;
+        /// Seconds without a Nova service report until a silent host that answers pings counts as hung.
+        hung_after: Duration = "300", range: 1.0..=86_400.0;
+        /// Fence hung hosts without approval. Their instances may still be working.
+        fence_hung_hosts: bool = "false";
+        /// Seconds that an unfenced host must be healthy again before its incident is cancelled.
+        cancel_after: Duration = "60", range: 1.0..=86_400.0;
+        /// Fencing needs approval if a cluster's failed and recently fenced hosts exceed both this number and
+        /// mass_failure_percent, or reach half of the cluster.
+        mass_failure_hosts: u16 = "2", range: 1.0..=10_000.0;
+        /// Percentage of a cluster's hosts; see mass_failure_hosts.
+        mass_failure_percent: u16 = "20", range: 0.0..=50.0;
+        /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage.
+        benefit_wait: Duration = "300", range: 0.0..=86_400.0;
+        /// Maximum seconds by which a kdump notice delays the power-off.
+        kdump_max: Duration = "600", range: 0.0..=3600.0;
+        /// Seconds after fencing until instances with NFS disks are evacuated; use the server's NFSv4 lease time.
+        nfs_lease: Duration = "90", range: 0.0..=3600.0;
+        /// Evacuate only instances whose metadata has HA_Enabled or evacuable set to true.
+        opt_in: bool = "false";
+        /// Also evacuate instances with local or unknown disks. Nova rebuilds those disks from the image, which
+        /// loses their data.
+        evacuate_local_disks: bool = "false";
+        /// Maximum evacuations in progress per failed host.
+        parallel_evacuations: u16 = "8", range: 1.0..=100.0;
+        /// Seconds until an evacuated host is powered on and returned to service; 0 waits for `compute-ha recover`.
+        auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
+        /// Seconds that a recovering host must reach its storage before it is enabled.
+        recovery_probation: Duration = "300", range: 1.0..=86_400.0;
+        /// Seconds allowed for one request to a fence level. A new leader waits out the longer of this and
+        /// api_timeout, so use the same values on all deciders.
+        fence_timeout: Duration = "60", range: 1.0..=600.0;
+        /// Seconds allowed for one request to Keystone or Nova.
+        api_timeout: Duration = "30", range: 1.0..=600.0;
+        /// Seconds to keep journal entries and closed incidents; 0 is forever. The default is 400 days.
+        journal_time_to_live: Option<Duration> = "34560000", range: 0.0..=i32::MAX as f64;
     }
 
     /// How readings are signed, and where they go.

@@ -24,7 +24,7 @@ impl Draft {
     fn differing(&self, now: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
         let differ = |spec: &&OptionSpec| {
             spec.reload == reload
-                && now.purpose.uses(&spec.title())
+                && now.uses(&spec.title())
                 && self.written(spec).ok() != now.written(spec).ok()
         };
         OPTIONS.iter().filter(differ).collect()

@@ -7,11 +7,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::connection::{Connection, joined, server};
+use super::decider::DeciderMode;
 use super::layers::PARAMETERS;
 use super::options::{
     CollectorSettings, ComputeSettings, ConsumeNotifier, CredentialSettings, DashboardSettings,
-    DatabaseSettings, Dispatcher, Hypervisor, LibvirtSettings, LogSettings, NotifierSettings,
-    PluginSettings, PublisherSettings, RatioMeaning, RotationSettings, Settings, TrustSettings,
+    DatabaseSettings, DeciderSettings, Dispatcher, Hypervisor, LibvirtSettings, LogSettings,
+    NotifierSettings, PluginSettings, PublisherSettings, RatioMeaning, RotationSettings, Settings,
+    TrustSettings,
 };
 use super::problem::Severity::{Error, Warning};
 use super::quorum::Quorum;
@@ -66,6 +68,9 @@ const SECRET_CHARS_MIN: usize = 16;
 /// costs a transaction more, because its states don't wait with it.
 const BATCH_TIMEOUT_CALM: Duration = Duration::from_millis(100);
 
+/// A shorter grace period is warned about: link renegotiation and bond failover take several seconds.
+const GRACE_PERIOD_ADVISED: Duration = Duration::from_secs(10);
+
 /// The facilities of syslog(3), without the LOG_ before each, by their numbers. Some numbers have none.
 pub const FACILITIES: [&str; 24] = [
     "KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON", "AUTHPRIV",
@@ -119,6 +124,15 @@ impl LibvirtSettings {
             Hypervisor::Parallels => "parallels:///system",
         };
         self.libvirt_uri.as_deref().unwrap_or(usual)
+    }
+}
+
+impl DeciderSettings {
+    /// Whether any cluster is in `approve` or `auto` mode.
+    pub fn may_act(&self) -> bool {
+        let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
+        let mut modes = clusters.chain([self.mode]);
+        modes.any(|mode| mode != DeciderMode::Observe)
     }
 }
 
@@ -208,6 +222,7 @@ pub(super) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     check_collectors(&mut settings.publisher, values);
     check_gnocchi(&settings, values);
     check_dashboard(&settings.dashboard, values);
+    check_decider(&DeciderSettings::read(values), values);
     settings
 }
 
@@ -221,7 +236,7 @@ fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
     let directory = draft.base_of(&LogSettings::log_dir).join(directory);
     Some(match file {
         Some(file) => directory.join(file),
-        None => directory.join(format!("{}.log", draft.purpose.program())),
+        None => directory.join(format!("{}.log", draft.program())),
     })
 }
 
@@ -458,6 +473,30 @@ fn check_dashboard(dashboard: &DashboardSettings, values: &mut Values<'_>) {
     if dashboard.key_file.is_some() && dashboard.cert_file.is_none() {
         let message = "a private key requires its certificate; set cert_file";
         values.report(Error, &DashboardSettings::key_file, message.to_owned());
+    }
+}
+
+fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
+    let modes = &decider.cluster_modes;
+    for (index, entry) in modes.iter().enumerate() {
+        if modes
+            .iter()
+            .take(index)
+            .any(|it| it.cluster == entry.cluster)
+        {
+            let message = format!("duplicate cluster {:?}", entry.cluster);
+            values.report(Error, &DeciderSettings::cluster_modes, message);
+        }
+    }
+    if decider.clouds_file.is_none() && decider.may_act() {
+        let message = "approve and auto modes require OpenStack credentials";
+        values.report(Error, &DeciderSettings::clouds_file, message);
+    }
+    let grace = decider.grace_period;
+    if grace < GRACE_PERIOD_ADVISED {
+        let words = "or more: a brief network outage would fence healthy hosts";
+        let option = &DeciderSettings::grace_period;
+        better(values, option, (grace, GRACE_PERIOD_ADVISED), words);
     }
 }
 

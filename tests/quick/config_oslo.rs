@@ -485,6 +485,8 @@ fn an_assignment() -> impl Strategy<Value = (String, String)> {
                         | "secondary_secret"
                         | "messaging_urls"
                         | "proxies"
+                        | "cluster_modes"
+                        | "storage_networks"
                         | "require_proof"
                         | "meter_dispatchers"
                         | "url"

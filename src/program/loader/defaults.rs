@@ -50,7 +50,11 @@ fn configuration() -> io::Result<String> {
          [compute]\n\
          storage_server_address = 127.0.0.1, 127.0.0.2\n\
          [collector]\n\
-         udp_address = 127.0.0.1\n",
+         udp_address = 127.0.0.1\n\
+         [decider]\n\
+         clouds_file =\n\
+         fence_devices_file =\n\
+         stop_file = $state_path/stop\n",
         user_state_path()?
     ))
 }

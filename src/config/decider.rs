@@ -1,0 +1,53 @@
+//! Defines the value types of the `[decider]` options.
+//!
+//! Pure: no I/O and no clock.
+
+use std::path::Path;
+
+use super::spec::{OptionSpec, OptionType, Wrong, wrong};
+use super::value::{one_of, words};
+
+words! {
+    /// How much the decider may do.
+    DeciderMode {
+        /// Changes nothing.
+        #[default]
+        Observe = "observe",
+        /// Fences after an operator's approval.
+        Approve = "approve",
+        /// Fences when all gates are open.
+        Auto = "auto",
+    }
+}
+
+/// The mode of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterMode {
+    /// The agents' `[compute] cluster`.
+    pub cluster: String,
+    /// Its mode.
+    pub mode: DeciderMode,
+}
+
+impl OptionType for ClusterMode {
+    const TAKES: &'static str = "CLUSTER:MODE";
+
+    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, Wrong> {
+        let (cluster, mode) = text.rsplit_once(':').unwrap_or_default();
+        let cluster = cluster.trim().to_owned();
+        match DeciderMode::parse(mode.trim(), spec, base) {
+            Ok(mode) if !cluster.is_empty() && !cluster.contains('\n') => {
+                Ok(ClusterMode { cluster, mode })
+            }
+            _ => Err(wrong(format!(
+                "comma-separated CLUSTER:MODE pairs, where MODE is {}",
+                one_of(DeciderMode::WORDS)
+            ))),
+        }
+    }
+
+    fn text(&self) -> String {
+        format!("{}:{}", self.cluster, self.mode)
+    }
+}

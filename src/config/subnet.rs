@@ -1,0 +1,85 @@
+//! Parses and matches IP subnets in CIDR notation.
+//!
+//! Pure: no I/O and no clock.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::spec::{OptionSpec, OptionType, Wrong, wrong};
+
+/// An address with a prefix length, such as `10.0.0.0/24` or `10.0.0.7/24`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Subnet {
+    address: IpAddr,
+    prefix: u32,
+}
+
+impl Subnet {
+    /// Reads `ADDRESS/PREFIX`.
+    pub(crate) fn from_cidr(text: &str) -> Option<Subnet> {
+        let (address, prefix) = text.split_once('/')?;
+        let (address, prefix): (IpAddr, u32) = (address.parse().ok()?, prefix.parse().ok()?);
+        let bits = if address.is_ipv4() { 32 } else { 128 };
+        (prefix <= bits).then_some(Subnet { address, prefix })
+    }
+
+    /// The address as written, including its host bits.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Whether an address lies in the subnet.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let common_bits = match (self.address, address) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+            _ => return false,
+        };
+        common_bits >= self.prefix
+    }
+}
+
+impl fmt::Display for Subnet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.prefix)
+    }
+}
+
+impl OptionType for Subnet {
+    const TAKES: &'static str = "ADDRESS/PREFIX";
+
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+        Subnet::from_cidr(text)
+            .ok_or_else(|| wrong("a subnet such as 10.20.0.0/16 or fd00:20::/64"))
+    }
+
+    fn text(&self) -> String {
+        self.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contains_addresses_with_the_same_prefix_and_family() {
+        for (subnet, address, expected) in [
+            ("10.0.0.7/24", "10.0.0.255", true),
+            ("10.0.0.7/24", "10.0.1.0", false),
+            ("10.0.0.7/32", "10.0.0.7", true),
+            ("0.0.0.0/0", "192.0.2.1", true),
+            ("0.0.0.0/0", "::1", false),
+            ("fd00:20::/64", "fd00:20::9", true),
+            ("fd00:20::/64", "fd00:20:0:1::9", false),
+        ] {
+            let subnet = Subnet::from_cidr(subnet).unwrap();
+            let found = subnet.contains(address.parse().unwrap());
+            assert_eq!(found, expected, "{address} in {subnet}");
+        }
+        for text in ["10.0.0.0", "10.0.0.0/33", "::/129", "10.0.0/8", "::/-1"] {
+            assert_eq!(Subnet::from_cidr(text), None, "{text}");
+        }
+    }
+}
