@@ -1,0 +1,77 @@
+//! Reads the agents' reports of libvirt domains.
+
+use serde::Deserialize;
+
+use super::rows::{ask_for, or_default};
+use crate::decider::{Guest, GuestState};
+use crate::model::{UtcTime, as_count, instance_state_name};
+use crate::storage::database::{Database, with_reader};
+use crate::storage::error::StoreError;
+use crate::storage::session::{DbSession, FromRow, SqlRow};
+
+const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
+     WHERE meter = 'instance.state' AND place <> 'gone'";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Metadata {
+    reason: String,
+    event: String,
+    #[serde(deserialize_with = "or_default")]
+    disks: Option<Vec<String>>,
+}
+
+impl Database {
+    /// The guests that a host's agent last reported, and other agents' reports of these instances.
+    #[doc(hidden)]
+    pub async fn guests(&self, host: &str, instances: &[String]) -> Result<Vec<Guest>, StoreError> {
+        with_reader!(self, |session| read(session, host, instances))
+    }
+}
+
+async fn read(
+    session: &mut DbSession,
+    host: &str,
+    instances: &[String],
+) -> Result<Vec<Guest>, StoreError> {
+    let operation = "failed to read the instances' current state";
+    session.begin_read(operation).await?;
+    let text = format!("{GUESTS} AND observer IN (*)");
+    let mut guests: Vec<Guest> = ask_for(session, operation, &text, &[host.to_owned()]).await?;
+    let instances = Vec::from_iter(instances.iter().map(|id| id.to_ascii_lowercase()));
+    let text = format!("{GUESTS} AND resource IN (*)");
+    let reports: Vec<Guest> = ask_for(session, operation, &text, &instances).await?;
+    session.commit(operation).await?;
+    guests.extend(reports);
+    guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));
+    guests.dedup_by(|a, b| a.instance == b.instance && a.host == b.host);
+    Ok(guests)
+}
+
+impl FromRow for Guest {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let (instance, host, value): (String, String, f64) =
+            (row.read()?, row.read()?, row.read()?);
+        let since = UtcTime::from_unix_micros(row.read()?);
+        let is_current = row.read::<Option<String>>()?.is_none();
+        let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
+        Ok(Guest {
+            instance: instance.to_ascii_lowercase(),
+            host,
+            state: state(value, &metadata),
+            is_current,
+            since,
+            disks: metadata.disks,
+        })
+    }
+}
+
+fn state(value: f64, metadata: &Metadata) -> GuestState {
+    let has_io_error = metadata.reason == "ioerror" || metadata.event == "io_error";
+    match as_count(value).and_then(|state| instance_state_name(state.into())) {
+        Some("shutoff" | "crashed") => GuestState::Stopped,
+        _ if has_io_error => GuestState::IoError,
+        Some("running" | "blocked") => GuestState::Running,
+        _ => GuestState::Paused,
+    }
+}

@@ -1,0 +1,242 @@
+//! Reads what is stored about some hosts: their agents' records, their own readings, and others' probes of them.
+
+use std::collections::BTreeMap;
+use std::iter;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use sqlx::AssertSqlSafe;
+
+use crate::model::UtcTime;
+use crate::storage::error::StoreError;
+use crate::storage::session::{DbSession, FromRow, SqlRow, SqlValue};
+
+/// The most names in one statement. It is a power of two, and below the length at which MariaDB turns a list into a
+/// subquery.
+pub(super) const NAMES_MAX: usize = 256;
+
+/// Names with `@` belong to `compute-ha send-sample`.
+pub(super) const AGENTS: &str = "SELECT who.observer, who.epoch, who.received_at, live.silent_since, \
+     live.silent_until, live.ping_failed_at, planned.expires_at FROM ha_observer AS who \
+     LEFT JOIN ha_liveness AS live ON live.observer = who.observer \
+     LEFT JOIN ha_maintenance AS planned ON planned.observer = who.observer \
+     WHERE who.observer IN (*) AND instr(who.observer, '@') = 0";
+
+const ALIASES: &str = "SELECT alias, observer FROM ha_host_alias WHERE observer IN (*)";
+
+/// The columns of a [`Reading`], without the metadata.
+const COLUMNS: &str =
+    "observer, host, meter, value, since, rounds, age, reason, epoch, fit_for_fencing, cluster";
+
+/// The rest of the statement for each kind of reading. Probes are selected from the index of meters before the view
+/// evaluates them.
+pub(super) const OWN: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
+     ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'storage_connectivity', 'storage_gateway.status')";
+pub(super) const PROBES: &str =
+    "'{}' FROM ha_present WHERE meter = 'host.connectivity' AND resource IN (*)";
+pub(super) const NETWORKS: &str =
+    "metadata FROM ha_present WHERE meter = 'host_network.connectivity' AND host IN (*)";
+
+/// One snapshot of a host's rows.
+#[derive(Debug)]
+pub(super) struct HostRows {
+    pub(super) read_at: UtcTime,
+    pub(super) agent: Agent,
+    /// The readings of its agent.
+    pub(super) own: Vec<Reading>,
+    /// Other hosts' `host.connectivity` of it.
+    pub(super) probes: Vec<Reading>,
+    /// Their `host_network.connectivity`, if one of them finds it down.
+    pub(super) networks: Vec<Reading>,
+}
+
+/// A host's rows in `ha_observer`, `ha_liveness` and `ha_maintenance`.
+#[derive(Debug)]
+pub(super) struct Agent {
+    name: String,
+    pub(super) epoch: i64,
+    pub(super) received_at: UtcTime,
+    pub(super) silent_since: Option<UtcTime>,
+    pub(super) silent_until: Option<UtcTime>,
+    pub(super) ping_failed_at: Option<UtcTime>,
+    pub(super) maintenance_until: Option<UtcTime>,
+}
+
+/// A row of `ha_present`.
+#[derive(Debug)]
+pub(super) struct Reading {
+    pub(super) observer: String,
+    host: String,
+    pub(super) meter: String,
+    pub(super) value: f64,
+    pub(super) since: UtcTime,
+    pub(super) rounds: i64,
+    pub(super) age_seconds: f64,
+    /// Why it is unknown.
+    pub(super) reason: Option<String>,
+    pub(super) epoch: i64,
+    pub(super) is_fit_for_fencing: bool,
+    pub(super) cluster: Option<String>,
+    pub(super) metadata: Metadata,
+}
+
+/// The metadata keys that are used. A host tag can have any of these names in a reading that lacks the key itself,
+/// so a value of another type is ignored.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Metadata {
+    #[serde(deserialize_with = "or_default")]
+    pub(super) boot_id: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) system_uuid: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) role: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) addresses: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) gateway: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) address: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) running_instances: Option<u64>,
+    /// The host tags.
+    #[serde(deserialize_with = "or_default")]
+    pub(super) user_metadata: BTreeMap<String, String>,
+}
+
+/// Reads at most [`NAMES_MAX`] hosts in one snapshot. A name without an agent is left out.
+pub(super) async fn read(
+    session: &mut DbSession,
+    names: &[String],
+) -> Result<BTreeMap<String, HostRows>, StoreError> {
+    let operation = "failed to read the hosts' current state";
+    session.begin_read(operation).await?;
+    let read_at = UtcTime::from_unix_micros(session.now().await?);
+    let agents: Vec<Agent> = ask_for(session, operation, AGENTS, names).await?;
+    let mut hosts = BTreeMap::from_iter(agents.into_iter().map(|agent| {
+        let rows = HostRows {
+            read_at,
+            agent,
+            own: Vec::new(),
+            probes: Vec::new(),
+            networks: Vec::new(),
+        };
+        (rows.agent.name.clone(), rows)
+    }));
+    for reading in readings(session, OWN, names).await? {
+        if let Some(rows) = hosts.get_mut(&reading.observer) {
+            rows.own.push(reading);
+        }
+    }
+    add_probes(session, names, &mut hosts).await?;
+    session.commit(operation).await?;
+    Ok(hosts)
+}
+
+async fn add_probes(
+    session: &mut DbSession,
+    names: &[String],
+    hosts: &mut BTreeMap<String, HostRows>,
+) -> Result<(), StoreError> {
+    let operation = "failed to read host name aliases";
+    let aliases: Vec<(String, String)> = ask_for(session, operation, ALIASES, names).await?;
+    let mut agent_of = BTreeMap::from_iter(aliases);
+    agent_of.extend(names.iter().map(|name| (name.clone(), name.clone())));
+    let subject = |probe: &Reading| {
+        agent_of
+            .get(&probe.host)
+            .filter(|it| **it != probe.observer)
+    };
+    let spellings = Vec::from_iter(agent_of.keys().cloned());
+    let mut down = Vec::new();
+    for probe in readings(session, PROBES, &spellings).await? {
+        if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
+            down.extend((probe.value == 0.0).then(|| probe.host.clone()));
+            rows.probes.push(probe);
+        }
+    }
+    down.sort_unstable();
+    down.dedup();
+    for probe in readings(session, NETWORKS, &down).await? {
+        if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
+            rows.networks.push(probe);
+        }
+    }
+    Ok(())
+}
+
+async fn readings(
+    session: &mut DbSession,
+    rest: &str,
+    names: &[String],
+) -> Result<Vec<Reading>, StoreError> {
+    let text = format!("SELECT {COLUMNS}, {rest}");
+    ask_for(session, "failed to read current readings", &text, names).await
+}
+
+/// Runs a query in which `(*)` stands for a list of names. Lists are padded to a power of two, so that few
+/// statements are prepared.
+pub(super) async fn ask_for<T: FromRow>(
+    session: &mut DbSession,
+    operation: &'static str,
+    text: &str,
+    names: &[String],
+) -> Result<Vec<T>, StoreError> {
+    let mut rows = Vec::new();
+    for chunk in names.chunks(NAMES_MAX) {
+        let count = chunk.len().next_power_of_two();
+        let marks = Vec::from_iter(iter::repeat_n("?", count)).join(",");
+        let text = AssertSqlSafe(text.replace("(*)", &format!("({marks})")));
+        let values = chunk.iter().cycle().take(count).map(SqlValue::from);
+        rows.extend(session.ask(operation, text, values.collect()).await?);
+    }
+    Ok(rows)
+}
+
+/// Deserializes a value, or the default if it has another type.
+pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: DeserializeOwned + Default,
+{
+    let value = serde_json::Value::deserialize(deserializer)?;
+    Ok(serde_json::from_value(value).unwrap_or_default())
+}
+
+fn read_time(row: &mut SqlRow<'_>) -> Result<Option<UtcTime>, StoreError> {
+    Ok(row.read::<Option<i64>>()?.map(UtcTime::from_unix_micros))
+}
+
+impl FromRow for Agent {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Agent {
+            name: row.read()?,
+            epoch: row.read()?,
+            received_at: UtcTime::from_unix_micros(row.read()?),
+            silent_since: read_time(row)?,
+            silent_until: read_time(row)?,
+            ping_failed_at: read_time(row)?,
+            maintenance_until: read_time(row)?,
+        })
+    }
+}
+
+impl FromRow for Reading {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Reading {
+            observer: row.read()?,
+            host: row.read()?,
+            meter: row.read()?,
+            value: row.read()?,
+            since: UtcTime::from_unix_micros(row.read()?),
+            rounds: row.read()?,
+            age_seconds: row.read()?,
+            reason: row.read()?,
+            epoch: row.read()?,
+            is_fit_for_fencing: row.read::<i64>()? != 0,
+            cluster: row.read()?,
+            // One host's unreadable metadata must not stop the pass.
+            metadata: serde_json::from_str(&row.read::<String>()?).unwrap_or_default(),
+        })
+    }
+}
