@@ -1,0 +1,82 @@
+//! Deciders and operators on different nodes of a Galera cluster.
+
+use super::*;
+use crate::support::mariadb::Cluster;
+
+/// Creates the tables, and returns each node's URL once it has them.
+async fn migrated(cluster: &Cluster) -> [Secret; 3] {
+    let urls = [0, 1, 2].map(|node| Secret::new(cluster.url(&[node])));
+    Database::dbsync(&urls[0]).await.unwrap();
+    for url in &urls {
+        journal(url).deciders().await.unwrap();
+    }
+    urls
+}
+
+/// The takeover is written directly, as by a decider whose node's clock is ahead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_takeover_on_another_node_ends_the_commits() {
+    let cluster = Cluster::start();
+    let urls = migrated(&cluster).await;
+    for token in (1..40).step_by(2) {
+        let old = journal(&urls[0]);
+        wait_for("the lease", async || acquire(&old).await);
+        let commits = tokio::spawn(async move {
+            loop {
+                match old.commit(token, &entry("old")).await {
+                    Err(error) if !error.is_transient() => return error,
+                    _ => {}
+                }
+            }
+        });
+        let takeover = format!(
+            "SET wsrep_sync_wait = 7; USE ceilometer; \
+             UPDATE ha_lease SET token = {token} + 1, revision = revision + 1, renewed_at = 0, expires_at = 0, settled_at = 0; \
+             SET wsrep_sync_wait = 0; SELECT count(*) FROM ha_journal"
+        );
+        let seen = crate::support::wait_for("the takeover", || {
+            let output = cluster.nodes[1].client().args(["-e", &takeover]).output();
+            let count = String::from_utf8(output.unwrap().stdout).unwrap();
+            count.trim().parse::<usize>().ok()
+        });
+        assert!(matches!(commits.await.unwrap(), JournalError::Deposed));
+        let timeline = journal(&urls[2]).timeline(1).await.unwrap();
+        assert_eq!(timeline.len(), seen, "an entry followed the takeover");
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn one_of_the_candidates_on_three_nodes_leads_at_a_time() {
+        let cluster = Cluster::start();
+        let urls = migrated(&cluster).await;
+        contend(&urls.each_ref().map(journal), 50).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_answer_and_a_withdrawal_on_two_nodes_exclude_each_other() {
+        let cluster = Cluster::start();
+        let urls = migrated(&cluster).await;
+        race_withdrawals(&leader(&urls[0]).await, &journal(&urls[1])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_leader_on_an_isolated_node_is_replaced() {
+        let cluster = Cluster::start();
+        let urls = migrated(&cluster).await;
+        let (old, new) = (leader(&urls[0]).await, journal(&urls[1]));
+        old.commit(1, &entry("before")).await.unwrap();
+        cluster.nodes[0].isolate(true);
+        let isolated = old.commit(1, &entry("isolated")).await;
+        assert!(isolated.unwrap_err().is_transient());
+        let tenure = wait_for("the takeover", async || {
+            new.acquire("ctl-2", EFFECT).await.ok()?
+        });
+        assert_eq!(tenure.lease.token, 2);
+        cluster.nodes[0].isolate(false);
+        assert_deposed(old.commit(1, &entry("after")).await);
+        assert_eq!(new.timeline(1).await.unwrap().len(), 1);
+    }
+}

@@ -1,0 +1,168 @@
+//! Committing, loading, reading and pruning records.
+
+use ceilometer_ha::decider::{
+    Closure, Ending, FleetRecord, HostRecord, Instance, InstanceState, Stored, Write,
+};
+use ceilometer_ha::log::Chain;
+use ceilometer_ha::storage::journal::IncidentFilter;
+use ceilometer_ha::storage::{ForgetOptions, Forgetting, Reach, Sweep};
+
+use super::*;
+use crate::support::store::{on_each_engine, reading};
+
+const DAY: u32 = 86_400;
+
+fn closed(id: u64, host: &str, at: UtcTime) -> Incident {
+    let closure = Closure {
+        at,
+        ending: Ending::Cancelled,
+        message: "healthy again".to_owned(),
+    };
+    Incident {
+        closed: Some(closure),
+        ..incident(id, host)
+    }
+}
+
+fn writes(incidents: impl IntoIterator<Item = Incident>) -> Report {
+    let write = |incident| Write::Incident(Box::new(incident));
+    Report {
+        writes: incidents.into_iter().map(write).collect(),
+        ..Report::default()
+    }
+}
+
+fn with_instances(count: usize) -> Incident {
+    let instance = Instance {
+        name: "🔥'\\\0".repeat(60),
+        state: InstanceState::Planned,
+        since: clock::utc(),
+        detail: String::new(),
+        priority: i64::MIN,
+        refusals: 0,
+        errors: 0,
+        migration_floor: u64::MAX,
+        destination: None,
+    };
+    let instances = (0..count).map(|n| (format!("{n:036}"), instance.clone()));
+    Incident {
+        instances: instances.collect(),
+        cluster: "🔥".repeat(300),
+        ..incident(1, "node-🔥")
+    }
+}
+
+on_each_engine! {
+    async fn the_next_leader_loads_what_was_committed(scratch: Scratch) {
+        let first = leader(&scratch.url).await;
+        assert_eq!(first.load(1).await.unwrap(), Stored::default());
+        let incidents = [incident(2, "b"), incident(3, "B"), closed(2, "b", ago(0)), incident(4, "b")];
+        let mut report = writes(incidents.into_iter().chain([with_instances(5000)]));
+        for (host, is_abandoned) in [("b", false), ("B", false), ("b ", false), ("b", true)] {
+            let record = HostRecord { is_abandoned, ..HostRecord::default() };
+            report.writes.push(Write::Host(host.to_owned(), record));
+        }
+        report.writes.push(Write::Fleet(FleetRecord { last_incident: 4, ..FleetRecord::default() }));
+        let messages = Vec::from_iter((0..600).map(|n| format!("{n} 🔥'")).chain(["🔥".repeat(70_000)]));
+        report.events = messages.iter().map(|message| event(Some(1), message)).collect();
+        report.events[0].host = "🔥".repeat(300);
+        first.commit(1, &report).await.unwrap();
+        first.release(1, true).await.unwrap();
+
+        let second = journal(&scratch.url);
+        acquire(&second).await.unwrap();
+        let mut expected = Stored::default();
+        report.writes.into_iter().for_each(|write| expected.apply(write));
+        assert!(second.load(2).await.unwrap() == expected);
+        let timeline = second.timeline(1).await.unwrap();
+        assert!(timeline.iter().map(|entry| &entry.message).eq(&messages));
+        let columns = "SELECT id, host, cluster, state, verdict FROM ha_incident WHERE closed_at IS NOT NULL";
+        assert_eq!(scratch.look(columns).await, ["2|b|west|cancelled|failed_dead"]);
+    }
+
+    async fn a_failed_commit_stores_nothing(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        let (ticket, command) = submit(&leader, &leader, "refused").await;
+        let report = Report { writes: writes([incident(1, "a")]).writes, ..carried_out(&command) };
+        scratch.refuse("INSERT", "ha_journal", "NEW.id > 0").await;
+        let error = leader.commit(1, &report).await.unwrap_err();
+        assert_eq!(error.to_string(), "failed to store journal entries");
+        assert_eq!(leader.load(1).await.unwrap(), Stored::default());
+        assert_eq!(leader.response(ticket).await.unwrap(), None);
+    }
+
+    async fn unreadable_records_and_missing_tables_are_clear_errors(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        leader.commit(1, &writes([incident(7, "a"), incident(8, "a")])).await.unwrap();
+        for (damage, expected) in [
+            ("SELECT 1", "incident 7: its host has another open one"),
+            ("UPDATE ha_incident SET record = '{}'", "unreadable record of incident 7 in table ha_incident: missing field"),
+            ("INSERT INTO ha_decider_record VALUES ('host', 'a', '[')", "unreadable record of host \"a\""),
+            ("UPDATE ha_decider_record SET kind = 'rack'", "ha_decider_record for rack \"a\""),
+            ("DROP TABLE ha_lease; DELETE FROM ha_migration WHERE version >= 3", "run ceilometer-collector-ha dbsync"),
+        ] {
+            scratch.run(damage).await;
+            let error = Chain(&leader.load(1).await.unwrap_err()).to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    async fn a_repeated_migration_keeps_the_lease(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        scratch.run("DELETE FROM ha_migration WHERE version >= 3").await;
+        let done = Database::dbsync(&scratch.url).await.unwrap();
+        assert!(done[0].starts_with("applied migration 3"), "{done:?}");
+        leader.renew(1, EFFECT).await.unwrap();
+    }
+
+    async fn lists_keep_open_incidents_and_filter_closed_ones(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        let all = [incident(1, "a"), closed(2, "b", ago(9 * DAY)), closed(3, "a", ago(9)), closed(4, "b", ago(5))];
+        leader.commit(1, &writes(all)).await.unwrap();
+        for (host, days, closed_max, expected) in [
+            (None, 10, 9, &[1, 4, 3, 2][..]),
+            (None, 7, 9, &[1, 4, 3]),
+            (None, 7, 1, &[1, 4]),
+            (Some("b"), 10, 9, &[4, 2]),
+            (Some("a"), 0, 0, &[1]),
+        ] {
+            let filter = IncidentFilter { host, closed_since: ago(days * DAY), closed_max };
+            let found = leader.incidents(filter).await.unwrap();
+            assert_eq!(Vec::from_iter(found.iter().map(|it| it.id)), expected, "{filter:?}");
+        }
+    }
+
+    async fn only_pruning_deletes_entries_and_it_spares_open_incidents(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        let mut report = writes([incident(1, "node-1"), closed(2, "b", ago(DAY)), closed(3, "c", ago(9 * DAY))]);
+        let old = |incident| Event { at: ago(10 * DAY), ..event(incident, "old") };
+        report.events = vec![old(Some(1)), old(Some(2)), old(None), event(None, "new")];
+        report.events.extend(vec![old(Some(3)); 600]);
+        leader.commit(1, &report).await.unwrap();
+        scratch.run("INSERT INTO ha_assessment SELECT id, recorded_at, host, '' FROM ha_journal WHERE id <= 5; \
+             UPDATE ha_journal SET assessment = id WHERE id <= 5; \
+             INSERT INTO ha_command VALUES (1, 0, '', NULL); \
+             INSERT INTO ha_decider VALUES ('gone', 'ctl-9', '', 0, '')").await;
+        let (_, pending) = submit(&leader, &leader, "pending").await;
+
+        let database = scratch.open().await;
+        database.store(&[reading(1)]).await.unwrap();
+        let mut sweep = Sweep::new(Some(Duration::ZERO), Reach::Whole, 0);
+        while !sweep.is_over() {
+            database.sweep(&mut sweep).await.unwrap();
+        }
+        let forgotten = database.forget("node-1", ForgetOptions { force: true, dry_run: false }).await;
+        assert!(matches!(forgotten.unwrap(), Forgetting::Forgotten(_)));
+        assert_eq!(scratch.look("SELECT count(*) FROM ha_journal").await, ["604"]);
+
+        let week = Duration::from_secs((7 * DAY).into());
+        assert!(leader.prune(1, week).await.unwrap() < 300, "one batch");
+        while leader.prune(1, week).await.unwrap() > 0 {}
+        for (table, kept) in [("ha_journal", "1 2 4"), ("ha_assessment", "1 2 4"), ("ha_incident", "1 2")] {
+            let ids = scratch.look(&format!("SELECT id FROM {table} ORDER BY id")).await;
+            assert_eq!(ids.join(" "), kept, "{table}");
+        }
+        assert_eq!(scratch.look("SELECT id FROM ha_command").await, [pending.id.to_string()]);
+        assert_eq!(scratch.look("SELECT count(*) FROM ha_decider").await, ["0"]);
+    }
+}
