@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use ceilometer_ha::commands::{
-    events, forget, history, init, key, listen, maintenance, migrate_from_original, quarantine,
-    reset_identity, send_sample, simulate_fleet, status,
+    events, failover, forget, history, init, key, listen, maintenance, migrate_from_original,
+    quarantine, reset_identity, send_sample, simulate_fleet, status,
 };
 use ceilometer_ha::dashboard;
 use ceilometer_ha::doctor::controller;
@@ -53,6 +53,29 @@ enum Command {
     /// Put a host into maintenance, which mutes its alerts and keeps it from being reported as dead; end or list
     /// maintenance
     Maintenance(maintenance::MaintenanceArgs),
+
+    /// Show why a host is or is not fenced: the verdict, its evidence and every gate
+    Explain(failover::ExplainArgs),
+
+    /// List the running deciders and the open and recent host failures, or show one failure's timeline. Read-only
+    Incidents(failover::IncidentsArgs),
+
+    /// Allow the decider to fence the hosts of these incidents; for a fenced host, retry the evacuations that Nova
+    /// refused or could not place
+    Approve(failover::ApproveArgs),
+
+    /// State that an incident's host is powered off, so that its instances are evacuated. If the host is in fact
+    /// running, this can corrupt their disks
+    ConfirmOff(failover::JustifiedArgs),
+
+    /// Power an evacuated host on and return it to service
+    Recover(failover::RecoverArgs),
+
+    /// Close an incident without changing its host or Nova
+    Abandon(failover::JustifiedArgs),
+
+    /// State that a host's configured fence devices control that host and no other
+    ConfirmIdentity(failover::ConfirmIdentityArgs),
 
     /// Remove a decommissioned host's current state; its history is kept
     Forget(forget::ForgetArgs),
@@ -111,6 +134,13 @@ fn main() -> ExitCode {
         Command::Serve => dashboard::run(&config),
         Command::Doctor { format } => controller::run(&config, format),
         Command::Maintenance(args) => maintenance::run(&config, &args),
+        Command::Explain(args) => failover::explain(&config, &args),
+        Command::Incidents(args) => failover::incidents(&config, &args),
+        Command::Approve(args) => failover::approve(&config, &args),
+        Command::ConfirmOff(args) => failover::confirm_off(&config, &args),
+        Command::Recover(args) => failover::recover(&config, &args),
+        Command::Abandon(args) => failover::abandon(&config, &args),
+        Command::ConfirmIdentity(args) => failover::confirm_identity(&config, &args),
         Command::Forget(args) => forget::run(&config, &args),
         Command::ResetIdentity(args) => reset_identity::run(&config, &args),
         Command::Key(command) => key::run(&config, &command),

@@ -53,7 +53,7 @@ fn time(text: &str) -> Result<String, String> {
         .map_err(|error| error.to_string())
 }
 
-fn reason(text: &str) -> Result<String, String> {
+pub(super) fn reason(text: &str) -> Result<String, String> {
     match text.trim().chars().count() {
         1..=REASON_CHARS_MAX => Ok(text.trim().to_owned()),
         _ => Err(format!("expected 1 to {REASON_CHARS_MAX} characters")),
@@ -135,7 +135,7 @@ fn window(
 }
 
 /// The user who runs the command, looking through sudo, as `user@host`.
-fn operator(settings: &Settings) -> String {
+pub(super) fn operator(settings: &Settings) -> String {
     let account = || Some(User::from_uid(getuid()).ok()??.name);
     let user = std::env::var("SUDO_USER").ok().or_else(account);
     let user = user.unwrap_or_else(|| getuid().to_string());

@@ -2,6 +2,8 @@
 
 mod config_files;
 pub mod events;
+#[doc(hidden)]
+pub mod failover;
 pub mod forget;
 pub mod history;
 pub mod init;

@@ -1,0 +1,150 @@
+//! Shows one incident as text or JSON.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::page::{Page, between, utc, with_detail};
+use crate::decider::{Ending, Fence, FencedBy, Incident, Instance, InstanceState};
+use crate::model::UtcTime;
+use crate::status::text::printable;
+
+/// The JSON of the commands. Unlike the stored record, it has stable field names and readable times.
+pub(super) fn to_json(incident: &Incident) -> Value {
+    let approval = incident.approval.as_ref().map(|it| {
+        json!({"by": it.by, "reason": it.reason, "at": Value::from(it.at), "until": Value::from(it.until)})
+    });
+    let closed = incident.closed.as_ref();
+    json!({
+        "id": incident.id,
+        "host": incident.host,
+        "cluster": incident.cluster,
+        "state": incident.state(),
+        "phase": incident.phase,
+        "verdict": incident.verdict,
+        "failed_at": Value::from(incident.failed_at),
+        "opened_at": Value::from(incident.opened_at),
+        "would_fence_at": Value::from(incident.would_fence_at),
+        "approval": approval,
+        "fence": incident.fence.as_ref().map(fence_json),
+        "needs": incident.needs,
+        "instances": Vec::from_iter(incident.instances.iter().map(instance_json)),
+        "closed_at": Value::from(closed.map(|it| it.at)),
+        "outcome": closed.map(|it| &it.message),
+    })
+}
+
+fn fence_json(fence: &Fence) -> Value {
+    let (level, operator) = match &fence.by {
+        FencedBy::Level(level) => (Some(level), None),
+        FencedBy::Operator(operator) => (None, Some(operator)),
+    };
+    json!({"at": Value::from(fence.at), "level": level, "operator": operator})
+}
+
+fn instance_json((id, instance): (&String, &Instance)) -> Value {
+    json!({
+        "id": id,
+        "name": instance.name,
+        "state": instance.state,
+        "since": Value::from(instance.since),
+        "destination": instance.destination,
+        "detail": instance.detail,
+    })
+}
+
+/// Adds what has happened and what the incident needs, in a few lines.
+pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
+    let Incident { id, failed_at, .. } = *incident;
+    let mut state = incident.state().to_owned();
+    if incident.closed.is_none() && !incident.needs.is_empty() {
+        state += &format!(" ({})", incident.phase);
+    }
+    let host = printable(&incident.host);
+    page.heading(&format!("Incident {id} on {host}: {state}"));
+    let (time, ago) = (utc(failed_at), between(failed_at, now));
+    page.field(
+        "  Failed",
+        &format!("{time}, {ago} ago: {}", incident.verdict),
+    );
+    if let Some(approval) = &incident.approval {
+        let verb = if approval.until > now {
+            "expires"
+        } else {
+            "expired"
+        };
+        let text = format!("by {}, {verb} {}", approval.by, utc(approval.until));
+        page.field("  Approved", &with_detail(&text, &approval.reason));
+    }
+    if let Some(text) = fence_text(incident) {
+        page.field("  Fenced", &text);
+    }
+    if !incident.instances.is_empty() {
+        page.field("  Instances", &instance_counts(incident));
+    }
+    match &incident.closed {
+        Some(closure) => {
+            let text = format!("after {}", between(failed_at, closure.at));
+            page.field("  Closed", &with_detail(&text, &closure.message));
+        }
+        None => {
+            for need in &incident.needs {
+                page.field("  Needs", &with_detail(need.code.as_str(), &need.message));
+            }
+        }
+    }
+}
+
+fn fence_text(incident: &Incident) -> Option<String> {
+    let after = |at| between(incident.failed_at, at);
+    let ending = incident.closed.as_ref().map(|closure| closure.ending);
+    Some(match (&incident.fence, incident.would_fence_at) {
+        (Some(Fence { at, by }), _) => match by {
+            FencedBy::Level(level) => format!("after {}, through {level}", after(*at)),
+            FencedBy::Operator(user) => format!("after {}, confirmed by {user}", after(*at)),
+        },
+        (None, _) if !incident.levels_off.is_empty() || ending == Some(Ending::Recovered) => {
+            return None;
+        }
+        (None, Some(at)) => format!(
+            "no (observe mode), but it would have been after {}",
+            after(at)
+        ),
+        (None, None) if ending == Some(Ending::Cancelled) => {
+            "no: the host came back first".to_owned()
+        }
+        (None, None) => return None,
+    })
+}
+
+fn instance_counts(incident: &Incident) -> String {
+    let mut counts: BTreeMap<InstanceState, usize> = BTreeMap::new();
+    for instance in incident.instances.values() {
+        *counts.entry(instance.state).or_default() += 1;
+    }
+    let counts = counts.iter().map(|(state, n)| format!("{n} {state}"));
+    Vec::from_iter(counts).join(", ")
+}
+
+/// Adds every instance, grouped by state.
+pub(super) fn instances(page: &mut Page, incident: &Incident) {
+    const INDENT: usize = 15;
+    if incident.instances.is_empty() {
+        return;
+    }
+    page.heading("Instances");
+    let mut instances = Vec::from_iter(&incident.instances);
+    instances.sort_by_key(|(_, instance)| (instance.state, &instance.name));
+    for (id, instance) in instances {
+        let mut text = format!("{} {}", printable(id), printable(&instance.name));
+        if let Some(destination) = &instance.destination {
+            text += &format!(" -> {}", printable(destination));
+        }
+        page.item(&format!("  {}", instance.state), INDENT, &text);
+        if !instance.detail.is_empty() {
+            page.item("", INDENT, &instance.detail);
+        }
+    }
+}

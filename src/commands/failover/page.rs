@@ -1,0 +1,73 @@
+//! Lays out labelled, wrapped text for a terminal.
+//!
+//! Pure: no I/O and no clock.
+
+use crate::model::UtcTime;
+use crate::status::text::{age, columns, harmless, pad_right, wrap};
+
+/// The fewest columns for text beside a label, however narrow the terminal is.
+const TEXT_COLUMNS_MIN: usize = 20;
+
+/// Text under construction. Everything that is added loses its control characters.
+pub(super) struct Page {
+    text: String,
+    width: usize,
+}
+
+impl Page {
+    pub(super) fn new(width: usize) -> Self {
+        let text = String::new();
+        Page { text, width }
+    }
+
+    pub(super) fn line(&mut self, text: &str) {
+        self.item("", 0, text);
+    }
+
+    /// Starts a paragraph.
+    pub(super) fn heading(&mut self, text: &str) {
+        if !self.text.is_empty() {
+            self.text.push('\n');
+        }
+        self.line(text);
+    }
+
+    /// Adds a labelled value in the standard column.
+    pub(super) fn field(&mut self, label: &str, text: &str) {
+        self.item(label, 12, text);
+    }
+
+    /// Adds a label, and text that starts in column `indent` on every line.
+    pub(super) fn item(&mut self, label: &str, indent: usize, text: &str) {
+        let mut margin = pad_right(&harmless(label), indent);
+        let indent = columns(&margin);
+        let width = self.width.saturating_sub(indent).max(TEXT_COLUMNS_MIN);
+        for line in wrap(&harmless(text), width) {
+            self.text += (margin + &line).trim_end();
+            self.text.push('\n');
+            margin = " ".repeat(indent);
+        }
+    }
+
+    pub(super) fn finish(self) -> String {
+        self.text
+    }
+}
+
+/// `2026-03-01 02:00:00 UTC`.
+pub(super) fn utc(time: UtcTime) -> String {
+    format!("{} UTC", time.to_second_text())
+}
+
+/// The time between two moments, such as `45 s`.
+pub(super) fn between(start: UtcTime, end: UtcTime) -> String {
+    age(end.seconds_since(start).max(0.0))
+}
+
+/// A text with an optional explanation after a colon.
+pub(super) fn with_detail(text: &str, detail: &str) -> String {
+    match detail {
+        "" => text.to_owned(),
+        detail => format!("{text}: {detail}"),
+    }
+}
