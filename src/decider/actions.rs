@@ -22,7 +22,7 @@ pub struct Request {
 }
 
 /// What to do. Each variant names its [`Outcome`]; effects reply with [`Outcome::Done`].
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "action")]
 pub enum Action {
     /// Checks that Keystone responds, and lists the `nova-compute` services: [`Outcome::Services`].

@@ -2,11 +2,22 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use super::facts::{Decider, Host};
-use super::policy::Policy;
-use crate::model::UtcTime;
+use super::actions::Power;
+use super::census::Peers;
+use super::eligibility::Stakes;
+use super::facts::{Decider, Devices, Heartbeat, Host, ProbeResult, Storage};
+use super::policy::{Mode, Policy};
+use super::records::{Approval, HostRecord};
+use super::services::{History, Listing, ServiceReport};
+use super::timer::{Timer, between, seconds};
+use crate::model::{UtcTime, is_same_host};
+
+/// Evidence that was read longer ago than this supports no effect.
+pub(super) const EVIDENCE_AGE_MAX: Duration = seconds(3);
 
 /// The whole input of one assessment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,4 +27,149 @@ pub struct Case {
     pub decider: Decider,
     pub name: String,
     pub host: Host,
+    pub devices: Devices,
+    pub record: HostRecord,
+    pub peers: Peers,
+    pub nova: NovaView,
+    /// The latest state that its first verified fence level reported.
+    pub power: Option<Power>,
+    /// When it last answered a ping, if that was during this trouble.
+    pub answered_at: Option<UtcTime>,
+    /// What fencing would recover and stop; None until a survey has succeeded.
+    pub stakes: Option<Stakes>,
+    pub kdump: KdumpWait,
+    /// Since when its cluster has been in `auto` mode.
+    pub auto_since: Option<UtcTime>,
+    pub incident: Option<IncidentView>,
+}
+
+/// What Nova's service list says about the host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NovaView {
+    pub listing: Option<Listing>,
+    /// Why the latest listing or survey failed.
+    pub error: Option<String>,
+    pub history: Option<History>,
+    /// The latest report of another host's service.
+    pub other_report: Option<ServiceReport>,
+    /// The other hosts that are up and enabled.
+    pub targets: usize,
+}
+
+/// How far the wait for a kdump notice has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KdumpWait {
+    /// No notice is expected, or none came, or they have stopped.
+    Over,
+    Listening,
+    /// Notices have been arriving since this time.
+    Dumping(UtcTime),
+}
+
+/// The parts of an incident that the gates use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentView {
+    pub id: u64,
+    pub failed_at: UtcTime,
+    pub approval: Option<Approval>,
+    pub has_forced_down: bool,
+    /// A previous leader handled it, and its last request may still be running.
+    pub is_unsettled: bool,
+}
+
+impl Case {
+    pub(super) fn timer(&self) -> Timer {
+        Timer {
+            now: self.at,
+            continuous_since: self.decider.continuous_since,
+        }
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.policy.mode_of(&self.host.cluster)
+    }
+
+    pub(super) fn is_own_host(&self) -> bool {
+        is_same_host(&self.decider.host, &self.name)
+    }
+
+    /// The approval, while it is valid.
+    pub(super) fn approval(&self) -> Option<&Approval> {
+        let approval = self.incident.as_ref()?.approval.as_ref()?;
+        (approval.at <= self.at && self.at < approval.until).then_some(approval)
+    }
+
+    /// When the host's current trouble began.
+    pub(super) fn trouble_since(&self) -> Option<UtcTime> {
+        match (&self.host.heartbeat, self.host.storage) {
+            (Heartbeat::Silent { since }, _) => Some(*since),
+            (Heartbeat::Alive, Storage::Lost { since, .. }) => Some(since),
+            _ => None,
+        }
+    }
+
+    /// The fence levels that are verified, in order.
+    pub(super) fn levels(&self) -> impl Iterator<Item = &String> {
+        let levels = self.devices.levels.iter();
+        levels.filter(|level| self.record.is_verified(level, &self.host))
+    }
+
+    /// Since when each observer has found the host unreachable, earliest first.
+    pub(super) fn unreachable_since(&self) -> Vec<UtcTime> {
+        let down = self
+            .host
+            .probes
+            .iter()
+            .filter_map(|probe| match probe.result {
+                ProbeResult::Down { since, .. } => Some(since),
+                ProbeResult::Answers | ProbeResult::Unknown => None,
+            });
+        let mut times = Vec::from_iter(down);
+        times.sort();
+        times
+    }
+
+    /// For how long the listings have shown no report of its Nova service.
+    pub(super) fn service_still_for(&self) -> Option<Duration> {
+        let (history, listing) = self.nova.history.as_ref().zip(self.nova.listing)?;
+        let unseen = self.timer().age(listing.sent_at);
+        Some(
+            self.timer()
+                .held(history.still_since)
+                .saturating_sub(unseen),
+        )
+    }
+
+    /// Whether its Nova service has not reported for `period`, while another one has and still does.
+    pub(super) fn is_service_stale(&self, period: Duration) -> bool {
+        let (Some(history), Some(listing), Some(other)) = (
+            &self.nova.history,
+            self.nova.listing,
+            self.nova.other_report,
+        ) else {
+            return false;
+        };
+        self.service_still_for() >= Some(period)
+            && other.after.at >= history.still_since.min(listing.at)
+            && between(other.seen_at, listing.at) <= 2 * self.policy.nova_report_interval
+    }
+
+    /// How long a Nova service must not report to count as stopped.
+    pub(super) fn stale_period(&self) -> Duration {
+        3 * self.policy.nova_report_interval
+    }
+
+    /// Why the decider may change nothing about this host now, whatever the host's state.
+    pub(super) fn inability(&self) -> Option<&'static str> {
+        if self.decider.lease.is_none() {
+            Some("this decider does not hold the lease")
+        } else if self.incident.as_ref().is_some_and(|one| one.is_unsettled) {
+            Some("a request of the previous leader may still be running")
+        } else if self.timer().age(self.decider.read_at) > EVIDENCE_AGE_MAX {
+            Some("the evidence is more than 3 s old")
+        } else {
+            None
+        }
+    }
 }

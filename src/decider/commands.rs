@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::report::HostReport;
 use crate::model::UtcTime;
 
-/// An operator's command. The step that receives it answers it.
+/// An operator's command. The step that receives it answers it, except that `Explain` may wait a few seconds for Nova.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Command {
     pub id: u64,

@@ -1,27 +1,67 @@
 //! Decides when to fence a host and evacuate its instances.
 //!
 //! Pure: no I/O and no clock.
+//!
+//! [`step`] turns facts into actions and a report. The daemon commits the report, runs the actions, and brings their
+//! replies to a later step. To follow one host through a step, read:
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `step`, `host_step` | which hosts need attention, and what happens for each |
+//! | `case` | everything that is known about the host |
+//! | `verdict`, `grace`, `gates` | whether it has failed, and whether it may be fenced |
+//! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, and `recovering` |
+//! | `turn` | how a phase reads and acts; every effect passes through `Turn::act` |
 
 mod actions;
+mod assessment;
 mod case;
+mod census;
 mod cloud;
 mod codes;
 mod commands;
+mod eligibility;
+mod evacuating;
 mod facts;
+mod failed;
+mod fencing;
+mod gates;
+mod grace;
+mod host_step;
+mod identity;
+mod incident;
+mod instances;
+mod observing;
+mod orders;
 mod policy;
 mod records;
+mod recovering;
 mod report;
+mod requests;
+mod services;
+mod sorted;
+mod state;
+mod step;
+mod timer;
+mod turn;
+mod verdict;
+mod watch;
 
 use std::time::Duration;
 
 pub use self::actions::*;
-pub use self::case::Case;
+pub use self::case::{Case, IncidentView, KdumpWait, NovaView};
+pub use self::census::{Peers, Witness};
 pub use self::cloud::*;
 pub use self::commands::*;
+pub use self::eligibility::Stakes;
 pub use self::facts::*;
 pub use self::policy::{Mode, Policy};
 pub use self::records::*;
 pub use self::report::*;
+pub use self::services::{History, Listing, ServiceReport};
+pub use self::state::State;
+pub use self::step::{Decision, step};
 
 /// How long one [`Action::AwaitKdump`] listens.
 pub const KDUMP_WAIT: Duration = Duration::from_secs(60);

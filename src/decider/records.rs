@@ -122,6 +122,12 @@ pub struct Incident {
     pub has_forced_down: bool,
     /// In `observe` mode, when the host would have been fenced.
     pub would_fence_at: Option<UtcTime>,
+    /// When the host was last healthy again without having been fenced.
+    #[serde(default)]
+    pub returned_at: Option<UtcTime>,
+    /// When it was first confirmed off.
+    #[serde(default)]
+    pub fenced_at: Option<UtcTime>,
     /// When the first kdump notice arrived.
     pub kdump_at: Option<UtcTime>,
     /// The levels to which `off` may have been sent, in order.

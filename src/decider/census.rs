@@ -1,0 +1,233 @@
+//! Counts, once per step, what the assessment of one host needs to know about the others.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::facts::{Facts, Host, Storage};
+use super::records::{HostRecord, Incident, Phase, Stored, Verdict};
+use super::sorted::seek;
+use super::timer::{Timer, seconds};
+use super::watch::Watch;
+use crate::model::UtcTime;
+
+/// Storage is lost after this many consecutive failed rounds.
+pub(super) const LOST_ROUNDS: u32 = 3;
+
+/// How many observers and witnesses are required where the cluster has them.
+const CONFIRMATIONS: usize = 2;
+
+/// How long a fenced host counts toward a mass failure.
+const RECENT_FENCE: Duration = seconds(30 * 60);
+
+/// How long a host must have reached its storage to be a witness. Hosts return from a shared outage one by one, and
+/// the first must not make the others look failed.
+const WITNESS_AFTER: Duration = seconds(10);
+
+/// How many hosts per gateway are considered when looking for witnesses in another failure domain.
+const WITNESS_CHOICES_MAX: usize = 32;
+
+/// One host's view of the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peers {
+    /// The compute hosts in its cluster.
+    pub cluster_size: usize,
+    /// Those that have failed, may be failing, or were fenced recently. Hosts found powered off do not count.
+    pub failed: usize,
+    /// Its failure domain with the most such hosts, and their number.
+    pub worst_domain: Option<(String, usize)>,
+    /// A role that it has, and another host with that role that is down.
+    pub role_down: Option<(String, String)>,
+    pub witnesses: Vec<Witness>,
+    pub witnesses_required: usize,
+    pub observers_required: usize,
+}
+
+/// Another host that reaches the storage that this one lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Witness {
+    pub host: String,
+    pub since: UtcTime,
+    pub read_at: UtcTime,
+}
+
+/// The fleet at the start of a step.
+#[derive(Debug, Default)]
+pub(super) struct Census<'a> {
+    clusters: BTreeMap<&'a str, Cluster<'a>>,
+    /// Up to two hosts that are down, by role.
+    roles_down: BTreeMap<&'a str, Vec<&'a str>>,
+    /// The hosts that are expected to be down, in order.
+    absent: Vec<&'a str>,
+}
+
+#[derive(Debug, Default)]
+struct Cluster<'a> {
+    size: usize,
+    failed: usize,
+    domains: BTreeMap<&'a str, usize>,
+    gateways: BTreeMap<&'a str, Users<'a>>,
+}
+
+/// The hosts in service that use one gateway.
+#[derive(Debug, Default)]
+struct Users<'a> {
+    count: usize,
+    witnesses: Vec<(UtcTime, &'a str, &'a Host)>,
+}
+
+impl<'a> Census<'a> {
+    pub(super) fn take(
+        facts: &'a Facts,
+        stored: &Stored,
+        watches: &BTreeMap<String, Watch>,
+        timer: Timer,
+    ) -> Census<'a> {
+        let mut census = Census::default();
+        let needs_witnesses = facts.hosts.values().any(has_lost_storage);
+        let mut records = stored.hosts.iter().peekable();
+        for (name, host) in &facts.hosts {
+            let record = seek(&mut records, name);
+            let incident = stored.incidents.get(name);
+            let verdict = watches.get(name).and_then(Watch::verdict);
+            let is_absent = host.excuse.is_some()
+                || record.is_some_and(|record| record.is_abandoned)
+                || incident.is_some_and(|incident| incident.fenced_at.is_some());
+            if is_absent {
+                census.absent.push(name);
+            }
+            let is_down =
+                has_lost_storage(host) || !host.is_alive() && verdict != Some(Verdict::AgentDown);
+            for role in host.roles.iter().filter(|_| is_down) {
+                let down = census.roles_down.entry(role).or_default();
+                down.extend((down.len() < 2).then_some(name.as_str()));
+            }
+            if host.is_compute {
+                let is_failed =
+                    was_fenced(record, timer) || !is_absent && is_failing(host, incident, verdict);
+                let cluster = census.clusters.entry(&host.cluster).or_default();
+                cluster.count(host, is_failed);
+                if needs_witnesses && !is_absent {
+                    cluster.add_user(name, host, timer);
+                }
+            }
+        }
+        let clusters = census.clusters.values_mut();
+        for users in clusters.flat_map(|cluster| cluster.gateways.values_mut()) {
+            users.keep_longest_witnesses();
+        }
+        census
+    }
+
+    pub(super) fn peers(&self, name: &str, host: &Host) -> Peers {
+        let observers = host.probes.iter().map(|probe| probe.observer.as_str());
+        let observers = observers.filter(|observer| self.absent.binary_search(observer).is_err());
+        let mut peers = Peers {
+            observers_required: observers.count().min(CONFIRMATIONS),
+            role_down: host.roles.iter().find_map(|role| {
+                let mut down = self.roles_down.get(role.as_str())?.iter();
+                let other = down.find(|other| **other != name)?;
+                Some((role.clone(), (*other).to_owned()))
+            }),
+            ..Peers::default()
+        };
+        let Some(cluster) = self.clusters.get(host.cluster.as_str()) else {
+            return peers;
+        };
+        (peers.cluster_size, peers.failed) = (cluster.size, cluster.failed);
+        let failures = |domain: &String| Some((domain.clone(), *cluster.domains.get(&**domain)?));
+        let domains = host.domains.iter().filter_map(failures);
+        peers.worst_domain = domains.max_by_key(|(_, count)| *count);
+        if let Storage::Lost { since, .. } = host.storage {
+            (peers.witnesses, peers.witnesses_required) = cluster.witnesses(host, since);
+        }
+        peers
+    }
+}
+
+impl<'a> Cluster<'a> {
+    fn count(&mut self, host: &'a Host, is_failed: bool) {
+        self.size += 1;
+        if is_failed {
+            self.failed += 1;
+            for domain in &host.domains {
+                *self.domains.entry(domain).or_default() += 1;
+            }
+        }
+    }
+
+    fn add_user(&mut self, name: &'a str, host: &'a Host, timer: Timer) {
+        for gateway in &host.gateways {
+            let users = self.gateways.entry(&gateway.address).or_default();
+            users.count += 1;
+            if let (true, Storage::Reachable { since }, Some(up_since)) =
+                (host.is_alive(), host.storage, gateway.up_since)
+                && timer.age(since.max(up_since)) >= WITNESS_AFTER
+            {
+                users.witnesses.push((since.max(up_since), name, host));
+            }
+        }
+    }
+
+    /// The best witnesses for a host that lost its storage, and how many it needs.
+    fn witnesses(&self, host: &Host, lost_at: UtcTime) -> (Vec<Witness>, usize) {
+        let lost = host.gateways.iter().filter(|one| one.up_since.is_none());
+        let users = Vec::from_iter(lost.filter_map(|one| self.gateways.get(&*one.address)));
+        let others = users.iter().map(|users| users.count.saturating_sub(1));
+        let required = others.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
+        let mut choices = Vec::from_iter(users.iter().flat_map(|users| &users.witnesses));
+        choices.sort_by_key(|(since, _, other)| {
+            let shares_domain = other.domains.iter().any(|one| host.domains.contains(one));
+            (lost_at.max(*since), shares_domain)
+        });
+        let mut chosen: Vec<Witness> = Vec::new();
+        for (since, name, other) in choices {
+            if chosen.len() < CONFIRMATIONS && chosen.iter().all(|one| one.host != *name) {
+                chosen.push(Witness {
+                    host: (*name).to_owned(),
+                    since: *since,
+                    read_at: other.read_at,
+                });
+            }
+        }
+        (chosen, required)
+    }
+}
+
+impl Users<'_> {
+    fn keep_longest_witnesses(&mut self) {
+        let witnesses = &mut self.witnesses;
+        if witnesses.len() > WITNESS_CHOICES_MAX {
+            witnesses.select_nth_unstable_by_key(WITNESS_CHOICES_MAX, |one| (one.0, one.1));
+            witnesses.truncate(WITNESS_CHOICES_MAX);
+        }
+        witnesses.sort_unstable_by_key(|one| (one.0, one.1));
+    }
+}
+
+fn has_lost_storage(host: &Host) -> bool {
+    matches!(host.storage, Storage::Lost { rounds, .. } if rounds >= LOST_ROUNDS)
+}
+
+fn was_fenced(record: Option<&HostRecord>, timer: Timer) -> bool {
+    let mut fences = record.into_iter().flat_map(|record| &record.fences);
+    fences.any(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
+}
+
+/// A silent host counts before its verdict is in. The verdicts of one outage come seconds apart, and the first host
+/// would otherwise pass as a single failure.
+fn is_failing(host: &Host, incident: Option<&Incident>, verdict: Option<Verdict>) -> bool {
+    match incident {
+        Some(incident) if incident.phase == Phase::Fencing => {
+            incident.verdict != Verdict::FailedPoweredOff
+        }
+        _ if host.is_silent() => !matches!(
+            verdict,
+            Some(Verdict::AgentDown | Verdict::FailedPoweredOff)
+        ),
+        _ => has_lost_storage(host),
+    }
+}

@@ -1,0 +1,356 @@
+//! The `evacuating` phase: plans, requests and follows the evacuation of a fenced host's instances.
+//!
+//! Pure: no I/O and no clock.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::actions::Action;
+use super::cloud::GuestState;
+use super::eligibility::Tenancy;
+use super::fencing;
+use super::instances::{Change, blocker};
+use super::records::{FencedBy, Incident, Instance, InstanceState as State, NeedCode, Phase};
+use super::report::EventKind;
+use super::timer::{backoff, seconds};
+use super::turn::{Pace, Turn};
+
+/// The wait before a refused request is repeated grows by this much each time.
+const REFUSAL_PAUSE: Duration = seconds(10);
+
+/// How long the fencing level may fail to report before the fence is repeated, which tries the other levels.
+const UNCONFIRMED_MAX: Duration = seconds(90);
+
+/// After this long in one state, an instance needs an operator.
+const BLOCKED_MAX: Duration = seconds(120);
+const MOVING_MAX: Duration = seconds(600);
+const NOT_RUNNING_MAX: Duration = seconds(300);
+
+/// How many instances a message names.
+const NAMES_MAX: usize = 5;
+
+pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    take_answers(turn, incident);
+    let is_forced_down = fencing::force_down(turn, incident);
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    if let Some(tenancy) = survey
+        .as_ref()
+        .and_then(|survey| turn.tenancy(&name, survey))
+    {
+        plan(turn, incident, tenancy);
+        follow(turn, incident, tenancy);
+        if is_forced_down {
+            request(turn, incident, tenancy);
+        }
+        if is_complete(turn, incident, tenancy) {
+            return turn.enter(incident, Phase::Evacuated, &summary(incident));
+        }
+    }
+    poll(turn, incident);
+    list_needs(turn, incident);
+}
+
+fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let instances = || incident.instances.values();
+    let changed_at = instances()
+        .map(|one| one.since)
+        .fold(incident.phase_since, Ord::max);
+    let quiet_for = turn.timer.age(changed_at);
+    let is_planned = instances().any(|one| one.state == State::Planned && one.detail.is_empty());
+    let interval = match instances().any(Instance::is_in_flight) && quiet_for < BLOCKED_MAX {
+        true => seconds(1),
+        false => backoff(if is_planned {
+            Duration::ZERO
+        } else {
+            quiet_for
+        }),
+    };
+    turn.poll_services(Pace::Routine(backoff(quiet_for)));
+    survey(turn, incident, Pace::Urgent(interval));
+    let Some(level) = fencing::watched_level(turn, incident) else {
+        return;
+    };
+    turn.poll_power(&level, Pace::Urgent(interval.max(seconds(2))));
+    let is_by_level =
+        matches!(&incident.fence, Some(fence) if matches!(fence.by, FencedBy::Level(_)));
+    let is_unreadable = turn
+        .watch
+        .power
+        .get(&level)
+        .is_some_and(|reading| reading.result.is_err());
+    if is_by_level && is_planned && is_unreadable && quiet_for >= UNCONFIRMED_MAX {
+        fencing::repeat(
+            turn,
+            incident,
+            &format!("{level} no longer confirms that the host is off"),
+        );
+    }
+}
+
+/// Asks for the host's instances, those that have left it, and those that its agent last reported: an empty listing
+/// alone proves nothing.
+pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
+    let guests = turn
+        .watch
+        .survey()
+        .into_iter()
+        .flat_map(|survey| &survey.guests);
+    let guests = guests
+        .filter(|guest| guest.host == incident.host)
+        .map(|guest| &guest.instance);
+    let untracked = guests.filter(|id| !incident.instances.contains_key(*id));
+    let with = |wanted: fn(&Instance) -> bool| {
+        let instances = incident.instances.iter();
+        instances
+            .filter(move |(_, one)| wanted(one))
+            .map(|(id, _)| id)
+    };
+    let further = BTreeSet::from_iter(with(|one| !one.is_settled()).chain(untracked));
+    let traced = with(|one| one.state == State::Requested).cloned().collect();
+    turn.poll_survey(pace, further.into_iter().cloned().collect(), traced);
+}
+
+/// Applies the answers to evacuation requests.
+pub(super) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
+    for (id, instance) in &mut incident.instances {
+        let action = Action::Evacuate {
+            instance: id.clone(),
+        };
+        if let Some(result) = turn.ended(&action).map(|ended| ended.result.clone()) {
+            turn.watch.attempts.remove(&action);
+            let change = instance.answered(result);
+            apply(turn, (id, instance), change);
+        }
+    }
+}
+
+fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let (now, floor) = (turn.timer.now, incident.migration_floor.unwrap_or(0));
+    for server in tenancy.residents() {
+        let planned = || Instance::new(&server.name, server.priority(), floor, now);
+        incident
+            .instances
+            .entry(server.id.clone())
+            .or_insert_with(planned);
+    }
+    for guest in tenancy
+        .own_guests()
+        .filter(|guest| guest.state != GuestState::Stopped)
+    {
+        let id = &guest.instance;
+        let is_missing = turn.watch.surveyed.contains(id) && tenancy.server(id).is_none();
+        if is_missing && !incident.instances.contains_key(id) && !incident.running.contains(id) {
+            let mut instance = Instance::new("unknown to Nova", 0, floor, now);
+            let reason = "the agent reported this guest, but Nova does not list it".to_owned();
+            apply(turn, (id, &mut instance), Some((State::Ineligible, reason)));
+            incident.instances.insert(id.clone(), instance);
+        }
+    }
+}
+
+fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let targets = turn.case.nova.targets;
+    let has_new_target = turn
+        .watch
+        .targets
+        .replace(targets)
+        .is_some_and(|before| targets > before);
+    for (id, instance) in &mut incident.instances {
+        let change = match tenancy.server(id) {
+            Some(server) => instance.follow((server, tenancy), &turn.case.policy, turn.timer),
+            None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
+            // Nova may never have listed it; see `plan`.
+            None if instance.state == State::Ineligible
+                && !incident.running.contains(id)
+                && tenancy
+                    .own_guest(id)
+                    .is_some_and(|guest| guest.state != GuestState::Stopped) =>
+            {
+                None
+            }
+            None => Some((State::Deleted, String::new())),
+        };
+        apply(turn, (id, instance), change);
+        if instance.is_retry_due(has_new_target, turn.timer) {
+            apply(turn, (id, instance), Some((State::Planned, String::new())));
+        }
+    }
+}
+
+/// Changes an instance's state and journals it.
+pub(super) fn apply(
+    turn: &mut Turn<'_>,
+    (id, instance): (&str, &mut Instance),
+    change: Option<Change>,
+) {
+    let Some((state, detail)) = change.filter(|(state, _)| *state != instance.state) else {
+        return;
+    };
+    let suffix = if detail.is_empty() {
+        String::new()
+    } else {
+        format!(": {detail}")
+    };
+    turn.log(
+        EventKind::Instance,
+        format!("{} ({id}) is {state}{suffix}", instance.name),
+    );
+    (instance.state, instance.since, instance.detail) = (state, turn.timer.now, detail);
+}
+
+fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let limit = usize::try_from(turn.case.policy.parallel_evacuations).unwrap_or(usize::MAX);
+    let mut in_flight = incident
+        .instances
+        .values()
+        .filter(|one| one.is_in_flight())
+        .count();
+    let holds = fencing::holds(turn, incident);
+    let planned = incident
+        .instances
+        .iter()
+        .filter(|(_, one)| one.state == State::Planned);
+    let order = BTreeSet::from_iter(planned.map(|(id, one)| (Reverse(one.priority), id.clone())));
+    for (_, id) in order {
+        let (Some(server), Some(instance)) = (tenancy.server(&id), incident.instances.get(&id))
+        else {
+            continue;
+        };
+        let no_target =
+            || (turn.case.nova.targets == 0).then(|| "no other host is up and enabled".to_owned());
+        let blocker = blocker(server, tenancy).or_else(no_target);
+        let is_ready = blocker.is_none()
+            && holds
+            && in_flight < limit
+            && turn.timer.age(instance.since) >= REFUSAL_PAUSE * instance.refusals
+            && !(tenancy.has_nfs_disk(&id) && are_locks_held(turn, incident));
+        let (action, label) = (
+            Action::Evacuate {
+                instance: id.clone(),
+            },
+            format!("{} ({id})", instance.name),
+        );
+        let is_sent = is_ready && turn.act(incident, action, format!("evacuating {label}"));
+        let Some(instance) = incident.instances.get_mut(&id) else {
+            continue;
+        };
+        if is_sent {
+            in_flight += 1;
+            (instance.state, instance.since) = (State::Requested, turn.timer.now);
+            instance.migration_floor = instance.migration_floor.max(tenancy.last_migration());
+        }
+        if let Some(blocker) = blocker
+            .as_ref()
+            .filter(|blocker| **blocker != instance.detail)
+        {
+            turn.log(
+                EventKind::Instance,
+                format!("{label} is blocked: {blocker}"),
+            );
+        }
+        instance.detail = blocker.unwrap_or_default();
+    }
+}
+
+fn are_locks_held(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let fenced_for = incident
+        .fence
+        .as_ref()
+        .map(|fence| turn.timer.held(fence.at));
+    fenced_for < Some(turn.case.policy.nfs_lease)
+}
+
+/// Whether two successive surveys show nothing left to do.
+fn is_complete(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) -> bool {
+    let is_accounted =
+        |id: &String| incident.instances.contains_key(id) || turn.watch.surveyed.contains(id);
+    let is_settled = incident.instances.values().all(Instance::is_settled)
+        && tenancy
+            .own_guests()
+            .all(|guest| is_accounted(&guest.instance));
+    let id = turn
+        .watch
+        .survey
+        .as_ref()
+        .map(|survey| survey.id)
+        .filter(|_| is_settled);
+    let first = turn.watch.settled_survey.or(id).filter(|_| is_settled);
+    turn.watch.settled_survey = first;
+    first != id
+}
+
+fn summary(incident: &Incident) -> String {
+    let count = |state| {
+        incident
+            .instances
+            .values()
+            .filter(|one| one.state == state)
+            .count()
+    };
+    let mut text = format!(
+        "{} of {} instances recovered",
+        count(State::Recovered),
+        incident.instances.len()
+    );
+    for (state, label) in [(State::OptedOut, "opted out"), (State::Deleted, "deleted")] {
+        if count(state) > 0 {
+            text += &format!(", {} {label}", count(state));
+        }
+    }
+    format!(
+        "{text}; the host stays off until `compute-ha recover {}`",
+        incident.id
+    )
+}
+
+fn list_needs(turn: &mut Turn<'_>, incident: &Incident) {
+    let id = incident.id;
+    let code_of = |instance: &Instance| {
+        let held = turn.timer.held(instance.since);
+        Some(match instance.state {
+            State::Planned if held >= BLOCKED_MAX && !instance.detail.is_empty() => {
+                NeedCode::InstanceBlocked
+            }
+            State::Planned | State::Moving if held >= MOVING_MAX => NeedCode::InstanceBlocked,
+            State::Moved if held >= NOT_RUNNING_MAX => NeedCode::NotRunning,
+            State::NoCapacity => NeedCode::NoCapacity,
+            State::Refused => NeedCode::NovaRefuses,
+            State::Unanswered => NeedCode::EvacuationUnanswered,
+            State::Failed => NeedCode::EvacuationFailed,
+            State::Ineligible => NeedCode::InstancesLeft,
+            _ => return None,
+        })
+    };
+    let coded = Vec::from_iter(
+        incident
+            .instances
+            .values()
+            .filter_map(|one| Some((code_of(one)?, &one.name))),
+    );
+    for code in BTreeSet::from_iter(coded.iter().map(|(code, _)| *code)) {
+        let advice = match code {
+            NeedCode::InstanceBlocked => format!("the evacuation is not progressing; see `compute-ha incidents {id}`"),
+            NeedCode::NotRunning => "moved, but not seen running without I/O errors; check the guest and the target's agent".to_owned(),
+            NeedCode::NoCapacity => format!("Nova found no host; free capacity, then run `compute-ha approve {id}`"),
+            NeedCode::NovaRefuses => format!("Nova refused the evacuation; fix the cause, then run `compute-ha approve {id}`"),
+            NeedCode::EvacuationUnanswered => "the request got no answer and is never resent; check Nova, then evacuate by hand".to_owned(),
+            NeedCode::EvacuationFailed => "the migration failed, so a copy may run on the target; check there, then evacuate by hand".to_owned(),
+            _ => format!("not evacuated; evacuate by hand, or repair the host and run `compute-ha recover {id}`"),
+        };
+        let names = Vec::from_iter(
+            coded
+                .iter()
+                .filter(|(other, _)| *other == code)
+                .map(|(_, name)| name.as_str()),
+        );
+        turn.need(code, format!("{}: {advice}", name_list(&names)));
+    }
+}
+
+pub(super) fn name_list(names: &[&str]) -> String {
+    match names.split_at_checked(NAMES_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

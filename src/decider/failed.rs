@@ -1,0 +1,168 @@
+//! The `failed` phase: waits for the grace period and the gates, or for the host to come back.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::actions::{Action, Power};
+use super::policy::Mode;
+use super::records::{Ending, Incident, NeedCode, Phase, Verdict};
+use super::report::{Assessment, EventKind, Gate, GateReport, Opener};
+use super::services::disabled_reason;
+use super::timer::{between, seconds};
+use super::turn::{Pace, Turn};
+
+/// How soon a change to a Nova service that has not shown up is repeated.
+pub(super) const SERVICE_RETRY: Duration = seconds(15);
+
+pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.finding.verdict.is_failure() {
+        (incident.verdict, incident.returned_at) = (turn.finding.verdict, None);
+        consider_fencing(turn, incident);
+    } else {
+        turn.watch.held_by.clear();
+        consider_cancelling(turn, incident);
+    }
+}
+
+fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let assessment = turn.case.assess();
+    if assessment.mode == Mode::Observe {
+        return observe(turn, incident, &assessment);
+    }
+    let has_started = turn.timer.held(turn.timer.continuous_since) >= turn.case.policy.startup;
+    if has_started && !turn.is_handing_over() {
+        disable_service(turn, incident);
+    }
+    if !assessment.is_due() {
+        return;
+    }
+    if assessment.closed_gates().next().is_some() {
+        log_hold(turn, &assessment);
+        return list_needs(turn, incident, &assessment);
+    }
+    if is_evidence_fresh(turn, incident) && turn.may_act() {
+        turn.enter(
+            incident,
+            Phase::Fencing,
+            "the grace period has ended and all gates are open",
+        );
+    }
+}
+
+/// Keeps the scheduler away from the host. Nothing waits for this: Nova may block on the dead host.
+pub(super) fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if !turn.service().is_some_and(|service| service.is_open()) {
+        return;
+    }
+    turn.poll_services(Pace::URGENT);
+    if let Some(service) = turn.fresh_service() {
+        let (service, reason) = (service.id.clone(), disabled_reason(incident.id));
+        let what = "disabling the Nova service".to_owned();
+        let action = Action::Disable { service, reason };
+        incident.has_disabled |= turn.ensure(incident, action, SERVICE_RETRY, what);
+    }
+}
+
+/// Reads again whatever the verdict and the gates rest on and is no longer recent.
+fn is_evidence_fresh(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    turn.poll_services(Pace::URGENT);
+    turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
+    let level = turn.case.levels().next().cloned();
+    let level = level.filter(|_| incident.verdict == Verdict::FailedPoweredOff);
+    if let Some(level) = &level {
+        turn.poll_power(level, Pace::URGENT);
+    }
+    turn.fresh_service().is_some()
+        && turn.fresh_survey().is_some()
+        && level.is_none_or(|level| turn.fresh_power(&level) == Some(Power::Off))
+}
+
+/// Records the fence that `auto` would have started. Gates that only lack configuration are assumed to be open.
+fn observe(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment) {
+    if !assessment.is_due() || incident.would_fence_at.is_some() {
+        return;
+    }
+    let is_assumed = |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
+    if !assessment.closed_gates().all(is_assumed) {
+        return log_hold(turn, assessment);
+    }
+    incident.would_fence_at = Some(turn.timer.now);
+    let mut message = "auto mode would fence the host now".to_owned();
+    if !assessment.missing.is_empty() {
+        message += &format!("; facts lacking: {}", assessment.missing.join("; "));
+    }
+    turn.log(EventKind::WouldFence, message);
+}
+
+fn log_hold(turn: &mut Turn<'_>, assessment: &Assessment) {
+    let closed = Vec::from_iter(assessment.closed_gates().map(|gate| gate.gate));
+    if closed != turn.watch.held_by {
+        turn.watch.held_by = closed;
+        let reasons = assessment
+            .closed_gates()
+            .map(|gate| format!("{} ({})", gate.gate, gate.detail));
+        let reasons = Vec::from_iter(reasons).join(", ");
+        turn.log(
+            EventKind::Held,
+            format!("not fencing; closed gates: {reasons}"),
+        );
+    }
+}
+
+fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
+    let (id, host) = (incident.id, &incident.host);
+    let mut approvable = Vec::new();
+    for gate in assessment.closed_gates() {
+        match (gate.gate, gate.opened_by) {
+            (_, Some(Opener::Approval)) => approvable.push(gate.gate.as_str()),
+            (Gate::Identity, Some(Opener::Operator | Opener::Configuration)) => {
+                let message = format!(
+                    "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id}`",
+                    gate.remedy
+                );
+                turn.need(NeedCode::Identity, message);
+            }
+            (Gate::SelfCheck, Some(Opener::Operator)) => turn.refer_own_host(),
+            (Gate::Operator, Some(Opener::Operator)) => turn.report_suspension(),
+            _ => {}
+        }
+    }
+    if !approvable.is_empty() {
+        let message = format!(
+            "fencing needs approval ({}); check `compute-ha explain {host}`, then run `compute-ha approve {id}`",
+            approvable.join(", ")
+        );
+        turn.need(NeedCode::Approval, message);
+    }
+}
+
+fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let Some(healthy_since) = turn
+        .watch
+        .healthy_since
+        .filter(|_| turn.case.host.is_healthy())
+    else {
+        return;
+    };
+    let returned_at = *incident.returned_at.get_or_insert(healthy_since);
+    let outage = between(incident.failed_at, returned_at).as_secs();
+    let has_rebooted = turn.has_rebooted(incident.boot_id.as_ref());
+    if !has_rebooted && turn.timer.held(healthy_since) < turn.case.policy.cancel_after {
+        return;
+    }
+    let how = if has_rebooted {
+        "rebooted and came back"
+    } else {
+        "came back"
+    };
+    let why = format!("the host {how} by itself after {outage} s");
+    let is_observing = turn.case.mode() == Mode::Observe;
+    if !has_rebooted || is_observing {
+        incident.running.clear();
+    }
+    match incident.has_disabled || incident.has_forced_down || !incident.running.is_empty() {
+        true => turn.enter(incident, Phase::Releasing, &why),
+        false => turn.close(incident, Ending::Cancelled, why),
+    }
+}

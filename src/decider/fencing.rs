@@ -1,0 +1,252 @@
+//! The `fencing` and `fenced` phases: powers the host off, confirms it, and notices if it comes back.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::actions::{Action, Power};
+use super::facts::Heartbeat;
+use super::failed::{SERVICE_RETRY, disable_service};
+use super::gates::FLAPPING_PERIOD;
+use super::identity::OFF_WHILE_RUNNING;
+use super::records::{
+    DeviceProblem, Fence, FencedBy, Incident, NeedCode, PastFence, Phase, Verdict,
+};
+use super::report::EventKind;
+use super::timer::{between, seconds};
+use super::turn::{Pace, Turn};
+use super::watch::Attempt;
+
+/// A level must report off twice, this far apart.
+const CONFIRM_GAP: Duration = seconds(2);
+
+/// How long after `off` a level has to confirm it and the host has to fall silent.
+const CONFIRM_TIMEOUT: Duration = seconds(30);
+
+/// The pause after all levels have failed.
+const ROUND_PAUSE: Duration = seconds(60);
+
+/// How long Nova may take to force the service down before an operator is told.
+const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
+
+/// Tries the verified levels in order, until one is confirmed.
+pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.case.is_own_host() {
+        return turn.refer_own_host();
+    }
+    let round = &turn.watch.round;
+    let has_failed = |level: &&String| round.failed.iter().any(|(failed, _)| failed == *level);
+    let level = turn.case.levels().find(|level| !has_failed(level)).cloned();
+    match level {
+        Some(level) => try_level(turn, incident, level),
+        None => pause(turn),
+    }
+    if turn.watch.round.has_failed {
+        let message = format!(
+            "no fence device has confirmed that the host is off; retrying every minute. \
+             Power it off, then run `compute-ha confirm-off {}`",
+            incident.id
+        );
+        turn.need(NeedCode::FenceFailed, message);
+    }
+}
+
+fn pause(turn: &mut Turn<'_>) {
+    let round = &mut turn.watch.round;
+    round.has_failed = true;
+    if turn
+        .timer
+        .age(*round.exhausted_at.get_or_insert(turn.timer.now))
+        >= ROUND_PAUSE
+    {
+        round.failed.clear();
+        round.exhausted_at = None;
+    }
+}
+
+fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
+    let off = Action::PowerOff {
+        level: level.clone(),
+    };
+    let Some(Attempt::Ended(ended, mark)) = turn.watch.attempts.get(&off).cloned() else {
+        let is_sent = turn.act(incident, off, format!("powering off through {level}"));
+        if is_sent && !incident.levels_off.contains(&level) {
+            incident.levels_off.push(level);
+        }
+        return;
+    };
+    let failure = match ended.result {
+        Err(failure) => failure.message,
+        Ok(()) => match obstacle(turn, &level, mark) {
+            None => return confirm(turn, incident, FencedBy::Level(level)),
+            Some(_) if turn.timer.held(ended.at) < CONFIRM_TIMEOUT => return,
+            Some(obstacle) => {
+                turn.log(
+                    EventKind::ActionFailed,
+                    format!("{level} did not fence the host: {obstacle}"),
+                );
+                distrust_if_lying(turn, &level);
+                obstacle
+            }
+        },
+    };
+    turn.watch.attempts.remove(&off);
+    turn.watch.round.off_at = None;
+    turn.watch.round.failed.push((level, failure));
+}
+
+/// Polls the level, and returns what the confirmation still lacks. Readings up to `mark` predate the `off`.
+fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<String> {
+    let reading = turn
+        .watch
+        .power
+        .get(level)
+        .filter(|reading| reading.id > mark)
+        .cloned();
+    let interval = reading.as_ref().map_or(Duration::ZERO, |_| CONFIRM_GAP);
+    turn.poll_power(level, Pace::Urgent(interval));
+    let Some(reading) = reading else {
+        return Some("it does not report a power state".to_owned());
+    };
+    if reading.result != Ok(Power::Off) {
+        turn.watch.round.off_at = None;
+        return Some(
+            reading
+                .result
+                .err()
+                .map_or("it reports power on".to_owned(), |error| error.message),
+        );
+    }
+    let first = *turn.watch.round.off_at.get_or_insert(reading.at);
+    let obstacle = match &turn.case.host.heartbeat {
+        Heartbeat::Alive => "heartbeats continue",
+        _ if turn.case.host.answers_pings() => "the host still answers pings",
+        Heartbeat::Unusable { .. } => "no collector can confirm that the heartbeats have stopped",
+        _ if between(first, reading.sent_at) < CONFIRM_GAP || turn.fresh_power(level).is_none() => {
+            "it did not report off twice"
+        }
+        Heartbeat::Silent { .. } => return None,
+    };
+    Some(obstacle.to_owned())
+}
+
+/// A device that is off while the host runs may control another machine, which must not be switched off again.
+fn distrust_if_lying(turn: &mut Turn<'_>, level: &str) {
+    let off_for = turn.watch.round.off_at.map(|at| turn.timer.held(at));
+    if turn.case.host.is_alive() && off_for >= Some(CONFIRM_TIMEOUT / 2) {
+        let problem = DeviceProblem {
+            message: OFF_WHILE_RUNNING.to_owned(),
+            is_wrong_device: true,
+        };
+        if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
+            turn.log(EventKind::Device, change);
+        }
+    }
+}
+
+/// Records that the host is off.
+pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy) {
+    let (timer, at) = (turn.timer, turn.timer.now);
+    if incident.fenced_at.is_none() {
+        let was_off = incident.verdict == Verdict::FailedPoweredOff;
+        let fences = &mut turn.case.record.fences;
+        fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));
+        fences.push(PastFence { at, was_off });
+        incident.fenced_at = Some(at);
+    }
+    let why = match &by {
+        FencedBy::Level(level) => {
+            format!("{level} reported off twice, and heartbeats and pings have stopped")
+        }
+        FencedBy::Operator(operator) => format!("{operator} confirmed that the host is off"),
+    };
+    incident.fence = Some(Fence { at, by });
+    turn.enter(incident, Phase::Fenced, &why);
+}
+
+/// The level that shows whether the fence still holds.
+pub(super) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+    match incident.fence.as_ref().map(|fence| &fence.by) {
+        Some(FencedBy::Level(level)) => Some(level.clone()),
+        _ => turn.case.levels().next().cloned(),
+    }
+}
+
+/// Any sign that the host is running. Reads from before the current phase do not count.
+pub(super) fn sign_of_life(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+    let is_recent = |id: u64| id > turn.watch.phase_mark;
+    let report = turn
+        .case
+        .nova
+        .history
+        .as_ref()
+        .and_then(|history| history.report);
+    if turn.case.host.is_alive() {
+        Some("its heartbeats arrive".to_owned())
+    } else if turn.case.host.answers_pings() {
+        Some("it answers pings".to_owned())
+    } else if incident.fence.is_some() && report.is_some_and(|report| is_recent(report.after.id)) {
+        Some("its Nova service reports".to_owned())
+    } else {
+        let level = watched_level(turn, incident)?;
+        let reading = turn.watch.power.get(&level)?;
+        (is_recent(reading.id) && reading.result == Ok(Power::On))
+            .then(|| format!("{level} reports power on"))
+    }
+}
+
+/// Stops all requests and fences again.
+pub(super) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+    incident.fence = None;
+    turn.enter(incident, Phase::Fencing, why);
+}
+
+/// Whether a fresh check shows that the host is still off.
+pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let is_quiet = match &turn.case.host.heartbeat {
+        Heartbeat::Silent { .. } => true,
+        // Every other reason means that something arrives from the host.
+        Heartbeat::Unusable { reason } => reason.starts_with("collector_"),
+        Heartbeat::Alive => false,
+    };
+    let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
+        Some(FencedBy::Level(level)) => turn.fresh_power(level) == Some(Power::Off),
+        Some(FencedBy::Operator(_)) => true,
+        None => false,
+    };
+    let is_current = turn.timer.age(turn.case.host.read_at) <= super::case::EVIDENCE_AGE_MAX;
+    is_quiet && is_off && is_current && sign_of_life(turn, incident).is_none()
+}
+
+/// Forces the service down, which Nova requires for an evacuation, and returns whether it is.
+pub(super) fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    disable_service(turn, incident);
+    if turn.service().is_some_and(|service| service.is_forced_down) {
+        return true;
+    }
+    turn.poll_services(Pace::URGENT);
+    let mut cause = "Nova does not list its service".to_owned();
+    if let Some(service) = turn.service() {
+        let action = Action::ForceDown {
+            service: service.id.clone(),
+            is_down: true,
+        };
+        cause = turn
+            .failure(&action)
+            .map_or("Nova has not answered".to_owned(), ToString::to_string);
+        let what = "forcing the Nova service down".to_owned();
+        incident.has_forced_down |= turn.ensure(incident, action, SERVICE_RETRY, what);
+    }
+    if turn.timer.held(incident.phase_since) >= FORCE_DOWN_TIMEOUT && turn.may_act() {
+        let message = "the Nova service cannot be forced down; check Nova and the decider's role";
+        if !incident
+            .needs
+            .iter()
+            .any(|need| need.code == NeedCode::NovaRefuses)
+        {
+            turn.log(EventKind::ActionFailed, format!("force_down: {cause}"));
+        }
+        turn.need(NeedCode::NovaRefuses, message);
+    }
+    false
+}

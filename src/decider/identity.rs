@@ -1,0 +1,175 @@
+//! Checks fence devices while their host is healthy, and records which ones are known to control it.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::actions::{LevelCheck, Power};
+use super::facts::{Devices, Facts, Host};
+use super::records::{DeviceProblem, HostRecord, Verification};
+use super::timer::{Timer, seconds};
+use crate::model::UtcTime;
+
+const CHECK_EVERY: Duration = seconds(3600);
+const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
+
+/// A host that has just lost power still counts as running for some seconds, so one such report proves nothing.
+const OFF_ONCE: &str = "reported power off while the host was running; checking again";
+const RECHECK_OFF_AFTER: Duration = seconds(30);
+pub(super) const OFF_WHILE_RUNNING: &str = "reports power off while the host is running";
+
+impl HostRecord {
+    pub(super) fn is_verified(&self, level: &str, host: &Host) -> bool {
+        self.verified.get(level).is_some_and(|verification| {
+            let uuids = verification
+                .system_uuid
+                .as_ref()
+                .zip(host.system_uuid.as_ref());
+            uuids.is_none_or(|(then, now)| then == now)
+        })
+    }
+
+    pub(super) fn is_wrong(&self, level: &str) -> bool {
+        self.device_problems
+            .get(level)
+            .is_some_and(|problem| problem.is_wrong_device)
+    }
+
+    pub(super) fn is_check_due(&self, host: &Host, devices: &Devices, timer: Timer) -> bool {
+        let mut problems = self.device_problems.values();
+        let period = match problems.len() {
+            0 => CHECK_EVERY,
+            _ if problems.any(|problem| problem.message == OFF_ONCE) => RECHECK_OFF_AFTER,
+            _ => RECHECK_PROBLEM_EVERY,
+        };
+        self.checked_at.is_none_or(|at| timer.age(at) >= period)
+            || !self.checked.iter().eq(subject(host, devices))
+    }
+
+    /// Records a check of a running host, and describes what changed.
+    pub(super) fn record_check(
+        &mut self,
+        (facts, host, devices): (&Facts, &Host, &Devices),
+        checks: &[LevelCheck],
+        now: UtcTime,
+    ) -> Vec<String> {
+        self.checked_at = Some(now);
+        // If the devices changed during the check, the difference makes the next one due.
+        let levels = checks.iter().map(|check| &check.level);
+        self.checked = levels.chain(&host.system_uuid).cloned().collect();
+        self.verified
+            .retain(|level, _| devices.levels.contains(level));
+        self.device_problems
+            .retain(|level, _| devices.levels.contains(level));
+        // Some vendors ship one UUID in every machine.
+        let twins = facts
+            .hosts
+            .values()
+            .filter(|other| other.system_uuid == host.system_uuid);
+        let is_unique = twins.count() == 1;
+        let mut changes = Vec::new();
+        for check in checks
+            .iter()
+            .filter(|one| devices.levels.contains(&one.level))
+        {
+            let level = &check.level;
+            let problem = self.problem(check, host);
+            let is_match = problem.is_none() && is_unique && uuids_match(check, host) == Some(true);
+            changes.extend(self.set_problem(level, problem));
+            if is_match && !self.is_verified(level, host) {
+                self.verify(level, host, None, now);
+                changes.push(format!("{level} verified by its system UUID"));
+            }
+        }
+        changes
+    }
+
+    fn problem(&self, check: &LevelCheck, host: &Host) -> Option<DeviceProblem> {
+        let old = self.device_problems.get(&check.level);
+        let was_off = old.is_some_and(|old| [OFF_ONCE, OFF_WHILE_RUNNING].contains(&&*old.message));
+        let (message, is_wrong_device) = match &check.power {
+            _ if uuids_match(check, host) == Some(false) => {
+                let [theirs, ours] = [&check.system_uuid, &host.system_uuid]
+                    .map(|uuid| uuid.as_deref().unwrap_or_default());
+                (
+                    format!("reports system UUID {theirs}, but the host has {ours}"),
+                    true,
+                )
+            }
+            Err(_) if self.is_wrong(&check.level) => return old.cloned(),
+            Err(error) => (error.clone(), false),
+            Ok(Power::Off) if was_off => (OFF_WHILE_RUNNING.to_owned(), true),
+            Ok(Power::Off) => (OFF_ONCE.to_owned(), false),
+            Ok(Power::On) => return None,
+        };
+        Some(DeviceProblem {
+            message,
+            is_wrong_device,
+        })
+    }
+
+    /// Sets or clears a level's problem, and describes the change.
+    pub(super) fn set_problem(
+        &mut self,
+        level: &str,
+        problem: Option<DeviceProblem>,
+    ) -> Option<String> {
+        let Some(problem) = problem else {
+            self.device_problems.remove(level)?;
+            return Some(format!("{level} passed its check again"));
+        };
+        if problem.is_wrong_device {
+            self.verified.remove(level);
+        }
+        let old = self
+            .device_problems
+            .insert(level.to_owned(), problem.clone());
+        // The text of an error may differ each time, and one entry per outage is enough.
+        let is_new = old.is_none_or(|old| old.is_wrong_device != problem.is_wrong_device);
+        is_new.then(|| format!("{level} failed its check: {}", problem.message))
+    }
+
+    pub(super) fn verify(&mut self, level: &str, host: &Host, by: Option<&str>, at: UtcTime) {
+        let (by, system_uuid) = (by.map(str::to_owned), host.system_uuid.clone());
+        self.verified.insert(
+            level.to_owned(),
+            Verification {
+                at,
+                by,
+                system_uuid,
+            },
+        );
+    }
+}
+
+/// What a check depends on.
+fn subject<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
+    devices.levels.iter().chain(&host.system_uuid)
+}
+
+/// Compares the UUIDs if both sides have one. BMCs send the first three fields in either byte order, and IPMI
+/// reverses all 16 bytes.
+fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
+    let ours = bytes(host.system_uuid.as_ref()?)?;
+    let theirs = bytes(check.system_uuid.as_ref()?)?;
+    let orders = [theirs, reversed(theirs)].map(|uuid| [uuid, fields_swapped(uuid)]);
+    Some(orders.as_flattened().contains(&ours))
+}
+
+fn bytes(uuid: &str) -> Option<[u8; 16]> {
+    let digits = uuid.replace('-', "");
+    let number = u128::from_str_radix(&digits, 16).ok();
+    number.filter(|_| digits.len() == 32).map(u128::to_be_bytes)
+}
+
+fn reversed(mut uuid: [u8; 16]) -> [u8; 16] {
+    uuid.reverse();
+    uuid
+}
+
+fn fields_swapped(mut uuid: [u8; 16]) -> [u8; 16] {
+    for (left, right) in [(0, 3), (1, 2), (4, 5), (6, 7)] {
+        uuid.swap(left, right);
+    }
+    uuid
+}

@@ -1,0 +1,215 @@
+//! Opens incidents and moves them through their phases.
+//!
+//! ```text
+//! failed → fencing → fenced → evacuating → evacuated → recovering → releasing → closed
+//!    │        ↑────────┴──────────┴───────────┘                        ↑
+//!    └─────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! - `failed` → `fencing`: the grace period has ended and all gates are open.
+//! - `failed` → `releasing`: the host came back by itself.
+//! - `fencing` → `fenced`: a device or an operator confirmed that the host is off.
+//! - `fenced` → `evacuating`: its Nova service is forced down.
+//! - `evacuating` → `evacuated`: two surveys show nothing left to do.
+//! - back to `fencing`: there is a sign of the host.
+//! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered.
+//! - `recovering` → `releasing`: the host has booted and passed its probation.
+//! - `releasing` → `failed`: it has failed again.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use super::actions::Action;
+use super::policy::Mode;
+use super::records::{Incident, InstanceState, NeedCode, Phase, Verdict};
+use super::report::EventKind;
+use super::timer::{backoff, seconds};
+use super::turn::{Pace, Turn};
+use super::{evacuating, failed, fencing, recovering};
+
+/// Opens an incident if the host has failed, or has rebooted unannounced and left guests stopped.
+pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
+    let (case, now) = (&turn.case, turn.timer.now);
+    let running = turn.watch.running.clone().unwrap_or_default();
+    let has_crashed = turn.finding.verdict == Verdict::Healthy
+        && turn.has_rebooted(turn.watch.boot_id.as_ref())
+        && !running.is_empty();
+    if case.record.is_abandoned || !(turn.finding.verdict.is_failure() || has_crashed) {
+        return None;
+    }
+    let incident = Incident {
+        id,
+        host: case.name.clone(),
+        cluster: case.host.cluster.clone(),
+        verdict: if has_crashed {
+            Verdict::FailedDead
+        } else {
+            turn.finding.verdict
+        },
+        failed_at: case.trouble_since().unwrap_or(turn.watch.since).min(now),
+        opened_at: now,
+        phase: Phase::Failed,
+        phase_since: now,
+        needs: Vec::new(),
+        approval: None,
+        boot_id: turn.watch.boot_id.clone(),
+        running,
+        has_disabled: false,
+        has_forced_down: false,
+        would_fence_at: None,
+        returned_at: None,
+        fenced_at: None,
+        kdump_at: None,
+        levels_off: Vec::new(),
+        fence: None,
+        migration_floor: None,
+        instances: BTreeMap::new(),
+        closed: None,
+    };
+    let message = match has_crashed {
+        true => "the host rebooted without notice while guests were running".to_owned(),
+        false => format!("{}: {}", incident.verdict, turn.finding.evidence),
+    };
+    turn.log(EventKind::Opened, message);
+    Some(incident)
+}
+
+/// Runs the incident's phase, and the following ones as far as they need no reply.
+pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.is_handing_over()
+        && (turn.finding.verdict.is_failure() || incident.phase == Phase::Fencing)
+    {
+        turn.read(Action::HandOver, Pace::URGENT);
+    }
+    for _ in Phase::ALL {
+        let phase = incident.phase;
+        turn.needs.clear();
+        run_phase(turn, incident);
+        if incident.phase == phase {
+            break;
+        }
+    }
+    if !matches!(incident.phase, Phase::Failed | Phase::Evacuated) {
+        turn.report_suspension();
+    }
+}
+
+fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if matches!(
+        incident.phase,
+        Phase::Fenced | Phase::Evacuating | Phase::Evacuated
+    ) && let Some(sign) = fencing::sign_of_life(turn, incident)
+    {
+        return fencing::repeat(
+            turn,
+            incident,
+            &format!("the fenced host is running: {sign}"),
+        );
+    }
+    match incident.phase {
+        Phase::Failed => failed::advance(turn, incident),
+        Phase::Fencing => {
+            evacuating::take_answers(turn, incident);
+            fencing::advance(turn, incident);
+        }
+        Phase::Fenced => {
+            if fencing::force_down(turn, incident) {
+                turn.enter(
+                    incident,
+                    Phase::Evacuating,
+                    "the Nova service is forced down",
+                );
+            } else if let Some(level) = fencing::watched_level(turn, incident) {
+                let waited = turn.timer.age(incident.phase_since);
+                turn.poll_power(&level, Pace::Routine(backoff(waited)));
+            }
+        }
+        Phase::Evacuating => evacuating::advance(turn, incident),
+        Phase::Evacuated => keep_off(turn, incident),
+        Phase::Recovering => recovering::advance(turn, incident),
+        Phase::Releasing if turn.finding.verdict.is_failure() => fail_again(turn, incident),
+        Phase::Releasing => recovering::release(turn, incident),
+    }
+}
+
+fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let waited = turn.timer.held(incident.phase_since);
+    if let Some(level) = fencing::watched_level(turn, incident) {
+        turn.poll_power(&level, Pace::Routine(backoff(waited).max(seconds(10))));
+    }
+    let is_due = turn
+        .case
+        .policy
+        .auto_recover_after
+        .is_some_and(|after| waited >= after);
+    if is_due && turn.may_act() && turn.case.host.excuse.is_none() {
+        turn.enter(incident, Phase::Recovering, "automatic recovery is due");
+    }
+}
+
+/// Starts over in the same incident, so that the decider still recognises its own changes in Nova.
+fn fail_again(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let guests_left = |id: &String| {
+        incident
+            .instances
+            .get(id)
+            .is_none_or(|one| one.state != InstanceState::Recovered)
+    };
+    incident.running = incident
+        .running
+        .iter()
+        .filter(|id| guests_left(id))
+        .cloned()
+        .collect();
+    incident.boot_id.clone_from(&turn.case.host.boot_id);
+    incident.instances.clear();
+    (
+        incident.approval,
+        incident.fenced_at,
+        incident.kdump_at,
+        incident.migration_floor,
+    ) = (None, None, None, None);
+    turn.case
+        .incident
+        .iter_mut()
+        .for_each(|view| view.approval = None);
+    turn.enter(incident, Phase::Failed, "the host has failed again");
+}
+
+impl Turn<'_> {
+    pub(super) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
+        boot_id
+            .zip(self.case.host.boot_id.as_ref())
+            .is_some_and(|(then, now)| then != now)
+    }
+
+    /// Whether this is the decider's own host and another decider can take over.
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.case.is_own_host()
+            && self.case.mode() != Mode::Observe
+            && !self.case.decider.standbys.is_empty()
+    }
+
+    pub(super) fn refer_own_host(&mut self) {
+        if !self.is_handing_over() {
+            let message =
+                "the only decider runs on this host and never fences it; start one on another host";
+            self.need(NeedCode::OwnHost, message);
+        }
+    }
+
+    pub(super) fn report_suspension(&mut self) {
+        if self.case.decider.is_stopped {
+            self.need(
+                NeedCode::Suspended,
+                "the stop file suspends all changes; remove it to continue",
+            );
+        } else if self.case.mode() == Mode::Observe {
+            self.need(
+                NeedCode::Suspended,
+                "observe mode suspends all changes; change the mode, or abandon the incident",
+            );
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Gathers the evidence about a host that is not healthy, and journals changes of its verdict.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::actions::Action;
+use super::case::KdumpWait;
+use super::facts::{Devices, Host};
+use super::records::{Incident, Phase, Verdict};
+use super::report::EventKind;
+use super::timer::{backoff, seconds};
+use super::turn::{Pace, Turn};
+use super::watch::Watch;
+use crate::model::UtcTime;
+
+/// A verdict that opens no incident is journalled once it has held this long, so that short gaps leave no entries.
+const LOG_AFTER: Duration = seconds(10);
+
+/// The pause between two waits for a kdump notice.
+const KDUMP_PAUSE: Duration = seconds(5);
+
+impl Watch {
+    /// Notes the signs of life in this step's facts.
+    pub(super) fn observe(&mut self, host: &Host, now: UtcTime) {
+        if host.answers_pings() {
+            self.answered_at = Some(now);
+        }
+        if self.boot_id.is_none() {
+            self.boot_id.clone_from(&host.boot_id);
+        }
+        if host.is_alive() {
+            self.kdump = None;
+        }
+    }
+
+    pub(super) fn kdump_wait(&self, devices: &Devices, incident: Option<&Incident>) -> KdumpWait {
+        match self.kdump.as_ref().map(|wait| (&wait.result, wait.at)) {
+            _ if !devices.has_kdump => KdumpWait::Over,
+            None => KdumpWait::Listening,
+            Some((Ok(true), at)) => {
+                KdumpWait::Dumping(incident.and_then(|one| one.kdump_at).unwrap_or(at))
+            }
+            Some(_) => KdumpWait::Over,
+        }
+    }
+}
+
+/// Follows the verdict. A failure is journalled by the incident that it opens.
+pub(super) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
+    let (verdict, now) = (turn.finding.verdict, turn.timer.now);
+    let watch = &mut turn.watch;
+    let since = watch
+        .verdict
+        .filter(|(old, _)| *old == verdict)
+        .map_or(now, |(_, since)| since);
+    watch.verdict = Some((verdict, since));
+    watch.healthy_since = match verdict {
+        Verdict::Healthy => watch.healthy_since.or(Some(now)),
+        Verdict::Suspect => watch.healthy_since,
+        _ => None,
+    };
+    if verdict == Verdict::Healthy && incident.is_none() {
+        turn.case.record.is_abandoned = false;
+    }
+    let is_due =
+        verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
+    if is_due && std::mem::replace(&mut watch.logged, verdict) != verdict {
+        let is_wanted = match incident {
+            Some(incident) => incident.phase == Phase::Failed,
+            None => !verdict.is_failure(),
+        };
+        if is_wanted {
+            turn.log(
+                EventKind::Verdict,
+                format!("{verdict}: {}", turn.finding.evidence),
+            );
+        }
+    }
+}
+
+/// Reads what the verdict table and the gates need about a host that has not been fenced.
+pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
+    remember_guests(turn, incident.as_deref_mut());
+    let verdict = turn.finding.verdict;
+    let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
+    if turn.case.record.is_abandoned || !(is_silent || verdict.is_failure()) {
+        return;
+    }
+    let since = turn.case.trouble_since().unwrap_or(turn.watch.since);
+    let pace = Pace::Routine(backoff(turn.timer.held(since)));
+    turn.poll_services(pace);
+    if incident.is_some() || turn.watch.running.is_none() {
+        turn.poll_survey(pace, Vec::new(), Vec::new());
+    }
+    if is_silent {
+        let level = turn.case.levels().next().cloned();
+        if let Some(level) = level {
+            turn.poll_power(&level, pace);
+        }
+        await_kdump(turn, incident);
+    } else {
+        // A reading from an earlier silence says nothing about the next one.
+        turn.watch.power.clear();
+    }
+}
+
+/// Keeps the list of guests to start if the host reboots, and where its migrations stood.
+fn remember_guests(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
+    let survey = turn.watch.survey();
+    let Some(tenancy) = survey.and_then(|survey| turn.tenancy(&turn.case.name, survey)) else {
+        return;
+    };
+    let boot_id = incident
+        .as_ref()
+        .map_or(&turn.watch.boot_id, |one| &one.boot_id);
+    let is_same_boot = !turn.has_rebooted(boot_id.as_ref());
+    let is_first = turn.watch.running.is_none();
+    let mut running = match &incident {
+        Some(incident) => incident.running.clone(),
+        None => turn.watch.running.clone().unwrap_or_default(),
+    };
+    if is_same_boot {
+        if is_first && !turn.case.host.is_agent_stopped {
+            running.extend(tenancy.running(&turn.case.policy));
+        }
+        running.retain(|id| {
+            !tenancy
+                .server(id)
+                .is_some_and(|server| server.is_stopping())
+        });
+    }
+    if let Some(incident) = incident {
+        incident
+            .migration_floor
+            .get_or_insert(tenancy.last_migration());
+        incident.running.clone_from(&running);
+    }
+    turn.watch.running = Some(running);
+}
+
+fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
+    match turn.case.kdump {
+        KdumpWait::Over => {}
+        KdumpWait::Listening => turn.read(Action::AwaitKdump, Pace::URGENT),
+        KdumpWait::Dumping(since) => {
+            if let Some(incident) = incident.filter(|incident| incident.kdump_at.is_none()) {
+                incident.kdump_at = Some(since);
+                let limit = turn.case.policy.kdump_max.as_secs();
+                turn.log(
+                    EventKind::Kdump,
+                    format!("the host is writing a crash dump; waiting up to {limit} s"),
+                );
+            }
+            let last = turn
+                .watch
+                .kdump
+                .as_ref()
+                .map(|wait| turn.timer.age(wait.at));
+            if last >= Some(KDUMP_PAUSE) && turn.timer.held(since) < turn.case.policy.kdump_max {
+                turn.read(Action::AwaitKdump, Pace::URGENT);
+            }
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Validates and applies operator commands. A refused command changes nothing.
+//!
+//! Pure: no I/O and no clock.
+
+use super::commands::{Command, Order};
+use super::facts::Facts;
+use super::policy::{Mode, Policy};
+use super::records::{Approval, Ending, FencedBy, Incident, InstanceState, Phase, Stored};
+use super::turn::Turn;
+use super::{evacuating, fencing, recovering};
+use crate::model::{HostNames, Resolved, UtcTime};
+
+/// The hosts that a command concerns, or why it is refused.
+pub(super) fn hosts(
+    order: &Order,
+    (policy, facts, stored): (&Policy, &Facts, &Stored),
+    now: UtcTime,
+) -> Result<Vec<String>, String> {
+    let open = |id: &u64| {
+        let incident = stored
+            .incidents
+            .values()
+            .find(|incident| incident.id == *id);
+        incident.ok_or_else(|| match (1..=stored.fleet.last_incident).contains(id) {
+            true => format!("incident {id} is closed"),
+            false => format!("there is no incident {id}"),
+        })
+    };
+    let active = |id: &u64| match open(id)? {
+        incident if policy.mode_of(&incident.cluster) == Mode::Observe => {
+            Err(format!("incident {id} is in a cluster in observe mode"))
+        }
+        incident => Ok(incident),
+    };
+    let host = match order {
+        Order::Approve { incidents, .. } if incidents.is_empty() => {
+            return Err("no incident was named".to_owned());
+        }
+        Order::Approve { until, .. } if *until <= now => {
+            return Err("the approval has already expired".to_owned());
+        }
+        Order::Approve { incidents, .. } => {
+            return incidents.iter().map(|id| approvable(active(id)?)).collect();
+        }
+        Order::Explain { host } | Order::ConfirmIdentity { host } => compute_host(facts, host)?,
+        Order::ConfirmOff { incident } | Order::Recover { incident } => {
+            active(incident)?.host.clone()
+        }
+        Order::Abandon { incident } => open(incident)?.host.clone(),
+    };
+    Ok(vec![host])
+}
+
+fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
+    match HostNames::from_iter(facts.hosts.keys().map(String::as_str)).resolve(name) {
+        Resolved::Host(host) if facts.hosts.get(host).is_some_and(|one| one.is_compute) => {
+            Ok(host.to_owned())
+        }
+        Resolved::Host(host) => Err(format!(
+            "{host} only probes other hosts and is never fenced"
+        )),
+        Resolved::Ambiguous(hosts) => Err(format!("{name} could be {}", hosts.join(" or "))),
+        Resolved::Unknown => Err(format!("no agent reports as {name}")),
+    }
+}
+
+fn approvable(incident: &Incident) -> Result<String, String> {
+    let can_retry = incident
+        .instances
+        .values()
+        .any(|one| is_retryable(one.state));
+    match incident.phase == Phase::Failed || can_retry && incident.phase == Phase::Evacuating {
+        true => Ok(incident.host.clone()),
+        false => Err(format!(
+            "incident {} is {} and has nothing to approve",
+            incident.id, incident.phase
+        )),
+    }
+}
+
+fn is_retryable(state: InstanceState) -> bool {
+    matches!(state, InstanceState::NoCapacity | InstanceState::Refused)
+}
+
+/// Applies a command other than `Explain` to the turn's host, and describes the result.
+pub(super) fn apply(
+    turn: &mut Turn<'_>,
+    incident: Option<&mut Incident>,
+    command: &Command,
+) -> Result<String, String> {
+    let incident = incident.filter(|incident| incident.closed.is_none());
+    match (&command.order, incident) {
+        (Order::ConfirmIdentity { .. }, _) => confirm_identity(turn, &command.by),
+        (Order::Approve { until, .. }, Some(incident)) => {
+            Ok(approve(turn, incident, command, *until))
+        }
+        (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
+        (Order::Recover { .. }, Some(incident)) => recover(turn, incident, &command.by),
+        (Order::Abandon { .. }, Some(incident)) => Ok(abandon(turn, incident, &command.by)),
+        _ => Err("the incident has just been closed".to_owned()),
+    }
+}
+
+fn approve(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    command: &Command,
+    until: UtcTime,
+) -> String {
+    let (id, host) = (incident.id, &incident.host);
+    if incident.phase == Phase::Failed {
+        let (by, reason) = (command.by.clone(), command.reason.clone());
+        incident.approval = Some(Approval {
+            by,
+            reason,
+            at: turn.timer.now,
+            until,
+        });
+        return format!(
+            "incident {id}: fencing {host} is approved until {} UTC",
+            until.to_second_text()
+        );
+    }
+    for (id, instance) in incident
+        .instances
+        .iter_mut()
+        .filter(|(_, one)| is_retryable(one.state))
+    {
+        (instance.refusals, instance.errors) = (0, 0);
+        evacuating::apply(
+            turn,
+            (id, instance),
+            Some((InstanceState::Planned, String::new())),
+        );
+    }
+    format!("incident {id}: the evacuations from {host} will be retried")
+}
+
+fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
+    let (id, host) = (incident.id, incident.host.clone());
+    if !matches!(incident.phase, Phase::Failed | Phase::Fencing) {
+        return Err(format!(
+            "incident {id} is {} and needs no confirmation",
+            incident.phase
+        ));
+    }
+    if let Some(sign) = fencing::sign_of_life(turn, incident) {
+        return Err(format!("{host} is not off: {sign}"));
+    }
+    fencing::confirm(turn, incident, FencedBy::Operator(by.to_owned()));
+    Ok(format!(
+        "incident {id}: {host} is confirmed off; its instances will be evacuated"
+    ))
+}
+
+fn recover(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
+    let (id, host) = (incident.id, incident.host.clone());
+    if !matches!(incident.phase, Phase::Evacuating | Phase::Evacuated) {
+        return Err(format!(
+            "incident {id} is {}; only an evacuated host can be recovered",
+            incident.phase
+        ));
+    }
+    // The next phase checks again with a fresh survey.
+    let tenancy = turn
+        .watch
+        .survey()
+        .and_then(|survey| turn.tenancy(&host, survey));
+    if let Some(blocker) =
+        tenancy.and_then(|tenancy| recovering::power_on_blocker(incident, tenancy))
+    {
+        return Err(format!("{host} must stay off: {blocker}"));
+    }
+    turn.enter(incident, Phase::Recovering, &format!("ordered by {by}"));
+    let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
+    let how = if has_device {
+        "will be powered on"
+    } else {
+        "has no verified fence device, so power it on by hand"
+    };
+    Ok(format!(
+        "incident {id}: {host} {how}; it is enabled once its storage is stable"
+    ))
+}
+
+fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
+    turn.case.record.is_abandoned = true;
+    turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));
+    let (id, host) = (incident.id, &incident.host);
+    format!("incident {id} is abandoned; the power and the Nova service of {host} stay as they are")
+}
+
+fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
+    let case = &mut turn.case;
+    let mut problems = case.record.device_problems.iter();
+    let wrong = problems
+        .find(|(level, problem)| problem.is_wrong_device && case.devices.levels.contains(level));
+    if let Some((level, problem)) = wrong {
+        return Err(format!(
+            "{level} {}; correct the fence devices file",
+            problem.message
+        ));
+    }
+    if case.devices.levels.is_empty() {
+        return Err(format!("no fence device is configured for {}", case.name));
+    }
+    for level in &case.devices.levels {
+        if !case.record.is_verified(level, &case.host) {
+            case.record.verify(level, &case.host, Some(by), case.at);
+        }
+    }
+    Ok(format!(
+        "{} is confirmed to be controlled by {}",
+        case.name,
+        case.devices.levels.join(" and ")
+    ))
+}

@@ -1,0 +1,129 @@
+//! Numbers requests, matches replies to them, and times out those that get none.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::time::Duration;
+
+use super::KDUMP_WAIT;
+use super::actions::{Action, Failure, FailureKind, Outcome, Reply, Request};
+use super::policy::Policy;
+use super::timer::{Timer, seconds};
+use crate::model::UtcTime;
+
+/// How long after the executor's own timeout a reply is given up.
+const REPLY_SLACK: Duration = seconds(10);
+
+/// The requests that await a reply.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Requests {
+    last_id: u64,
+    pending: BTreeMap<u64, (Request, UtcTime)>,
+}
+
+/// The result of a request. IDs order requests, because times cannot after a clock jump.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Finished<T> {
+    pub(super) id: u64,
+    pub(super) sent_at: UtcTime,
+    pub(super) at: UtcTime,
+    pub(super) result: Result<T, Failure>,
+}
+
+impl Requests {
+    /// A point in the sequence of requests: every later one has a greater ID.
+    pub(super) fn mark(&self) -> u64 {
+        self.last_id
+    }
+
+    pub(super) fn send(
+        &mut self,
+        (host, incident): (&str, Option<u64>),
+        action: Action,
+        now: UtcTime,
+    ) -> Request {
+        self.last_id += 1;
+        let request = Request {
+            id: self.last_id,
+            host: host.to_owned(),
+            incident,
+            action,
+        };
+        self.pending.insert(request.id, (request.clone(), now));
+        request
+    }
+
+    /// The pending requests with the same kind of action.
+    pub(super) fn like<'a>(&'a self, action: &Action) -> impl Iterator<Item = &'a Request> + 'a {
+        let kind = discriminant(action);
+        let pending = self.pending.values().map(|(request, _)| request);
+        pending.filter(move |request| discriminant(&request.action) == kind)
+    }
+
+    /// Whether an effect on this host awaits its reply.
+    pub(super) fn has_effect(&self, host: &str) -> bool {
+        let mut pending = self.pending.values();
+        pending.any(|(request, _)| request.host == host && request.action.is_effect())
+    }
+
+    /// Takes the requests that were answered or have timed out. Replies to no pending request are dropped.
+    pub(super) fn finish(
+        &mut self,
+        replies: &[Reply],
+        policy: &Policy,
+        timer: Timer,
+    ) -> Vec<(Request, Finished<Outcome>)> {
+        let mut results = BTreeMap::new();
+        for (id, (request, sent_at)) in &self.pending {
+            if timer.held(*sent_at) > timeout(&request.action, policy) + REPLY_SLACK {
+                let kind = FailureKind::Unknown;
+                let message = "no reply".to_owned();
+                results.insert(*id, Err(Failure { kind, message }));
+            }
+        }
+        results.extend(replies.iter().map(|reply| (reply.id, reply.result.clone())));
+        let finished = results.into_iter().filter_map(|(id, result)| {
+            let (request, sent_at) = self.pending.remove(&id)?;
+            let at = timer.now;
+            Some((
+                request,
+                Finished {
+                    id,
+                    sent_at,
+                    at,
+                    result,
+                },
+            ))
+        });
+        finished.collect()
+    }
+}
+
+impl Finished<Outcome> {
+    /// Extracts the outcome that the action promises. Any other one is a failure.
+    pub(super) fn narrow<T>(self, extract: impl FnOnce(Outcome) -> Option<T>) -> Finished<T> {
+        let unexpected = || Failure {
+            kind: FailureKind::Unknown,
+            message: "unexpected reply".to_owned(),
+        };
+        let result = self.result;
+        Finished {
+            id: self.id,
+            sent_at: self.sent_at,
+            at: self.at,
+            result: result.and_then(|outcome| extract(outcome).ok_or_else(unexpected)),
+        }
+    }
+}
+
+fn timeout(action: &Action, policy: &Policy) -> Duration {
+    match action {
+        Action::AwaitKdump => KDUMP_WAIT,
+        Action::CheckDevices
+        | Action::PowerStatus { .. }
+        | Action::PowerOff { .. }
+        | Action::PowerOn { .. } => policy.fence_timeout,
+        _ => policy.api_timeout,
+    }
+}

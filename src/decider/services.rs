@@ -1,0 +1,163 @@
+//! Follows Nova's service list to tell which compute services still report.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::cloud::Service;
+use super::requests::Finished;
+use super::sorted::seek;
+use crate::model::UtcTime;
+
+/// The prefix of the reason with which nova-compute disables itself when it loses libvirt.
+const NOVA_OWN_REASON: &str = "AUTO: ";
+
+/// The history of all services.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Services {
+    pub(super) by_host: BTreeMap<String, History>,
+    /// The latest listing that succeeded.
+    pub(super) listing: Option<Listing>,
+    /// When the latest attempt ended, and its error.
+    pub(super) attempt: Option<(UtcTime, Option<String>)>,
+    /// Listings up to this request ID may predate one of our changes.
+    pub(super) changed: u64,
+    /// The two services whose reports were seen last.
+    reporters: Vec<(String, ServiceReport)>,
+    targets: usize,
+}
+
+/// When a listing was made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Listing {
+    pub id: u64,
+    pub sent_at: UtcTime,
+    pub at: UtcTime,
+}
+
+/// One service over time.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct History {
+    pub service: Service,
+    /// It has not reported since this time.
+    pub still_since: UtcTime,
+    /// Its latest report, if one was seen.
+    pub report: Option<ServiceReport>,
+}
+
+/// A report that a service made between two listings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ServiceReport {
+    /// The last listing without it.
+    pub after: Listing,
+    pub seen_at: UtcTime,
+}
+
+impl Services {
+    pub(super) fn record(&mut self, finished: Finished<BTreeMap<String, Service>>) {
+        let Finished {
+            id,
+            sent_at,
+            at,
+            result,
+        } = finished;
+        self.attempt = Some((at, result.as_ref().err().map(ToString::to_string)));
+        let Ok(services) = result else { return };
+        let previous = self.listing.replace(Listing { id, sent_at, at });
+        let mut known = std::mem::take(&mut self.by_host).into_iter().peekable();
+        let updated = services.into_iter().map(|(host, service)| {
+            let history = History::next(seek(&mut known, &host).zip(previous), service, at);
+            (host, history)
+        });
+        self.by_host = updated.collect();
+        self.summarize();
+    }
+
+    fn summarize(&mut self) {
+        let all = || self.by_host.iter();
+        let reports = || all().filter_map(|(host, history)| Some((host, history.report?)));
+        let latest = |except: Option<&String>| {
+            let others = reports().filter(|(host, _)| Some(*host) != except);
+            others.max_by_key(|(_, report)| report.after.id)
+        };
+        let first = latest(None);
+        let second = latest(first.map(|(host, _)| host));
+        let reporters = first.into_iter().chain(second);
+        self.reporters = Vec::from_iter(reporters.map(|(host, report)| (host.clone(), report)));
+        self.targets = all().filter(|(_, one)| one.service.is_target()).count();
+    }
+
+    /// The latest report of any other host's service.
+    pub(super) fn other_report(&self, host: &str) -> Option<ServiceReport> {
+        let other = self.reporters.iter().find(|(name, _)| name != host);
+        other.map(|(_, report)| *report)
+    }
+
+    /// How many other hosts could receive instances.
+    pub(super) fn targets(&self, host: &str) -> usize {
+        let own = self.by_host.get(host);
+        self.targets - usize::from(own.is_some_and(|own| own.service.is_target()))
+    }
+
+    /// Whether the latest listing was requested after our latest change had ended.
+    pub(super) fn shows_our_changes(&self) -> bool {
+        self.listing
+            .is_some_and(|listing| listing.id > self.changed)
+    }
+}
+
+impl History {
+    fn next(old: Option<(History, Listing)>, service: Service, now: UtcTime) -> History {
+        let (still_since, report) = match old {
+            Some((old, after)) if old.service.id == service.id => {
+                match has_reported(&old.service, &service) {
+                    true => (
+                        now,
+                        Some(ServiceReport {
+                            after,
+                            seen_at: now,
+                        }),
+                    ),
+                    false => (old.still_since, old.report),
+                }
+            }
+            _ => (now, None),
+        };
+        History {
+            service,
+            still_since,
+            report,
+        }
+    }
+}
+
+/// Nova also moves `updated_at` when a service is disabled or forced down, which is no sign of the host.
+fn has_reported(old: &Service, new: &Service) -> bool {
+    let is_edited = old.is_enabled != new.is_enabled
+        || old.is_forced_down != new.is_forced_down
+        || old.disabled_reason != new.disabled_reason;
+    old.updated_at != new.updated_at && !is_edited
+}
+
+/// The reason that marks a service as disabled for this incident.
+pub(super) fn disabled_reason(incident: u64) -> String {
+    format!("ceilometer-ha: incident {incident}")
+}
+
+impl Service {
+    fn is_target(&self) -> bool {
+        self.is_enabled && self.is_up && !self.is_forced_down
+    }
+
+    /// Whether it is enabled, or will enable itself when libvirt returns.
+    pub(super) fn is_open(&self) -> bool {
+        let reason = self.disabled_reason.as_deref();
+        self.is_enabled || reason.is_some_and(|reason| reason.starts_with(NOVA_OWN_REASON))
+    }
+
+    pub(super) fn is_disabled_for(&self, incident: u64) -> bool {
+        !self.is_enabled && self.disabled_reason == Some(disabled_reason(incident))
+    }
+}

@@ -1,0 +1,20 @@
+//! Walks sorted maps together, which for a whole fleet is much faster than a lookup per host.
+//!
+//! Pure: no I/O and no clock.
+
+use std::cmp::Ordering;
+use std::iter::Peekable;
+
+/// Advances to the entry with this name and returns its value. Names must be sought in ascending order.
+pub(super) fn seek<K: AsRef<str>, V>(
+    entries: &mut Peekable<impl Iterator<Item = (K, V)>>,
+    name: &str,
+) -> Option<V> {
+    loop {
+        match entries.peek()?.0.as_ref().cmp(name) {
+            Ordering::Less => entries.next(),
+            Ordering::Equal => return entries.next().map(|(_, value)| value),
+            Ordering::Greater => return None,
+        };
+    }
+}

@@ -1,0 +1,47 @@
+//! Defines the state that one step hands to the next.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use super::records::Stored;
+use super::requests::Requests;
+use super::services::Services;
+use super::watch::Watch;
+use crate::model::UtcTime;
+
+/// The decider's memory. Only the [`Stored`] part survives a restart; the rest is read again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct State {
+    pub(super) stored: Stored,
+    /// Incidents up to this ID were opened by an earlier leader.
+    pub(super) inherited: u64,
+    /// The time of the first step.
+    pub(super) started_at: Option<UtcTime>,
+    pub(super) requests: Requests,
+    pub(super) services: Services,
+    pub(super) watches: BTreeMap<String, Watch>,
+    /// When a search last found no device check due.
+    pub(super) devices_idle_at: Option<UtcTime>,
+}
+
+impl State {
+    /// The state of a new leader.
+    pub fn restore(stored: Stored) -> State {
+        State {
+            inherited: stored.fleet.last_incident,
+            stored,
+            ..State::default()
+        }
+    }
+
+    /// What the database holds once the last report is committed.
+    pub fn stored(&self) -> &Stored {
+        &self.stored
+    }
+
+    /// Why the latest attempt to list Nova's services failed.
+    pub fn nova_error(&self) -> Option<&str> {
+        self.services.attempt.as_ref()?.1.as_deref()
+    }
+}

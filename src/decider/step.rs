@@ -1,0 +1,307 @@
+//! One step of the decider for the whole fleet.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::actions::{Action, LevelCheck, Outcome, Request};
+use super::census::Census;
+use super::commands::{Answer, Command, Response};
+use super::facts::{Decider, Facts};
+use super::host_step::{self, Context, Output};
+use super::orders;
+use super::policy::{Mode, Policy};
+use super::records::Write;
+use super::report::{Event, EventKind, Report};
+use super::requests::Finished;
+use super::sorted::seek;
+use super::state::State;
+use super::timer::{Timer, seconds};
+use crate::model::{UtcTime, is_same_host};
+
+/// How often Nova's services are listed while no host needs it more often.
+const IDLE_LISTING_INTERVAL: Duration = seconds(30);
+
+/// How soon a failed listing is repeated.
+const LISTING_RETRY: Duration = seconds(5);
+
+/// The most hosts whose fence devices are checked at once; the others wait.
+const DEVICE_CHECKS_MAX: usize = 4;
+
+/// How often to look for device checks that are due.
+const DEVICE_SEARCH_INTERVAL: Duration = seconds(5);
+
+/// The result of a step.
+#[derive(Debug, Clone)]
+pub struct Decision {
+    pub state: State,
+    /// To be run only after `report` is committed.
+    pub actions: Vec<Request>,
+    pub report: Report,
+}
+
+/// Decides what to do about the facts. The same input always gives the same decision.
+pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> Decision {
+    let timer = Timer {
+        now,
+        continuous_since: facts.decider.continuous_since,
+    };
+    let mut output = Output {
+        actions: Vec::new(),
+        report: Report::default(),
+        responses: Vec::new(),
+        listing_interval: IDLE_LISTING_INTERVAL,
+    };
+    state.started_at.get_or_insert(now);
+    let fleet = state.stored.fleet.clone();
+    track_modes(policy, &mut state, facts, now);
+    for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
+        receive(&mut state, facts, (request, finished), &mut output.report);
+    }
+    let agenda = agenda(policy, &state, facts, now, &mut output);
+    if !agenda.is_empty() {
+        let context = Context {
+            policy,
+            facts,
+            decider: with_usable_standbys(facts),
+            census: Census::take(facts, &state.stored, &state.watches, timer),
+            timer,
+        };
+        for (name, commands) in &agenda {
+            host_step::run(&context, &mut state, (name, commands), &mut output);
+        }
+    }
+    list_services(&mut state, facts, timer, &mut output);
+    check_devices(&mut state, facts, timer, &mut output.actions);
+
+    let Output {
+        actions,
+        mut report,
+        responses,
+        ..
+    } = output;
+    if state.stored.fleet != fleet {
+        report.writes.push(Write::Fleet(state.stored.fleet.clone()));
+    }
+    report.answers = merge(responses);
+    Decision {
+        state,
+        actions,
+        report,
+    }
+}
+
+/// Records since when each cluster has been in `auto` mode.
+fn track_modes(policy: &Policy, state: &mut State, facts: &Facts, now: UtcTime) {
+    let auto_since = &mut state.stored.fleet.auto_since;
+    auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
+    for cluster in facts.hosts.values().map(|host| &host.cluster) {
+        if !auto_since.contains_key(cluster) && policy.mode_of(cluster) == Mode::Auto {
+            auto_since.insert(cluster.clone(), now);
+        }
+    }
+}
+
+fn receive(
+    state: &mut State,
+    facts: &Facts,
+    (request, finished): (Request, Finished<Outcome>),
+    report: &mut Report,
+) {
+    let mark = state.requests.mark();
+    if let (true, Err(failure)) = (request.action.is_effect(), &finished.result) {
+        let message = format!(
+            "{} failed ({}): {failure}",
+            request.action.name(),
+            failure.kind
+        );
+        report.events.push(event(
+            &request,
+            finished.at,
+            EventKind::ActionFailed,
+            message,
+        ));
+    }
+    match request.action {
+        Action::ListServices => {
+            return state
+                .services
+                .record(finished.narrow(|outcome| match outcome {
+                    Outcome::Services(services) => Some(services),
+                    _ => None,
+                }));
+        }
+        Action::CheckDevices => return record_check(state, facts, (&request, finished), report),
+        Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
+            state.services.changed = mark;
+        }
+        _ => {}
+    }
+    if let Some(watch) = state.watches.get_mut(&request.host) {
+        watch.record(request.action, finished, mark);
+    }
+}
+
+fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Event {
+    Event {
+        at,
+        host: request.host.clone(),
+        incident: request.incident,
+        kind,
+        message,
+        basis: None,
+    }
+}
+
+/// The hosts that need attention in this step, with the commands for each.
+fn agenda<'a>(
+    policy: &Policy,
+    state: &State,
+    facts: &'a Facts,
+    now: UtcTime,
+    output: &mut Output,
+) -> BTreeMap<String, Vec<&'a Command>> {
+    let hosts = facts.hosts.iter();
+    let troubled =
+        hosts.filter(|(_, host)| host.is_compute && (!host.is_healthy() || host.excuse.is_some()));
+    let abandoned = state
+        .stored
+        .hosts
+        .iter()
+        .filter(|(name, record)| record.is_abandoned && facts.hosts.contains_key(*name));
+    let names = troubled
+        .map(|(name, _)| name)
+        .chain(abandoned.map(|(name, _)| name));
+    let names = names
+        .chain(state.watches.keys())
+        .chain(state.stored.incidents.keys());
+    let mut agenda = BTreeMap::from_iter(names.map(|name| (name.clone(), Vec::new())));
+    for command in &facts.commands {
+        match orders::hosts(&command.order, (policy, facts, &state.stored), now) {
+            Err(why) => output.responses.push((command.id, Response::Refused(why))),
+            Ok(hosts) => {
+                for host in hosts {
+                    let commands = agenda.entry(host).or_default();
+                    commands.extend((!commands.contains(&command)).then_some(command));
+                }
+            }
+        }
+    }
+    agenda
+}
+
+/// Handing the lease to a decider on the same host, or on another failed one, would gain nothing.
+fn with_usable_standbys(facts: &Facts) -> Decider {
+    let mut decider = facts.decider.clone();
+    decider.standbys.retain(|standby| {
+        let mut troubled = facts.hosts.iter().filter(|(_, host)| !host.is_healthy());
+        !is_same_host(standby, &facts.decider.host)
+            && !troubled.any(|(name, _)| is_same_host(name, standby))
+    });
+    decider
+}
+
+fn list_services(state: &mut State, facts: &Facts, timer: Timer, output: &mut Output) {
+    let is_due = match &state.services.attempt {
+        None => true,
+        Some((at, Some(_))) => timer.age(*at) >= output.listing_interval.min(LISTING_RETRY),
+        Some((at, None)) => {
+            timer.age(*at) >= output.listing_interval || !state.services.shows_our_changes()
+        }
+    };
+    let action = Action::ListServices;
+    if facts.decider.has_nova && is_due && state.requests.like(&action).next().is_none() {
+        output
+            .actions
+            .push(state.requests.send(("", None), action, timer.now));
+    }
+}
+
+fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut Vec<Request>) {
+    let pending = state.requests.like(&Action::CheckDevices);
+    let pending = Vec::from_iter(pending.map(|request| request.host.clone()));
+    let free = DEVICE_CHECKS_MAX.saturating_sub(pending.len());
+    if free == 0
+        || state
+            .devices_idle_at
+            .is_some_and(|at| timer.age(at) < DEVICE_SEARCH_INTERVAL)
+    {
+        return;
+    }
+    let (mut hosts, mut records) = (
+        facts.hosts.iter().peekable(),
+        state.stored.hosts.iter().peekable(),
+    );
+    let due = facts.devices.iter().filter(|(name, devices)| {
+        let host = seek(&mut hosts, name).filter(|host| host.is_alive());
+        let record = seek(&mut records, name);
+        host.is_some_and(|host| {
+            record.is_none_or(|record| record.is_check_due(host, devices, timer))
+        }) && !devices.levels.is_empty()
+            && !pending.contains(name)
+            && !state.stored.incidents.contains_key(*name)
+    });
+    let due = Vec::from_iter(due.take(free));
+    state.devices_idle_at = (due.len() < free).then_some(timer.now);
+    for (name, _) in due {
+        actions.push(
+            state
+                .requests
+                .send((name, None), Action::CheckDevices, timer.now),
+        );
+    }
+}
+
+fn record_check(
+    state: &mut State,
+    facts: &Facts,
+    (request, finished): (&Request, Finished<Outcome>),
+    report: &mut Report,
+) {
+    let name = &request.host;
+    let host = facts.hosts.get(name).filter(|host| host.is_alive());
+    let Some((host, devices)) = host.zip(facts.devices.get(name)) else {
+        return;
+    };
+    let finished = finished.narrow(|outcome| match outcome {
+        Outcome::Devices(checks) => Some(checks),
+        _ => None,
+    });
+    let checks = finished.result.unwrap_or_else(|failure| {
+        let failed = |level: &String| LevelCheck {
+            level: level.clone(),
+            power: Err(failure.message.clone()),
+            system_uuid: None,
+        };
+        devices.levels.iter().map(failed).collect()
+    });
+    let record = state.stored.hosts.entry(name.clone()).or_default();
+    let changes = record.record_check((facts, host, devices), &checks, finished.at);
+    let events = changes
+        .into_iter()
+        .map(|change| event(request, finished.at, EventKind::Device, change));
+    report.events.extend(events);
+    report
+        .writes
+        .push(Write::Host(name.clone(), record.clone()));
+}
+
+/// Joins the responses of a command that concerned several hosts.
+fn merge(responses: Vec<(u64, Response)>) -> Vec<Answer> {
+    let mut merged: BTreeMap<u64, Response> = BTreeMap::new();
+    for (id, response) in responses {
+        let response = match (merged.remove(&id), response) {
+            (Some(Response::Done(first)), Response::Done(next) | Response::Refused(next))
+            | (Some(Response::Refused(first)), Response::Done(next)) => {
+                Response::Done(format!("{first}\n{next}"))
+            }
+            (_, response) => response,
+        };
+        merged.insert(id, response);
+    }
+    merged
+        .into_iter()
+        .map(|(id, response)| Answer { id, response })
+        .collect()
+}

@@ -1,0 +1,60 @@
+//! Measures time in a way that tolerates gaps in the evidence and jumps of the clock.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::model::UtcTime;
+
+/// The time of one step.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Timer {
+    pub(super) now: UtcTime,
+    pub(super) continuous_since: UtcTime,
+}
+
+impl Timer {
+    /// How long a condition that began at `since` has been observed. A gap or a clock jump restarts the count, so
+    /// neither can end a wait early.
+    pub(super) fn held(self, since: UtcTime) -> Duration {
+        let start = match since > self.now {
+            true => self.continuous_since,
+            false => since.max(self.continuous_since),
+        };
+        between(start, self.now)
+    }
+
+    /// Whether `at` lies within the last `period`, or in the future.
+    pub(super) fn is_within(self, at: UtcTime, period: Duration) -> bool {
+        between(at, self.now) < period
+    }
+
+    /// How old something is. A time in the future, which a clock jump leaves behind, is infinitely old.
+    pub(super) fn age(self, at: UtcTime) -> Duration {
+        match between(self.now, at) > CLOCK_SLACK {
+            true => Duration::MAX,
+            false => between(at, self.now),
+        }
+    }
+}
+
+/// How far ahead of `now` a time may be that was read from the same clock.
+const CLOCK_SLACK: Duration = seconds(1);
+
+/// The time from `start` to `end`, or zero if `end` is earlier.
+pub(super) fn between(start: UtcTime, end: UtcTime) -> Duration {
+    let micros = end.unix_micros().saturating_sub(start.unix_micros());
+    Duration::from_micros(u64::try_from(micros).unwrap_or(0))
+}
+
+pub(super) const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// The polling interval for something that last changed `age` ago: 2 s at first, and 30 s after five minutes.
+pub(super) fn backoff(age: Duration) -> Duration {
+    match age < seconds(60) {
+        true => seconds(2),
+        false => (age / 10).min(seconds(30)),
+    }
+}

@@ -1,0 +1,242 @@
+//! Gives the phases of an incident their view of one host, and their means to read, act and log.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::actions::{Action, Failure, Power, Request, Survey};
+use super::case::Case;
+use super::cloud::Service;
+use super::eligibility::Tenancy;
+use super::policy::Mode;
+use super::records::{Closure, Ending, Incident, Need, NeedCode, Phase};
+use super::report::EventKind;
+use super::requests::{Finished, Requests};
+use super::services::Services;
+use super::timer::{Timer, seconds};
+use super::verdict::Finding;
+use super::watch::{Attempt, FenceRound, Watch};
+
+/// The most concurrent reads of one kind, so that a mass outage floods neither Nova nor this machine. Further reads
+/// wait for a later step. Those that an effect is waiting for have the higher limit.
+const ROUTINE_READS_MAX: usize = 8;
+const URGENT_READS_MAX: usize = 32;
+
+/// How recent a power reading must be to support an effect.
+pub(super) const POWER_AGE_MAX: Duration = seconds(5);
+
+/// How recent an answer from Nova must be to support an effect.
+const NOVA_AGE_MAX: Duration = seconds(10);
+
+/// How often to read something that an effect is waiting for.
+const URGENT_INTERVAL: Duration = seconds(2);
+
+/// How soon a read is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// At this interval.
+    Routine(Duration),
+    /// At this interval, at once if the last read predates the phase, and ahead of routine reads.
+    Urgent(Duration),
+}
+
+impl Pace {
+    pub(super) const URGENT: Pace = Pace::Urgent(URGENT_INTERVAL);
+
+    fn interval(self) -> Duration {
+        let (Pace::Routine(interval) | Pace::Urgent(interval)) = self;
+        interval
+    }
+}
+
+/// One host's part of a step.
+pub(super) struct Turn<'a> {
+    /// The host's record in here is the one that is stored afterwards.
+    pub(super) case: Case,
+    pub(super) finding: Finding,
+    pub(super) timer: Timer,
+    pub(super) watch: Watch,
+    pub(super) services: &'a Services,
+    pub(super) requests: &'a mut Requests,
+    pub(super) actions: &'a mut Vec<Request>,
+    pub(super) events: Vec<(EventKind, String)>,
+    pub(super) needs: Vec<Need>,
+    /// How often this host needs Nova's service list.
+    pub(super) listing_interval: Duration,
+}
+
+impl<'a> Turn<'a> {
+    pub(super) fn log(&mut self, kind: EventKind, message: impl Into<String>) {
+        self.events.push((kind, message.into()));
+    }
+
+    pub(super) fn need(&mut self, code: NeedCode, message: impl Into<String>) {
+        let message = message.into();
+        self.needs.push(Need { code, message });
+    }
+
+    pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
+        (incident.phase, incident.phase_since) = (phase, self.timer.now);
+        self.watch.phase_mark = self.requests.mark();
+        self.watch.round = FenceRound::default();
+        self.watch.settled_survey = None;
+        // The answer to an evacuation decides whether it may be repeated, so it outlives the phase.
+        self.watch.attempts.retain(|action, attempt| {
+            *attempt == Attempt::Pending || matches!(action, Action::Evacuate { .. })
+        });
+        self.log(EventKind::Phase, format!("{phase}: {why}"));
+    }
+
+    pub(super) fn close(&mut self, incident: &mut Incident, ending: Ending, message: String) {
+        self.log(EventKind::Closed, format!("{ending}: {message}"));
+        let at = self.timer.now;
+        incident.closed = Some(Closure {
+            at,
+            ending,
+            message,
+        });
+    }
+
+    /// Whether effects are allowed.
+    pub(super) fn may_act(&self) -> bool {
+        self.case.mode() != Mode::Observe
+            && !self.case.decider.is_stopped
+            && self.case.inability().is_none()
+    }
+
+    /// Journals and sends an effect, unless it is pending or effects are not allowed. All effects pass through here.
+    pub(super) fn act(&mut self, incident: &Incident, action: Action, what: String) -> bool {
+        if !self.may_act() || self.watch.attempts.get(&action) == Some(&Attempt::Pending) {
+            return false;
+        }
+        self.log(EventKind::Action, what);
+        self.watch.attempts.insert(action.clone(), Attempt::Pending);
+        self.send(Some(incident.id), action);
+        true
+    }
+
+    /// Like [`Turn::act`] for an effect that is safe to repeat, which it is `retry` after the last attempt ended.
+    pub(super) fn ensure(
+        &mut self,
+        incident: &Incident,
+        action: Action,
+        retry: Duration,
+        what: String,
+    ) -> bool {
+        let is_due = self
+            .ended(&action)
+            .is_none_or(|ended| self.timer.age(ended.at) >= retry);
+        is_due && self.act(incident, action, what)
+    }
+
+    pub(super) fn ended(&self, action: &Action) -> Option<&Finished<()>> {
+        match self.watch.attempts.get(action)? {
+            Attempt::Ended(finished, _) => Some(finished),
+            Attempt::Pending => None,
+        }
+    }
+
+    pub(super) fn failure(&self, action: &Action) -> Option<&Failure> {
+        self.ended(action)?.result.as_ref().err()
+    }
+
+    /// Sends a read unless this host has one of its kind pending, or too many others are.
+    pub(super) fn read(&mut self, action: Action, pace: Pace) {
+        let limit = match pace {
+            Pace::Routine(_) => ROUTINE_READS_MAX,
+            Pace::Urgent(_) => URGENT_READS_MAX,
+        };
+        let is_pending = |request: &Request| {
+            let is_other_level =
+                matches!(action, Action::PowerStatus { .. }) && request.action != action;
+            request.host == self.case.name && !is_other_level
+        };
+        let pending = || self.requests.like(&action);
+        if pending().count() < limit && !pending().any(is_pending) {
+            self.send(
+                self.case.incident.as_ref().map(|incident| incident.id),
+                action,
+            );
+        }
+    }
+
+    fn send(&mut self, incident: Option<u64>, action: Action) {
+        let request = self
+            .requests
+            .send((&self.case.name, incident), action, self.timer.now);
+        self.actions.push(request);
+    }
+
+    fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
+        last.is_none_or(|last| {
+            self.timer.age(last.at) >= pace.interval()
+                || matches!(pace, Pace::Urgent(_)) && last.id <= self.watch.phase_mark
+        })
+    }
+
+    /// The result of a read that was sent in this phase and answered within `age_max`.
+    fn fresh<'r, T>(&self, read: Option<&'r Finished<T>>, age_max: Duration) -> Option<&'r T> {
+        let is_fresh = |read: &&Finished<T>| {
+            read.id > self.watch.phase_mark && self.timer.age(read.at) <= age_max
+        };
+        read.filter(is_fresh)?.result.as_ref().ok()
+    }
+
+    pub(super) fn poll_power(&mut self, level: &str, pace: Pace) {
+        if self.is_due(self.watch.power.get(level), pace) {
+            let level = level.to_owned();
+            self.read(Action::PowerStatus { level }, pace);
+        }
+    }
+
+    pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
+        self.fresh(self.watch.power.get(level), POWER_AGE_MAX)
+            .copied()
+    }
+
+    /// Asks for a survey that includes the instances of `further` and, if `traced`, their actions.
+    pub(super) fn poll_survey(&mut self, pace: Pace, instances: Vec<String>, traced: Vec<String>) {
+        if let Some(service) = self.service()
+            && self.is_due(self.watch.survey.as_ref(), pace)
+        {
+            let nova_host = Some(service.host.clone());
+            self.read(
+                Action::Survey {
+                    nova_host,
+                    instances,
+                    traced,
+                },
+                pace,
+            );
+        }
+    }
+
+    /// A copy of the latest survey, if it is recent enough to act on.
+    pub(super) fn fresh_survey(&self) -> Option<Survey> {
+        self.fresh(self.watch.survey.as_ref(), NOVA_AGE_MAX)
+            .cloned()
+    }
+
+    pub(super) fn tenancy<'s>(&self, name: &'s str, survey: &'s Survey) -> Option<Tenancy<'s>>
+    where
+        'a: 's,
+    {
+        Tenancy::new(name, &self.service()?.host, survey)
+    }
+
+    pub(super) fn poll_services(&mut self, pace: Pace) {
+        self.listing_interval = self.listing_interval.min(pace.interval());
+    }
+
+    pub(super) fn service(&self) -> Option<&'a Service> {
+        let history = self.services.by_host.get(&self.case.name);
+        history.map(|history| &history.service)
+    }
+
+    /// The host's service, if the listing is recent and shows all our changes.
+    pub(super) fn fresh_service(&self) -> Option<&'a Service> {
+        let is_recent = self.timer.age(self.services.listing?.at) <= NOVA_AGE_MAX;
+        self.service()
+            .filter(|_| is_recent && self.services.shows_our_changes())
+    }
+}

@@ -1,0 +1,172 @@
+//! The verdict table: the first matching row wins.
+//!
+//! The table is fixed, because the simulation's results hold only for this one.
+//!
+//! Pure: no I/O and no clock.
+
+use super::actions::Power;
+use super::case::Case;
+use super::census::LOST_ROUNDS;
+use super::facts::{Excuse, Heartbeat, Storage};
+use super::records::Verdict;
+
+/// A row returns its verdict and the evidence for it if it matches.
+type Row = fn(&Case) -> Option<(Verdict, String)>;
+
+const ROWS: [Row; 9] = [
+    not_evaluated,
+    storage_failed,
+    shared_storage_outage,
+    healthy_or_suspect,
+    no_storage_reading,
+    powered_off,
+    dead,
+    hung,
+    agent_down,
+];
+
+/// The result of the table.
+#[derive(Debug, Clone)]
+pub(super) struct Finding {
+    pub(super) row: u8,
+    pub(super) verdict: Verdict,
+    pub(super) evidence: String,
+}
+
+pub(super) fn find(case: &Case) -> Finding {
+    let mut rows = (1..).zip(ROWS);
+    let matched = rows.find_map(|(number, row)| Some((number, row(case)?)));
+    let (row, (verdict, evidence)) = matched.unwrap_or_else(|| (10, unknown(case)));
+    Finding {
+        row,
+        verdict,
+        evidence,
+    }
+}
+
+fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
+    let reason = match (case.host.excuse, &case.host.heartbeat) {
+        (Some(Excuse::Maintenance), _) => "in maintenance".to_owned(),
+        (Some(Excuse::Reboot), _) => "announced a reboot".to_owned(),
+        (Some(Excuse::Poweroff), _) => "announced a power-off with no guest running".to_owned(),
+        (None, Heartbeat::Unusable { reason }) => {
+            format!("its readings cannot be trusted ({reason})")
+        }
+        (None, _) => return None,
+    };
+    Some((Verdict::NotEvaluated, reason))
+}
+
+/// The number of failed rounds of a host that reports, if they are enough.
+fn lost_rounds(case: &Case) -> Option<u32> {
+    match case.host.storage {
+        Storage::Lost { rounds, .. } if case.host.is_alive() && rounds >= LOST_ROUNDS => {
+            Some(rounds)
+        }
+        _ => None,
+    }
+}
+
+fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
+    let (rounds, witnesses) = (lost_rounds(case)?, &case.peers.witnesses);
+    (witnesses.len() >= case.peers.witnesses_required.max(1)).then(|| {
+        let names = Vec::from_iter(witnesses.iter().map(|one| one.host.as_str())).join(" and ");
+        let evidence = format!("storage lost for {rounds} rounds, but reachable from {names}");
+        (Verdict::FailedStorage, evidence)
+    })
+}
+
+fn shared_storage_outage(case: &Case) -> Option<(Verdict, String)> {
+    let rounds = lost_rounds(case)?;
+    let (found, required) = (case.peers.witnesses.len(), case.peers.witnesses_required);
+    let evidence = format!(
+        "storage lost for {rounds} rounds; {found} of {required} required witnesses reach it"
+    );
+    Some((Verdict::SharedStorageOutage, evidence))
+}
+
+fn healthy_or_suspect(case: &Case) -> Option<(Verdict, String)> {
+    match case.host.storage {
+        _ if !case.host.is_alive() => None,
+        Storage::Reachable { .. } => Some((Verdict::Healthy, "storage reachable".to_owned())),
+        Storage::Lost { rounds, .. } => {
+            let evidence = format!("storage lost for {rounds} of {LOST_ROUNDS} rounds");
+            Some((Verdict::Suspect, evidence))
+        }
+        Storage::Unknown => None,
+    }
+}
+
+fn no_storage_reading(case: &Case) -> Option<(Verdict, String)> {
+    let evidence = || "heartbeats arrive, but there is no storage reading".to_owned();
+    case.host.is_alive().then(|| (Verdict::Unknown, evidence()))
+}
+
+/// A host that answers pings is not off, whatever its BMC reports.
+fn powered_off(case: &Case) -> Option<(Verdict, String)> {
+    let is_off = case.power == Some(Power::Off) && !case.host.answers_pings();
+    is_off.then(|| (Verdict::FailedPoweredOff, silence(case)))
+}
+
+/// Too few observers leave the decision to an operator; see the operator gate. Without Nova credentials the row
+/// matches on the probes alone, so that `observe` records the failure; the self-check gate is then closed.
+fn dead(case: &Case) -> Option<(Verdict, String)> {
+    let is_confirmed = match case.decider.has_nova {
+        true => case.is_service_stale(case.stale_period()),
+        false => !case.unreachable_since().is_empty(),
+    };
+    (is_confirmed && !case.host.answers_pings()).then(|| (Verdict::FailedDead, silence(case)))
+}
+
+fn hung(case: &Case) -> Option<(Verdict, String)> {
+    let is_hung = case.host.answers_pings() && case.is_service_stale(case.policy.hung_after);
+    is_hung.then(|| (Verdict::Hung, silence(case)))
+}
+
+fn agent_down(case: &Case) -> Option<(Verdict, String)> {
+    is_service_alive(case).then(|| (Verdict::AgentDown, silence(case)))
+}
+
+fn unknown(case: &Case) -> (Verdict, String) {
+    (Verdict::Unknown, silence(case))
+}
+
+/// Whether its Nova service has reported since the host fell silent, and still does.
+fn is_service_alive(case: &Case) -> bool {
+    let report = case
+        .nova
+        .history
+        .as_ref()
+        .and_then(|history| history.report);
+    report.is_some_and(|report| Some(report.after.sent_at) >= case.trouble_since())
+        && case.service_still_for() < Some(case.stale_period())
+}
+
+/// All the evidence about a silent host.
+fn silence(case: &Case) -> String {
+    let since = case.trouble_since().unwrap_or(case.at);
+    let seconds = super::timer::between(since, case.at).as_secs();
+    let mut parts = vec![format!("silent for {seconds} s")];
+    parts.push(
+        match (case.unreachable_since().len(), case.host.probes.len()) {
+            _ if case.host.answers_pings() => "answers pings".to_owned(),
+            (_, 0) => "no observer probes it".to_owned(),
+            (down, all) => format!("unreachable from {down} of {all} observers"),
+        },
+    );
+    parts.extend(
+        case.power
+            .map(|power| format!("its fence device reports power {power}")),
+    );
+    parts.extend(case.service_still_for().map(|still| {
+        let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
+        if is_service_alive(case) {
+            "its Nova service still reports".to_owned()
+        } else if is_stale && !case.is_service_stale(case.stale_period()) {
+            format!("no report to Nova for {seconds} s, but none from other hosts either")
+        } else {
+            format!("no report to Nova for {seconds} s")
+        }
+    }));
+    parts.join("; ")
+}

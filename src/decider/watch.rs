@@ -1,0 +1,129 @@
+//! Holds what is known about a host that is not healthy. A new leader rebuilds it by asking again.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::actions::{Action, Outcome, Power, Survey};
+use super::records::Verdict;
+use super::report::Gate;
+use super::requests::Finished;
+use crate::model::UtcTime;
+
+/// The volatile state of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Watch {
+    pub(super) since: UtcTime,
+    /// The boot ID when the trouble began.
+    pub(super) boot_id: Option<String>,
+    /// The instances that were running then, once a survey has shown them.
+    pub(super) running: Option<BTreeSet<String>>,
+    /// The latest verdict, and since when it has held.
+    pub(super) verdict: Option<(Verdict, UtcTime)>,
+    /// The latest verdict in the journal.
+    pub(super) logged: Verdict,
+    /// The closed gates in the latest journal entry about them.
+    pub(super) held_by: Vec<Gate>,
+    pub(super) healthy_since: Option<UtcTime>,
+    /// When a ping was last answered.
+    pub(super) answered_at: Option<UtcTime>,
+    pub(super) power: BTreeMap<String, Finished<Power>>,
+    pub(super) survey: Option<Finished<Survey>>,
+    /// The further instances that `survey` asked for.
+    pub(super) surveyed: Vec<String>,
+    pub(super) kdump: Option<Finished<bool>>,
+    /// The latest attempt at each effect.
+    pub(super) attempts: BTreeMap<Action, Attempt>,
+    /// Reads up to this request ID predate the incident's phase.
+    pub(super) phase_mark: u64,
+    pub(super) round: FenceRound,
+    /// The survey that first showed nothing left to evacuate.
+    pub(super) settled_survey: Option<u64>,
+    /// The number of target hosts in the previous step.
+    pub(super) targets: Option<usize>,
+    /// Since when `explain` has waited for a survey.
+    pub(super) explaining_since: Option<UtcTime>,
+}
+
+/// An effect that was sent.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum Attempt {
+    Pending,
+    /// With the last request ID at the time it ended.
+    Ended(Finished<()>, u64),
+}
+
+/// One pass through a host's fence levels.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct FenceRound {
+    /// The levels that failed in this round, with the reason.
+    pub(super) failed: Vec<(String, String)>,
+    /// When the current level first reported off.
+    pub(super) off_at: Option<UtcTime>,
+    /// When all levels had failed.
+    pub(super) exhausted_at: Option<UtcTime>,
+    /// Whether this or an earlier round failed.
+    pub(super) has_failed: bool,
+}
+
+impl Watch {
+    pub(super) fn new(now: UtcTime, boot_id: Option<String>) -> Watch {
+        Watch {
+            since: now,
+            boot_id,
+            running: None,
+            verdict: None,
+            logged: Verdict::Healthy,
+            held_by: Vec::new(),
+            healthy_since: None,
+            answered_at: None,
+            power: BTreeMap::new(),
+            survey: None,
+            surveyed: Vec::new(),
+            kdump: None,
+            attempts: BTreeMap::new(),
+            phase_mark: 0,
+            round: FenceRound::default(),
+            settled_survey: None,
+            targets: None,
+            explaining_since: None,
+        }
+    }
+
+    /// Stores the result of an action on this host. `mark` is the last request ID so far.
+    pub(super) fn record(&mut self, action: Action, finished: Finished<Outcome>, mark: u64) {
+        match action {
+            Action::Survey { instances, .. } => {
+                self.surveyed = instances;
+                self.survey = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Survey(survey) => Some(survey),
+                    _ => None,
+                }));
+            }
+            Action::PowerStatus { level } => {
+                let reading = finished.narrow(|outcome| match outcome {
+                    Outcome::Power(power) => Some(power),
+                    _ => None,
+                });
+                self.power.insert(level, reading);
+            }
+            Action::AwaitKdump => {
+                self.kdump = Some(finished.narrow(|outcome| Some(outcome == Outcome::Kdump(true))));
+            }
+            effect => {
+                if let Some(attempt) = self.attempts.get_mut(&effect) {
+                    *attempt = Attempt::Ended(finished.narrow(|_| Some(())), mark);
+                }
+            }
+        }
+    }
+
+    pub(super) fn verdict(&self) -> Option<Verdict> {
+        self.verdict.map(|(verdict, _)| verdict)
+    }
+
+    /// The latest survey, if it succeeded.
+    pub(super) fn survey(&self) -> Option<&Survey> {
+        self.survey.as_ref()?.result.as_ref().ok()
+    }
+}
