@@ -124,6 +124,18 @@ impl<'a> Tenancy<'a> {
             .find(|row| row.instance == id && row.is_open())
     }
 
+    /// The instance's latest migration, if it is an evacuation that is still open or has left it in error.
+    pub(super) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
+        let rows = self
+            .migrations
+            .iter()
+            .filter(|row| row.instance == server.id);
+        rows.max_by_key(|row| row.id).filter(|row| {
+            let has_failed = row.status == "failed" && server.vm_state == "error";
+            row.kind == "evacuation" && (row.is_open() || has_failed)
+        })
+    }
+
     pub(super) fn last_migration(self) -> u64 {
         self.migrations.iter().map(|row| row.id).max().unwrap_or(0)
     }

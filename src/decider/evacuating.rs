@@ -9,12 +9,12 @@ use std::time::Duration;
 use super::actions::Action;
 use super::cloud::GuestState;
 use super::eligibility::Tenancy;
-use super::fencing;
 use super::instances::{Change, blocker};
-use super::records::{FencedBy, Incident, Instance, InstanceState as State, NeedCode, Phase};
+use super::records::{FencedBy, Incident, Instance, InstanceState as State, Phase};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
+use super::{fencing, instance_needs};
 
 /// The wait before a refused request is repeated grows by this much each time.
 const REFUSAL_PAUSE: Duration = seconds(10);
@@ -22,13 +22,10 @@ const REFUSAL_PAUSE: Duration = seconds(10);
 /// How long the fencing level may fail to report before the fence is repeated, which tries the other levels.
 const UNCONFIRMED_MAX: Duration = seconds(90);
 
-/// After this long in one state, an instance needs an operator.
-const BLOCKED_MAX: Duration = seconds(120);
-const MOVING_MAX: Duration = seconds(600);
-const NOT_RUNNING_MAX: Duration = seconds(300);
+/// How long evacuations in progress are polled every second while nothing changes.
+const CLOSE_WATCH: Duration = seconds(120);
 
-/// How many instances a message names.
-const NAMES_MAX: usize = 5;
+const UNLISTED: &str = "the agent reported this guest, but Nova does not list it";
 
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     take_answers(turn, incident);
@@ -48,17 +45,14 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
     }
     poll(turn, incident);
-    list_needs(turn, incident);
+    instance_needs::list(turn, incident);
 }
 
 fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let instances = || incident.instances.values();
-    let changed_at = instances()
-        .map(|one| one.since)
-        .fold(incident.phase_since, Ord::max);
-    let quiet_for = turn.timer.age(changed_at);
+    let quiet_for = turn.timer.age(incident.changed_at());
     let is_planned = instances().any(|one| one.state == State::Planned && one.detail.is_empty());
-    let interval = match instances().any(Instance::is_in_flight) && quiet_for < BLOCKED_MAX {
+    let interval = match instances().any(Instance::is_in_flight) && quiet_for < CLOSE_WATCH {
         true => seconds(1),
         false => backoff(if is_planned {
             Duration::ZERO
@@ -126,8 +120,14 @@ pub(super) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
-    let (now, floor) = (turn.timer.now, incident.migration_floor.unwrap_or(0));
+    let now = turn.timer.now;
+    let floor = *incident
+        .migration_floor
+        .get_or_insert(tenancy.last_migration());
     for server in tenancy.residents() {
+        let floor = tenancy
+            .unresolved_evacuation(server)
+            .map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
         let planned = || Instance::new(&server.name, server.priority(), floor, now);
         incident
             .instances
@@ -142,7 +142,7 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
         let is_missing = turn.watch.surveyed.contains(id) && tenancy.server(id).is_none();
         if is_missing && !incident.instances.contains_key(id) && !incident.running.contains(id) {
             let mut instance = Instance::new("unknown to Nova", 0, floor, now);
-            let reason = "the agent reported this guest, but Nova does not list it".to_owned();
+            let reason = UNLISTED.to_owned();
             apply(turn, (id, &mut instance), Some((State::Ineligible, reason)));
             incident.instances.insert(id.clone(), instance);
         }
@@ -160,15 +160,7 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
         let change = match tenancy.server(id) {
             Some(server) => instance.follow((server, tenancy), &turn.case.policy, turn.timer),
             None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
-            // Nova may never have listed it; see `plan`.
-            None if instance.state == State::Ineligible
-                && !incident.running.contains(id)
-                && tenancy
-                    .own_guest(id)
-                    .is_some_and(|guest| guest.state != GuestState::Stopped) =>
-            {
-                None
-            }
+            None if instance.detail == UNLISTED => None,
             None => Some((State::Deleted, String::new())),
         };
         apply(turn, (id, instance), change);
@@ -302,55 +294,4 @@ fn summary(incident: &Incident) -> String {
         "{text}; the host stays off until `compute-ha recover {}`",
         incident.id
     )
-}
-
-fn list_needs(turn: &mut Turn<'_>, incident: &Incident) {
-    let id = incident.id;
-    let code_of = |instance: &Instance| {
-        let held = turn.timer.held(instance.since);
-        Some(match instance.state {
-            State::Planned if held >= BLOCKED_MAX && !instance.detail.is_empty() => {
-                NeedCode::InstanceBlocked
-            }
-            State::Planned | State::Moving if held >= MOVING_MAX => NeedCode::InstanceBlocked,
-            State::Moved if held >= NOT_RUNNING_MAX => NeedCode::NotRunning,
-            State::NoCapacity => NeedCode::NoCapacity,
-            State::Refused => NeedCode::NovaRefuses,
-            State::Unanswered => NeedCode::EvacuationUnanswered,
-            State::Failed => NeedCode::EvacuationFailed,
-            State::Ineligible => NeedCode::InstancesLeft,
-            _ => return None,
-        })
-    };
-    let coded = Vec::from_iter(
-        incident
-            .instances
-            .values()
-            .filter_map(|one| Some((code_of(one)?, &one.name))),
-    );
-    for code in BTreeSet::from_iter(coded.iter().map(|(code, _)| *code)) {
-        let advice = match code {
-            NeedCode::InstanceBlocked => format!("the evacuation is not progressing; see `compute-ha incidents {id}`"),
-            NeedCode::NotRunning => "moved, but not seen running without I/O errors; check the guest and the target's agent".to_owned(),
-            NeedCode::NoCapacity => format!("Nova found no host; free capacity, then run `compute-ha approve {id}`"),
-            NeedCode::NovaRefuses => format!("Nova refused the evacuation; fix the cause, then run `compute-ha approve {id}`"),
-            NeedCode::EvacuationUnanswered => "the request got no answer and is never resent; check Nova, then evacuate by hand".to_owned(),
-            NeedCode::EvacuationFailed => "the migration failed, so a copy may run on the target; check there, then evacuate by hand".to_owned(),
-            _ => format!("not evacuated; evacuate by hand, or repair the host and run `compute-ha recover {id}`"),
-        };
-        let names = Vec::from_iter(
-            coded
-                .iter()
-                .filter(|(other, _)| *other == code)
-                .map(|(_, name)| name.as_str()),
-        );
-        turn.need(code, format!("{}: {advice}", name_list(&names)));
-    }
-}
-
-pub(super) fn name_list(names: &[&str]) -> String {
-    match names.split_at_checked(NAMES_MAX) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
 }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::actions::{Action, Power};
+use super::case::EVIDENCE_AGE_MAX;
 use super::facts::Heartbeat;
 use super::failed::{SERVICE_RETRY, disable_service};
 use super::gates::FLAPPING_PERIOD;
@@ -189,9 +190,7 @@ pub(super) fn sign_of_life(turn: &Turn<'_>, incident: &Incident) -> Option<Strin
         Some("its Nova service reports".to_owned())
     } else {
         let level = watched_level(turn, incident)?;
-        let reading = turn.watch.power.get(&level)?;
-        (is_recent(reading.id) && reading.result == Ok(Power::On))
-            .then(|| format!("{level} reports power on"))
+        (turn.fresh_power(&level) == Some(Power::On)).then(|| format!("{level} reports power on"))
     }
 }
 
@@ -214,7 +213,7 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
         Some(FencedBy::Operator(_)) => true,
         None => false,
     };
-    let is_current = turn.timer.age(turn.case.host.read_at) <= super::case::EVIDENCE_AGE_MAX;
+    let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
     is_quiet && is_off && is_current && sign_of_life(turn, incident).is_none()
 }
 

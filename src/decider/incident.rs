@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 use super::actions::Action;
 use super::policy::Mode;
-use super::records::{Incident, InstanceState, NeedCode, Phase, Verdict};
+use super::records::{Incident, NeedCode, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
@@ -150,30 +150,16 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Starts over in the same incident, so that the decider still recognises its own changes in Nova.
 fn fail_again(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let guests_left = |id: &String| {
-        incident
-            .instances
-            .get(id)
-            .is_none_or(|one| one.state != InstanceState::Recovered)
-    };
-    incident.running = incident
-        .running
-        .iter()
-        .filter(|id| guests_left(id))
-        .cloned()
-        .collect();
     incident.boot_id.clone_from(&turn.case.host.boot_id);
     incident.instances.clear();
-    (
-        incident.approval,
-        incident.fenced_at,
-        incident.kdump_at,
-        incident.migration_floor,
-    ) = (None, None, None, None);
-    turn.case
-        .incident
-        .iter_mut()
-        .for_each(|view| view.approval = None);
+    (incident.approval, incident.fenced_at) = (None, None);
+    (incident.kdump_at, incident.migration_floor) = (None, None);
+    turn.watch.running = None;
+    turn.watch.survey = None;
+    turn.case.stakes = None;
+    if let Some(view) = &mut turn.case.incident {
+        view.approval = None;
+    }
     turn.enter(incident, Phase::Failed, "the host has failed again");
 }
 

@@ -30,6 +30,7 @@ mod grace;
 mod host_step;
 mod identity;
 mod incident;
+mod instance_needs;
 mod instances;
 mod observing;
 mod orders;

@@ -82,6 +82,13 @@ pub(super) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 /// Reads what the verdict table and the gates need about a host that has not been fenced.
 pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
     remember_guests(turn, incident.as_deref_mut());
+    if turn.case.host.excuse.is_some() && incident.is_none() {
+        // Whoever reboots a host on purpose decides what runs on it afterwards.
+        turn.watch.running = None;
+        turn.watch
+            .survey
+            .take_if(|_| turn.watch.explaining_since.is_none());
+    }
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
     if turn.case.record.is_abandoned || !(is_silent || verdict.is_failure()) {

@@ -142,6 +142,12 @@ pub struct Incident {
 }
 
 impl Incident {
+    /// When its phase or one of its instances last changed.
+    pub(super) fn changed_at(&self) -> UtcTime {
+        let times = self.instances.values().map(|instance| instance.since);
+        times.fold(self.phase_since, Ord::max)
+    }
+
     /// What to show as its state: how it ended, `needs_operator`, or its phase.
     pub fn state(&self) -> &'static str {
         match &self.closed {

@@ -7,12 +7,14 @@ use std::time::Duration;
 use super::actions::Action;
 use super::cloud::{GuestState, Service};
 use super::eligibility::Tenancy;
-use super::evacuating::{self, name_list};
 use super::facts::Storage;
 use super::failed::SERVICE_RETRY;
+use super::instance_needs::name_list;
 use super::records::{Ending, Incident, InstanceState, NeedCode, Phase};
 use super::timer::{backoff, between, seconds};
 use super::turn::{Pace, Turn};
+use super::watch::Attempt;
+use super::{evacuating, instances};
 
 const POWER_ON_RETRY: Duration = seconds(60);
 
@@ -39,6 +41,9 @@ pub(super) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Opt
             "the evacuation of {} is in progress",
             instance.name
         ));
+    }
+    if let Some(instance) = instances().find(|one| one.state == InstanceState::Failed) {
+        return Some(format!("the evacuation of {} failed", instance.name));
     }
     let floor = incident.migration_floor.unwrap_or(0);
     let failed = tenancy
@@ -120,6 +125,14 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Switches the levels on in reverse, so that outlets come before the BMC that they feed.
 fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let mut pending = turn
+        .watch
+        .attempts
+        .iter()
+        .filter(|(_, attempt)| **attempt == Attempt::Pending);
+    if pending.any(|(action, _)| matches!(action, Action::PowerOff { .. })) {
+        return;
+    }
     if incident.fence.take().is_some() && incident.levels_off.is_empty() {
         incident
             .levels_off
@@ -220,7 +233,7 @@ fn start_guests(turn: &mut Turn<'_>, incident: &mut Incident) {
         match server {
             None => drop(incident.running.remove(&id)),
             Some(server) if server.vm_state == "stopped" && server.task_state.is_none() => {
-                if is_host_ready && super::instances::blocker(server, tenancy).is_none() {
+                if is_host_ready && instances::blocker(server, tenancy).is_none() {
                     turn.ensure(
                         incident,
                         action,

@@ -9,6 +9,7 @@ use super::case::Case;
 use super::census::LOST_ROUNDS;
 use super::facts::{Excuse, Heartbeat, Storage};
 use super::records::Verdict;
+use super::timer::between;
 
 /// A row returns its verdict and the evidence for it if it matches.
 type Row = fn(&Case) -> Option<(Verdict, String)>;
@@ -145,7 +146,7 @@ fn is_service_alive(case: &Case) -> bool {
 /// All the evidence about a silent host.
 fn silence(case: &Case) -> String {
     let since = case.trouble_since().unwrap_or(case.at);
-    let seconds = super::timer::between(since, case.at).as_secs();
+    let seconds = between(since, case.at).as_secs();
     let mut parts = vec![format!("silent for {seconds} s")];
     parts.push(
         match (case.unreachable_since().len(), case.host.probes.len()) {
