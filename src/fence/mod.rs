@@ -1,1 +1,22 @@
-//! Controls host power through the standard fence agents.
+//! Switches hosts off and on through the standard fence agents.
+//!
+//! [`DevicesFile::load`] reads and validates the devices file. [`Fencer::new`] matches its hosts to the agents' host
+//! names, and the fencer runs the decider's requests.
+
+mod agent;
+mod conflicts;
+mod device;
+mod fencer;
+mod file;
+mod kdump;
+mod options;
+mod parse;
+mod private;
+mod problem;
+mod process;
+mod system_uuid;
+mod yaml;
+
+pub use self::fencer::Fencer;
+pub use self::file::DevicesFile;
+pub use self::problem::{LoadError, Problem};

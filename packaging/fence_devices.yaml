@@ -1,0 +1,33 @@
+# Fence devices for `compute-ha decide`. Install as /etc/ceilometer/decider/fence_devices.yaml, with
+# owner root, group compute-ha-decider and mode 0640. `compute-ha doctor` checks it.
+
+# Options that devices share. All except agent and password_file go to the fence agent: see its manual page.
+templates:
+  ipmi:
+    agent: fence_ipmilan
+    lanplus: true
+    cipher: 17
+    username: fencer
+    # Relative to this file, and as private as this file.
+    password_file: bmc.password
+  pdu:
+    agent: fence_apc_snmp
+    community: change-me
+
+hosts:
+  compute-1:
+    levels:
+      - {template: ipmi, ip: 192.0.2.11}
+
+  compute-2:
+    # Levels are tried in order.
+    levels:
+      - agent: fence_redfish
+        ip: 192.0.2.12
+        username: fencer
+        password_file: bmc.password
+      # A list is one level: both power supplies are switched off.
+      - - {template: pdu, ip: 192.0.2.201, plug: 2}
+        - {template: pdu, ip: 192.0.2.202, plug: 2}
+    # Wait for a crash dump if a kdump notice arrives from this address.
+    kdump: 198.51.100.12

@@ -1,0 +1,98 @@
+//! Finds hosts and devices that the devices file lists twice.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use super::device::{Device, HostEntry};
+use super::problem::Problem;
+use crate::model::HostNames;
+
+/// The ports of SSH, Telnet, HTTP, SNMP, HTTPS and IPMI. One address with any of them is one device.
+const STANDARD_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
+
+/// One problem for each repetition.
+pub(super) fn find(hosts: &[HostEntry]) -> Vec<Problem> {
+    let mut problems = repeated_hosts(hosts);
+    problems.extend(repeated_devices(hosts));
+    problems
+}
+
+fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
+    let names: HostNames<'_> = hosts.iter().map(|host| host.name.as_str()).collect();
+    let mut lines = BTreeMap::new();
+    let mut problems = Vec::new();
+    for host in hosts {
+        let similar = names.similar(&host.name);
+        if let Some((name, line)) = similar.iter().find_map(|name| lines.get_key_value(name)) {
+            let message = format!("already listed as {name} on line {line}");
+            problems.push(problem(host, host.line, message));
+        }
+        lines.entry(host.name.as_str()).or_insert(host.line);
+    }
+    problems
+}
+
+/// A device under one host.
+struct Use<'a> {
+    host: &'a HostEntry,
+    device: &'a Device,
+    /// The options that select an outlet, blade or system at its address.
+    selectors: BTreeMap<&'a str, String>,
+}
+
+fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
+    let mut endpoints: BTreeMap<_, Vec<Use<'_>>> = BTreeMap::new();
+    let mut problems = Vec::new();
+    for host in hosts {
+        for device in host.levels.iter().flat_map(|level| &level.devices) {
+            let mut selectors = device.address();
+            let ip = selectors.remove("ip").ok_or(device.agent_name());
+            let port = selectors.remove("ipport");
+            let port = port.filter(|port| !STANDARD_PORTS.contains(&port.as_str()));
+            let this = Use {
+                host,
+                device,
+                selectors,
+            };
+            let earlier = endpoints.entry((ip, port)).or_default();
+            match earlier.iter().find(|other| this.conflicts_with(other)) {
+                Some(other) => {
+                    let (name, line) = (&other.host.name, other.device.line);
+                    let device_name = device.describe();
+                    let message = format!("{device_name} is already used by {name} on line {line}");
+                    problems.push(problem(host, device.line, message));
+                }
+                None => earlier.push(this),
+            }
+        }
+    }
+    problems
+}
+
+impl Use<'_> {
+    /// A selector that only one side has does not tell them apart: the other side's default may be the same.
+    fn conflicts_with(&self, other: &Use<'_>) -> bool {
+        // A host may reach its own BMC over both Redfish and IPMI.
+        if std::ptr::eq(self.host, other.host)
+            && self.device.agent_name() != other.device.agent_name()
+        {
+            return false;
+        }
+        self.selectors.iter().all(|(name, ours)| {
+            other.selectors.get(name).is_none_or(|theirs| match *name {
+                "plug" => ours
+                    .split(',')
+                    .any(|plug| theirs.split(',').any(|their| their == plug)),
+                _ => ours == theirs,
+            })
+        })
+    }
+}
+
+fn problem(host: &HostEntry, line: usize, message: String) -> Problem {
+    Problem {
+        host: Some(host.name.clone()),
+        ..Problem::at(line, message)
+    }
+}

@@ -1,0 +1,183 @@
+//! Runs the decider's requests on the fence devices of a host.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::device::{HostEntry, Level};
+use super::file::DevicesFile;
+use super::process::Deadline;
+use super::{agent, kdump, system_uuid};
+use crate::decider::{Devices, Failure, FailureKind, LevelCheck, Power};
+use crate::model::{HostNames, Resolved};
+
+/// The fence devices of the known hosts. Cheap to clone.
+///
+/// Every call ends within the timeout. Dropping its future kills the programs that it started.
+#[derive(Debug, Clone)]
+pub struct Fencer {
+    file: DevicesFile,
+    /// The index of each host's entry, by the name that the host's agent reports.
+    entries: Arc<BTreeMap<String, usize>>,
+    timeout: Duration,
+}
+
+impl Fencer {
+    /// Matches the file's entries to `hosts`, the names that agents report. Build a new one when those change.
+    pub fn new<'a>(
+        file: &DevicesFile,
+        hosts: impl IntoIterator<Item = &'a str>,
+        timeout: Duration,
+    ) -> Self {
+        let names: HostNames<'_> = hosts.into_iter().collect();
+        let inexact = names.resolve_all(file.host_names());
+        let entries = file.host_names().enumerate().filter_map(|(index, name)| {
+            match inexact
+                .get(name)
+                .cloned()
+                .unwrap_or_else(|| names.resolve(name))
+            {
+                Resolved::Host(host) => Some((host.to_owned(), index)),
+                Resolved::Ambiguous(_) | Resolved::Unknown => None,
+            }
+        });
+        Fencer {
+            file: file.clone(),
+            entries: Arc::new(entries.collect()),
+            timeout,
+        }
+    }
+
+    /// The levels of each host that has an entry.
+    pub fn devices(&self) -> BTreeMap<String, Devices> {
+        let devices = self.entries.keys().filter_map(|host| {
+            let entry = self.entry(host).ok()?;
+            let devices = Devices {
+                levels: entry.levels.iter().map(|level| level.id.clone()).collect(),
+                has_kdump: !entry.kdump.is_empty(),
+            };
+            Some((host.clone(), devices))
+        });
+        devices.collect()
+    }
+
+    /// The names in the file that match no host, or several. Their devices are never used.
+    pub fn unmatched(&self) -> Vec<&str> {
+        let mut names: BTreeMap<_, _> = self.file.host_names().enumerate().collect();
+        for index in self.entries.values() {
+            names.remove(index);
+        }
+        names.into_values().collect()
+    }
+
+    /// Reads a level's state, which is off only if all its devices report off.
+    pub async fn power_status(&self, host: &str, level: &str) -> Result<Power, Failure> {
+        status(self.level(host, level)?, Deadline::after(self.timeout)).await
+    }
+
+    /// Switches off all devices of a level at once. One that fails does not stop the others.
+    pub async fn power_off(&self, host: &str, level: &str) -> Result<(), Failure> {
+        self.switch(self.level(host, level)?, Power::Off).await
+    }
+
+    /// Switches on all devices of a level at once.
+    pub async fn power_on(&self, host: &str, level: &str) -> Result<(), Failure> {
+        self.switch(self.level(host, level)?, Power::On).await
+    }
+
+    /// Reads the state and system UUID of all levels at once. A level that fails or hangs does not affect the others.
+    pub async fn check(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
+        let deadline = Deadline::after(self.timeout);
+        let levels = self.entry(host)?.levels.iter();
+        Ok(join_all(levels.map(|level| check(level, deadline))).await)
+    }
+
+    /// Whether the host sends a kdump notice within `wait`, which replaces the timeout.
+    pub async fn await_kdump(&self, host: &str, wait: Duration) -> Result<bool, Failure> {
+        let senders = &self.entry(host)?.kdump;
+        if senders.is_empty() {
+            return Err(not_sent(format!("kdump is not configured for {host}")));
+        }
+        kdump::wait(self.file.kdump_listen, senders, wait)
+            .await
+            .map_err(not_sent)
+    }
+
+    async fn switch(&self, level: &Level, power: Power) -> Result<(), Failure> {
+        let deadline = Deadline::after(self.timeout);
+        let devices = level.devices.iter();
+        combine(join_all(devices.map(|device| agent::switch(device, power, deadline))).await)
+            .map(drop)
+    }
+
+    fn entry(&self, host: &str) -> Result<&HostEntry, Failure> {
+        let entry = self
+            .entries
+            .get(host)
+            .and_then(|index| self.file.hosts.get(*index));
+        entry.ok_or_else(|| not_sent(format!("{host} has no fence devices")))
+    }
+
+    fn level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
+        let level = self.entry(host)?.levels.iter().find(|level| level.id == id);
+        level.ok_or_else(|| not_sent(format!("{host} has no fence level {id}")))
+    }
+}
+
+async fn status(level: &Level, deadline: Deadline) -> Result<Power, Failure> {
+    let devices = level.devices.iter();
+    let states = combine(join_all(devices.map(|device| agent::status(device, deadline))).await)?;
+    let is_off = states.iter().all(|state| *state == Power::Off);
+    Ok(if is_off { Power::Off } else { Power::On })
+}
+
+async fn check(level: &Level, deadline: Deadline) -> LevelCheck {
+    let power = status(level, deadline)
+        .await
+        .map_err(|failure| failure.message);
+    let mut uuids = Vec::new();
+    if power.is_ok() {
+        let devices = level.devices.iter();
+        uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
+        uuids.dedup();
+    }
+    LevelCheck {
+        level: level.id.clone(),
+        power,
+        system_uuid: uuids.pop().flatten().filter(|_| uuids.is_empty()),
+    }
+}
+
+/// Fails if any device failed. The request counts as not sent only if no device received it.
+fn combine<T>(results: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failure> {
+    let failures: Vec<_> = results
+        .iter()
+        .filter_map(|result| result.as_ref().err())
+        .collect();
+    if failures.is_empty() {
+        return results.into_iter().collect();
+    }
+    let unsent = failures
+        .iter()
+        .filter(|failure| failure.kind == FailureKind::NotSent);
+    let messages: Vec<_> = failures
+        .iter()
+        .map(|failure| failure.message.as_str())
+        .collect();
+    Err(Failure {
+        kind: match unsent.count() == results.len() {
+            true => FailureKind::NotSent,
+            false => FailureKind::Unknown,
+        },
+        message: messages.join("; "),
+    })
+}
+
+fn not_sent(message: String) -> Failure {
+    Failure {
+        kind: FailureKind::NotSent,
+        message,
+    }
+}

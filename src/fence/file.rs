@@ -1,0 +1,90 @@
+//! Loads the devices file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::device::{Device, HostEntry};
+use super::problem::{LoadError, Problem};
+use super::{agent, conflicts, parse, private, yaml};
+use crate::model::Secret;
+use crate::status::text::printable;
+
+/// A valid devices file, with the passwords of its password files. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct DevicesFile {
+    pub(super) hosts: Arc<[HostEntry]>,
+    pub(super) kdump_listen: SocketAddr,
+}
+
+impl DevicesFile {
+    /// Reads and validates the file. It contacts no device.
+    pub fn load(path: &Path) -> Result<Self, LoadError> {
+        let contents = private::read(path).map_err(|source| LoadError::Unreadable {
+            path: path.to_owned(),
+            source,
+        })?;
+        let mut problems = Vec::from_iter(contents.exposure.map(Problem::of_file));
+        match yaml::read(&contents.text) {
+            Ok(root) => {
+                let mut passwords = BTreeMap::new();
+                let parsed = parse::parse(&root, &mut |name| {
+                    let file = path.parent().unwrap_or(path).join(name);
+                    passwords
+                        .entry(file)
+                        .or_insert_with_key(|file| read_password(file))
+                        .clone()
+                });
+                problems.extend(parsed.problems);
+                problems.extend(conflicts::find(&parsed.hosts));
+                if problems.is_empty() {
+                    return Ok(DevicesFile {
+                        hosts: parsed.hosts.into(),
+                        kdump_listen: parsed.kdump_listen,
+                    });
+                }
+            }
+            Err(problem) => problems.push(problem),
+        }
+        problems.sort();
+        problems.dedup();
+        Err(LoadError::Invalid {
+            path: path.to_owned(),
+            problems,
+        })
+    }
+
+    /// The host names as the file spells them.
+    pub fn host_names(&self) -> impl Iterator<Item = &str> {
+        self.hosts.iter().map(|host| host.name.as_str())
+    }
+
+    /// Finds programs that are not installed, and options that an agent does not declare in its metadata.
+    pub async fn installation_problems(&self) -> Vec<String> {
+        let mut by_agent: BTreeMap<&str, Vec<&Device>> = BTreeMap::new();
+        let levels = self.hosts.iter().flat_map(|host| &host.levels);
+        for device in levels.flat_map(|level| &level.devices) {
+            by_agent.entry(&device.agent).or_default().push(device);
+        }
+        let mut problems = BTreeSet::new();
+        for (name, devices) in by_agent {
+            problems.extend(agent::installation_problems(name, &devices).await);
+        }
+        problems.into_iter().collect()
+    }
+}
+
+fn read_password(path: &Path) -> Result<Secret, String> {
+    // The name of a file that cannot be read may be a misplaced password.
+    let contents =
+        private::read(path).map_err(|error| format!("cannot read password_file: {error}"))?;
+    let shown = printable(&path.to_string_lossy());
+    if let Some(exposure) = contents.exposure {
+        return Err(format!("{shown}: {exposure}"));
+    }
+    match contents.text.trim_end_matches(['\r', '\n']) {
+        "" => Err(format!("{shown} is empty")),
+        password => Ok(Secret::new(password)),
+    }
+}

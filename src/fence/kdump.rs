@@ -1,0 +1,128 @@
+//! Receives the notices that `fence_kdump_send` emits from a crash kernel.
+//!
+//! `fence_kdump` binds the port exclusively and waits for one host, so the daemon listens itself. All waiting calls
+//! share one socket, which is open only while they wait.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::net::{UdpSocket, lookup_host};
+use tokio::sync::broadcast;
+use tokio::time::timeout_at;
+
+use super::process::Deadline;
+
+/// A notice is this number and the version 1, as 32-bit integers in the sender's byte order.
+const MAGIC: u32 = 0x1b30_2a40;
+
+/// The most notices that a waiting call may lag behind. Senders repeat theirs every 10 s.
+const BACKLOG_MAX: usize = 1024;
+
+/// Process-wide, because calls from before and after a reload need the same port.
+static LISTENERS: Mutex<BTreeMap<SocketAddr, Arc<Listener>>> = Mutex::new(BTreeMap::new());
+
+/// Whether a notice from one of the `senders` arrives within `wait`.
+pub(super) async fn wait(
+    listen: SocketAddr,
+    senders: &[String],
+    wait: Duration,
+) -> Result<bool, String> {
+    let deadline = Deadline::after(wait);
+    let addresses = timeout_at(deadline.at, resolve(senders)).await;
+    let addresses = addresses.map_err(|_| "resolving the host's kdump addresses timed out")??;
+    if listen.is_ipv4() && addresses.iter().all(IpAddr::is_ipv6) {
+        return Err(format!(
+            "the host has only IPv6 addresses, but kdump_listen is {listen}"
+        ));
+    }
+    let describe = |error| format!("failed to listen for kdump notices on {listen}: {error}");
+    let share = Share::open(listen).map_err(describe)?;
+    match timeout_at(deadline.at, share.receive_from(&addresses)).await {
+        Ok(received) => received.map(|()| true).map_err(describe),
+        Err(_) => Ok(false),
+    }
+}
+
+async fn resolve(names: &[String]) -> Result<Vec<IpAddr>, String> {
+    let mut addresses = Vec::new();
+    for name in names {
+        let found = lookup_host((name.as_str(), 0)).await;
+        let found = found.map_err(|error| format!("failed to resolve {name}: {error}"))?;
+        addresses.extend(found.map(|address| address.ip().to_canonical()));
+    }
+    Ok(addresses)
+}
+
+struct Listener {
+    socket: UdpSocket,
+    /// Whichever call reads a notice passes its source to all.
+    sources: broadcast::Sender<IpAddr>,
+}
+
+/// One call's use of a listener. The last one closes the socket.
+struct Share {
+    address: SocketAddr,
+    /// None only during `drop`.
+    listener: Option<Arc<Listener>>,
+}
+
+impl Share {
+    fn open(address: SocketAddr) -> io::Result<Self> {
+        let mut listeners = LISTENERS.lock();
+        if !listeners.contains_key(&address) {
+            let socket = std::net::UdpSocket::bind(address)?;
+            socket.set_nonblocking(true)?;
+            let socket = UdpSocket::from_std(socket)?;
+            let sources = broadcast::Sender::new(BACKLOG_MAX);
+            listeners.insert(address, Arc::new(Listener { socket, sources }));
+        }
+        let listener = listeners.get(&address).cloned();
+        Ok(Share { address, listener })
+    }
+
+    async fn receive_from(&self, addresses: &[IpAddr]) -> io::Result<()> {
+        let listener = self.listener.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        let mut sources = listener.sources.subscribe();
+        let mut buffer = [0; 8];
+        loop {
+            tokio::select! {
+                biased;
+                source = sources.recv() => {
+                    if source.is_ok_and(|source| addresses.contains(&source)) {
+                        return Ok(());
+                    }
+                }
+                datagram = listener.socket.recv_from(&mut buffer) => {
+                    let (length, source) = datagram?;
+                    if buffer.get(..length).is_some_and(is_notice) {
+                        // This call is a receiver, so sending cannot fail.
+                        let _ = listener.sources.send(source.ip().to_canonical());
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        // Closing under the lock keeps the next call from binding a port that is still open.
+        let mut listeners = LISTENERS.lock();
+        self.listener = None;
+        if listeners
+            .get(&self.address)
+            .is_some_and(|listener| Arc::strong_count(listener) == 1)
+        {
+            listeners.remove(&self.address);
+        }
+    }
+}
+
+fn is_notice(datagram: &[u8]) -> bool {
+    datagram == [MAGIC, 1].map(u32::to_le_bytes).as_flattened()
+        || datagram == [MAGIC, 1].map(u32::to_be_bytes).as_flattened()
+}

@@ -1,0 +1,148 @@
+//! Classifies and validates the options of fence agents.
+//!
+//! Pure: no I/O and no clock.
+
+use std::net::IpAddr;
+
+/// The longest value in bytes.
+const VALUE_BYTES_MAX: usize = 4096;
+
+/// The agents' old option names, and the current ones.
+const ALIASES: [(&str, &str); 8] = [
+    ("ipaddr", "ip"),
+    ("login", "username"),
+    ("passwd", "password"),
+    ("passwd_script", "password_script"),
+    ("port", "plug"),
+    ("secure", "ssh"),
+    ("sudo", "use_sudo"),
+    ("debug", "debug_file"),
+];
+
+/// Options that are never accepted, and why.
+const REFUSED: [(&str, &str); 7] = [
+    ("action", "the decider chooses the action"),
+    // The name of `action` in old agents.
+    ("option", "the decider chooses the action"),
+    ("missing_as_off", "a missing device would count as fenced"),
+    ("password_script", "use password_file"),
+    ("port_as_ip", "use ip"),
+    ("plug_separator", "separate plugs with commas"),
+    ("debug_file", "the agent would write secrets to it"),
+];
+
+/// An option holds a secret if its name contains one of these.
+const SECRET_WORDS: [&str; 8] = [
+    "pass",
+    "secret",
+    "token",
+    "key",
+    "community",
+    "credential",
+    "hexadecimal_kg",
+    "session_url",
+];
+
+/// Options that affect how a device is reached, but not which one.
+const TUNING: [&str; 20] = [
+    "auth",
+    "cipher",
+    "cmd_prompt",
+    "command_prompt",
+    "delay",
+    "identity_file",
+    "inet4_only",
+    "inet6_only",
+    "lanplus",
+    "method",
+    "notls",
+    "power_wait",
+    "privlvl",
+    "quiet",
+    "retry_on",
+    "separator",
+    "stonith_status_sleep",
+    "tls1.0",
+    "use_sudo",
+    "username",
+];
+
+/// Likewise, by prefix.
+const TUNING_PREFIXES: [&str; 4] = ["snmp_", "ssh", "ssl", "verbose"];
+
+/// An option's current name; None if the text cannot be an option name.
+pub(super) fn canonical_name(name: &str) -> Option<String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    if name.is_empty() || name.len() > 64 || !name.bytes().all(is_allowed) {
+        return None;
+    }
+    let name = name
+        .trim_start_matches('-')
+        .replace('-', "_")
+        .to_ascii_lowercase();
+    let alias = ALIASES.iter().find(|(old, _)| *old == name);
+    Some(alias.map_or(name, |(_, current)| (*current).to_owned()))
+}
+
+pub(super) fn is_secret(name: &str) -> bool {
+    SECRET_WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Whether the option may select a device. Unknown options do.
+pub(super) fn is_address(name: &str) -> bool {
+    let is_tuning = TUNING.contains(&name)
+        || TUNING_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+        || name.ends_with("_timeout")
+        || name.ends_with("_path");
+    !is_tuning && !is_secret(name)
+}
+
+/// A boolean as YAML and the agents spell it.
+pub(super) fn boolean(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "1" | "yes" | "on" | "true" => Some(true),
+        "0" | "no" | "off" | "false" => Some(false),
+        _ => None,
+    }
+}
+
+/// Checks one option. The error does not quote the value.
+pub(super) fn validate(name: &str, value: &str) -> Result<(), String> {
+    if let Some((_, reason)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
+        return Err(format!("{name} is not allowed: {reason}"));
+    }
+    let is_break = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
+    let requirement = match name {
+        _ if value.contains(is_break) => "one line without control characters",
+        _ if value.len() > VALUE_BYTES_MAX => "at most 4096 bytes long",
+        "method" if !value.eq_ignore_ascii_case("onoff") => {
+            "onoff: a power cycle does not keep the host off"
+        }
+        "ip" if !is_network_address(value) => "an IP address or a DNS name; a port goes in ipport",
+        "ipport" if !value.parse::<u16>().is_ok_and(|port| port > 0) => "a port from 1 to 65535",
+        "plug"
+            if value
+                .split(',')
+                .any(|plug| plug.is_empty() || plug.trim() != plug) =>
+        {
+            "one name, or several separated by commas without spaces"
+        }
+        "lanplus" | "ssl_insecure" if boolean(value).is_none() => "true or false",
+        "systems_uri" | "redfish_uri" if !value.starts_with('/') => "a path that starts with /",
+        _ => return Ok(()),
+    };
+    Err(format!("{name} must be {requirement}"))
+}
+
+/// Whether it is an IP address or a DNS name.
+pub(super) fn is_network_address(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    // Resolvers read 10.0.0.010 as octal and 10.7 as 10.0.0.7.
+    let is_numeric = text
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_name = text.len() <= 253 && !text.starts_with('-') && text.bytes().all(is_allowed);
+    text.parse::<IpAddr>().is_ok() || (is_name && !is_numeric)
+}

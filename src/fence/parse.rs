@@ -1,0 +1,291 @@
+//! Turns the YAML tree of a devices file into hosts, collecting all problems.
+//!
+//! A typing mistake can turn part of a password into a key, so messages quote only keys that look like names and have
+//! a value.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+
+use super::device::{Device, HostEntry, Level};
+use super::options::{boolean, canonical_name, is_network_address, validate};
+use super::problem::Problem;
+use super::yaml::{Entry, Node, Value};
+use crate::model::{Secret, is_host_name};
+
+/// The default port of `fence_kdump_send`.
+const KDUMP_PORT: u16 = 7410;
+
+/// The most levels of a host, and the most devices of a level. Each device is a process during a check.
+const LIST_MAX: usize = 8;
+
+/// Returns the password in a file, or why it cannot.
+pub(super) type ReadPassword<'a> = &'a mut dyn FnMut(&str) -> Result<Secret, String>;
+
+/// The contents of a devices file.
+pub(super) struct Parsed {
+    pub(super) hosts: Vec<HostEntry>,
+    pub(super) kdump_listen: SocketAddr,
+    pub(super) problems: Vec<Problem>,
+}
+
+pub(super) fn parse(root: &Node, read_password: ReadPassword<'_>) -> Parsed {
+    let mut parser = Parser {
+        read_password,
+        templates: BTreeMap::new(),
+        host: None,
+        problems: Vec::new(),
+    };
+    let [templates, hosts, listen] =
+        parser.fields(root, "the file", ["templates", "hosts", "kdump_listen"]);
+    if let Some(templates) = templates {
+        parser.templates(templates);
+    }
+    let kdump_listen = listen.and_then(|node| parser.socket_address(node));
+    // An empty file is more likely truncated than meant to remove all devices.
+    if hosts.is_none() {
+        parser
+            .problems
+            .push(Problem::of_file("the key hosts is missing"));
+    }
+    let entries = hosts.map_or(&[][..], |hosts| parser.mapping(hosts, "hosts"));
+    Parsed {
+        hosts: entries
+            .iter()
+            .filter_map(|entry| parser.host(entry))
+            .collect(),
+        kdump_listen: kdump_listen.unwrap_or((Ipv4Addr::UNSPECIFIED, KDUMP_PORT).into()),
+        problems: parser.problems,
+    }
+}
+
+type Options = BTreeMap<String, Secret>;
+
+struct Parser<'a> {
+    read_password: ReadPassword<'a>,
+    /// None for an invalid template, whose problems are not repeated for each host.
+    templates: BTreeMap<String, Option<Options>>,
+    /// The host that is being read.
+    host: Option<String>,
+    problems: Vec<Problem>,
+}
+
+impl Parser<'_> {
+    fn report(&mut self, line: usize, message: impl Into<String>) {
+        self.problems.push(Problem {
+            host: self.host.clone(),
+            ..Problem::at(line, message)
+        });
+    }
+
+    fn refuse<T>(&mut self, line: usize, message: impl Into<String>) -> Option<T> {
+        self.report(line, message);
+        None
+    }
+
+    fn mapping<'n>(&mut self, node: &'n Node, what: &str) -> &'n [Entry] {
+        match &node.value {
+            Value::Map(entries) => return entries,
+            Value::Empty => {}
+            _ => self.report(node.line, format!("{what} must be a mapping (key: value)")),
+        }
+        &[]
+    }
+
+    /// The values of a mapping with fixed keys.
+    fn fields<'n, const N: usize>(
+        &mut self,
+        node: &'n Node,
+        what: &str,
+        keys: [&str; N],
+    ) -> [Option<&'n Node>; N] {
+        let mut found = [None; N];
+        for entry in self.mapping(node, what) {
+            match keys
+                .iter()
+                .zip(&mut found)
+                .find(|(key, _)| **key == &*entry.key)
+            {
+                Some((key, Some(_))) => self.report(entry.line, format!("{key} is given twice")),
+                Some((_, slot)) => *slot = Some(&entry.node),
+                None => self.report(
+                    entry.line,
+                    format!("unknown key; {what} takes {}", keys.join(", ")),
+                ),
+            }
+        }
+        found
+    }
+
+    fn socket_address(&mut self, node: &Node) -> Option<SocketAddr> {
+        let address = text(node).and_then(|text| text.parse().ok());
+        let message = "kdump_listen must be an IP address and a port, such as 0.0.0.0:7410";
+        address.or_else(|| self.refuse(node.line, message))
+    }
+
+    fn templates(&mut self, node: &Node) {
+        for entry in self.mapping(node, "templates") {
+            let mut options = self.options(&entry.node, "a template");
+            if options
+                .as_ref()
+                .is_some_and(|options| options.contains_key("template"))
+            {
+                options = self.refuse(entry.line, "a template cannot use another template");
+            }
+            if self
+                .templates
+                .insert(entry.key.to_string(), options)
+                .is_some()
+            {
+                self.report(entry.line, "this template is defined twice");
+            }
+        }
+    }
+
+    fn host(&mut self, entry: &Entry) -> Option<HostEntry> {
+        self.host = None;
+        let Value::Map(_) = entry.node.value else {
+            return self.refuse(entry.line, "a host must be a mapping with the key levels");
+        };
+        if !is_host_name(&entry.key) {
+            return self.refuse(entry.line, "invalid host name");
+        }
+        let name = entry.key.to_string();
+        self.host = Some(name.clone());
+        let [levels, kdump] = self.fields(&entry.node, "a host", ["levels", "kdump"]);
+        let levels = match levels.map(|node| &node.value) {
+            Some(Value::List(levels)) if (1..=LIST_MAX).contains(&levels.len()) => levels
+                .iter()
+                .filter_map(|level| self.level(level))
+                .collect(),
+            _ => {
+                self.report(
+                    entry.line,
+                    format!("levels must be a list of 1 to {LIST_MAX} levels"),
+                );
+                Vec::new()
+            }
+        };
+        Some(HostEntry {
+            kdump: kdump
+                .and_then(|node| self.kdump(node, &name))
+                .unwrap_or_default(),
+            name,
+            line: entry.line,
+            levels,
+        })
+    }
+
+    fn kdump(&mut self, node: &Node, host: &str) -> Option<Vec<String>> {
+        let addresses = match text(node).and_then(boolean) {
+            Some(true) => vec![Some(host)],
+            Some(false) => Vec::new(),
+            None => one_or_many(node).iter().map(text).collect(),
+        };
+        let valid =
+            |address: Option<&str>| address.filter(|a| is_network_address(a)).map(str::to_owned);
+        let addresses: Option<Vec<_>> = addresses.into_iter().map(valid).collect();
+        let message = "kdump must be true, false, or the host's IP addresses or DNS names";
+        addresses.or_else(|| self.refuse(node.line, message))
+    }
+
+    fn level(&mut self, node: &Node) -> Option<Level> {
+        let nodes = one_or_many(node);
+        if !(1..=LIST_MAX).contains(&nodes.len()) {
+            return self.refuse(
+                node.line,
+                format!("a level must have 1 to {LIST_MAX} devices"),
+            );
+        }
+        Some(Level::new(
+            nodes.iter().filter_map(|node| self.device(node)).collect(),
+        ))
+    }
+
+    fn device(&mut self, node: &Node) -> Option<Device> {
+        let mut own = self.options(node, "a device")?;
+        let mut options = match own
+            .remove("template")
+            .map(|name| self.templates.get(name.expose()))
+        {
+            Some(Some(template)) => template.clone()?,
+            Some(None) => {
+                return self.refuse(node.line, "the template is not defined under templates");
+            }
+            None => Options::new(),
+        };
+        options.append(&mut own);
+        let Some(agent) = options.remove("agent") else {
+            return self.refuse(node.line, "a device needs agent, such as fence_ipmilan");
+        };
+        let device = Device {
+            line: node.line,
+            agent: agent.expose().to_owned(),
+            options,
+        };
+        for problem in device.problems() {
+            self.report(node.line, problem);
+        }
+        Some(device)
+    }
+
+    /// The options of a device or template; None if one is invalid.
+    fn options(&mut self, node: &Node, what: &str) -> Option<Options> {
+        let known_problems = self.problems.len();
+        let (mut options, mut names) = (Options::new(), BTreeSet::new());
+        for entry in self.mapping(node, what) {
+            match self.option(entry) {
+                Ok((name, _)) if !names.insert(name.clone()) => {
+                    self.report(entry.line, format!("{name} is given twice"));
+                }
+                Ok((name, value)) => drop(options.insert(name, value)),
+                Err(message) => self.report(entry.line, message),
+            }
+        }
+        (self.problems.len() == known_problems).then_some(options)
+    }
+
+    fn option(&mut self, entry: &Entry) -> Result<(String, Secret), String> {
+        if matches!(entry.node.value, Value::Empty) {
+            return Err(
+                "an option has no value; write name: value, and quote values with punctuation"
+                    .into(),
+            );
+        }
+        let name = canonical_name(&entry.key).ok_or("invalid option name")?;
+        let value = text(&entry.node).ok_or_else(|| format!("{name} must be a single value"))?;
+        validate(&name, value)?;
+        match name.as_str() {
+            "agent" if !is_program(value) => {
+                Err("agent must be a program name or an absolute path".into())
+            }
+            "password_file" => {
+                let password = (self.read_password)(value)?;
+                validate("the password in password_file", password.expose())?;
+                Ok(("password".to_owned(), password))
+            }
+            _ => Ok((name, Secret::new(value))),
+        }
+    }
+}
+
+fn text(node: &Node) -> Option<&str> {
+    match &node.value {
+        Value::Text(text) => Some(text),
+        _ => None,
+    }
+}
+
+fn one_or_many(node: &Node) -> &[Node] {
+    match &node.value {
+        Value::List(nodes) => nodes,
+        _ => std::slice::from_ref(node),
+    }
+}
+
+fn is_program(agent: &str) -> bool {
+    let (directory, name) = agent.rsplit_once('/').unwrap_or(("/", agent));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    directory.starts_with('/') && !name.is_empty() && name.bytes().all(is_allowed)
+}

@@ -1,0 +1,73 @@
+//! Reads files that hold credentials, and checks that other users have no access to them.
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use nix::unistd::{Group, Uid, User};
+
+/// The user and group of the packaged decider.
+const DECIDER: &str = "compute-ha-decider";
+
+/// The largest file that is read; 10,000 hosts need about 2 MB.
+const BYTES_MAX: u64 = 16 << 20;
+
+/// A file's contents.
+pub(super) struct Contents {
+    pub(super) text: String,
+    /// How other users have access to it, and the fix.
+    pub(super) exposure: Option<String>,
+}
+
+/// Reads a regular UTF-8 file, without its byte order mark.
+pub(super) fn read(path: &Path) -> io::Result<Contents> {
+    // Opening a FIFO would block.
+    let file = File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(path)?;
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    if metadata.len() > BYTES_MAX {
+        return Err(io::Error::other("larger than 16 MiB"));
+    }
+    let mut bytes = Vec::new();
+    file.take(BYTES_MAX).read_to_end(&mut bytes)?;
+    // The YAML parser takes NUL for the end of the file.
+    let text = String::from_utf8(bytes)
+        .ok()
+        .filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| io::Error::other("not UTF-8 text; save it as UTF-8"))?;
+    Ok(Contents {
+        text: text.trim_start_matches('\u{feff}').to_owned(),
+        exposure: exposure(&metadata),
+    })
+}
+
+fn exposure(metadata: &Metadata) -> Option<String> {
+    let mode = metadata.mode() & 0o777;
+    if mode & 0o026 != 0 || (mode & 0o040 != 0 && !is_trusted_group(metadata.gid())) {
+        return Some(format!(
+            "other users can read or write it (mode {mode:04o}); use mode 0600, or 0640 with the group {DECIDER}"
+        ));
+    }
+    let owner = Uid::from_raw(metadata.uid());
+    (!is_trusted_user(owner)).then(|| {
+        format!(
+            "it belongs to another user (UID {owner}); give it to root or to the decider's user"
+        )
+    })
+}
+
+fn is_trusted_group(gid: u32) -> bool {
+    gid == 0 || matches!(Group::from_name(DECIDER), Ok(Some(group)) if group.gid.as_raw() == gid)
+}
+
+fn is_trusted_user(uid: Uid) -> bool {
+    uid.is_root()
+        || uid == Uid::effective()
+        || matches!(User::from_name(DECIDER), Ok(Some(user)) if user.uid == uid)
+}

@@ -1,0 +1,80 @@
+//! Describes what is wrong with a devices file.
+//!
+//! Pure: no I/O and no clock.
+
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+
+/// Why a devices file was not loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The file is missing, or this user may not read it.
+    #[error("cannot read {}", path.display())]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// Its permissions or contents are wrong.
+    #[error("{}: {}", path.display(), summary(problems))]
+    Invalid {
+        /// The file.
+        path: PathBuf,
+        /// All problems, in the order of their lines.
+        problems: Vec<Problem>,
+    },
+}
+
+/// One mistake in a devices file. It never quotes a secret.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Problem {
+    /// The line, from 1.
+    pub line: Option<usize>,
+    /// The host whose entry contains it.
+    pub host: Option<String>,
+    /// What is wrong.
+    pub message: String,
+}
+
+impl Problem {
+    pub(super) fn of_file(message: impl Into<String>) -> Self {
+        Problem {
+            line: None,
+            host: None,
+            message: message.into(),
+        }
+    }
+
+    pub(super) fn at(line: usize, message: impl Into<String>) -> Self {
+        Problem {
+            line: Some(line),
+            ..Problem::of_file(message)
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(line) = self.line {
+            write!(f, "line {line}: ")?;
+        }
+        if let Some(host) = &self.host {
+            write!(f, "host {host}: ")?;
+        }
+        f.write_str(&self.message)
+    }
+}
+
+/// The most problems in one error message; the rest are counted.
+const SHOWN_MAX: usize = 50;
+
+fn summary(problems: &[Problem]) -> String {
+    let shown = problems.iter().take(SHOWN_MAX);
+    let mut parts: Vec<String> = shown.map(Problem::to_string).collect();
+    if problems.len() > SHOWN_MAX {
+        parts.push(format!("and {} more", problems.len() - SHOWN_MAX));
+    }
+    parts.join("; ")
+}

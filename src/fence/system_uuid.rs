@@ -1,0 +1,219 @@
+//! Reads a machine's system UUID from its BMC, over IPMI or Redfish.
+
+use std::{env, fs};
+
+use reqwest::redirect::Policy;
+use reqwest::{Certificate, Client};
+use serde_json::Value;
+use tokio::time::timeout_at;
+
+use super::agent::{IPMI_PASSWORD_VARIABLE, ipmitool};
+use super::device::Device;
+use super::process::{self, Deadline, Invocation};
+use crate::log::Chain;
+
+/// The largest Redfish document that is read; a system has about 10 kB.
+const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+
+/// The most redirects that are followed, all within the BMC.
+const REDIRECTS_MAX: usize = 3;
+
+/// UUIDs that vendors ship on many boards, besides those made of one repeated byte.
+const PLACEHOLDERS: [u128; 3] = [
+    0x03000200_0400_0500_0006_000700080009,
+    0x12345678_1234_5678_90ab_cddeefaabbcc,
+    // Dell, without a service tag.
+    0x4c4c4544_0000_2010_8020_80c04f202020,
+];
+
+/// The UUID in the device's byte order. None if the device has none, reports a placeholder or fails.
+pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> {
+    let bits = if device.is_ipmi() {
+        over_ipmi(device, deadline).await
+    } else if device.is_redfish() {
+        let bits = timeout_at(deadline.at, over_redfish(device)).await;
+        bits.unwrap_or_else(|_| Err("timed out".to_owned()))
+    } else {
+        return None;
+    };
+    let bits = bits.inspect_err(|error| {
+        let (name, error) = (device.describe(), device.redact(error));
+        tracing::info!(device = name, error, "failed to read the system UUID");
+    });
+    bits.ok()
+        .filter(|bits| !is_placeholder(*bits))
+        .map(canonical)
+}
+
+/// Sends Get System GUID. `ipmitool mc guid` sends the same command, but reorders the bytes by a guess that differs
+/// between versions.
+async fn over_ipmi(device: &Device, deadline: Deadline) -> Result<u128, String> {
+    let interface = if device.uses_lanplus() {
+        "lanplus"
+    } else {
+        "lan"
+    };
+    let mut arguments = vec!["-I", interface, "-E"];
+    for (flag, name) in [
+        ("-H", "ip"),
+        ("-p", "ipport"),
+        ("-U", "username"),
+        ("-A", "auth"),
+        ("-C", "cipher"),
+        ("-L", "privlvl"),
+        ("-t", "target"),
+        ("-y", "hexadecimal_kg"),
+    ] {
+        arguments.extend(
+            device
+                .option(name)
+                .into_iter()
+                .flat_map(|value| [flag, value]),
+        );
+    }
+    arguments.extend(["raw", "0x06", "0x37"]);
+    let invocation = Invocation {
+        program: ipmitool(device),
+        arguments,
+        environment: vec![(
+            IPMI_PASSWORD_VARIABLE,
+            device.option("password").unwrap_or_default(),
+        )],
+        input: String::new(),
+    };
+    let output = process::run(&invocation, deadline)
+        .await
+        .map_err(|error| format!("ipmitool: {error}"))?;
+    let bits = parse(&output.stdout).filter(|_| output.code == Some(0));
+    bits.ok_or_else(|| format!("ipmitool returned no GUID: {}", output.stderr.trim()))
+}
+
+async fn over_redfish(device: &Device) -> Result<u128, String> {
+    let client = client(device).map_err(|error| Chain(&*error).to_string())?;
+    let system = match device.option("systems_uri") {
+        Some(path) => path.to_owned(),
+        None => default_system(&client, device).await?,
+    };
+    let system = get(&client, device, &system).await?;
+    let bits = system.get("UUID").and_then(Value::as_str).and_then(parse);
+    bits.ok_or_else(|| "the system has no UUID".to_owned())
+}
+
+/// The system that `fence_redfish` controls without `systems_uri`: the last one listed.
+async fn default_system(client: &Client, device: &Device) -> Result<String, String> {
+    let link = |value: Option<&Value>| {
+        let path = value.and_then(|value| value.get("@odata.id")?.as_str());
+        path.map(str::to_owned).ok_or("the service lists no system")
+    };
+    let root = get(
+        client,
+        device,
+        device.option("redfish_uri").unwrap_or("/redfish/v1"),
+    )
+    .await?;
+    let systems = get(client, device, &link(root.get("Systems"))?).await?;
+    let members = systems.get("Members").and_then(Value::as_array);
+    Ok(link(members.and_then(|members| members.last()))?)
+}
+
+/// A client that trusts what `fence_redfish` trusts.
+fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
+    // It fails only if a provider is installed already.
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    let redirects = Policy::custom(|attempt| {
+        let origin = attempt.previous().first().map(reqwest::Url::origin);
+        match origin == Some(attempt.url().origin()) && attempt.previous().len() <= REDIRECTS_MAX {
+            true => attempt.follow(),
+            false => attempt.stop(),
+        }
+    });
+    let mut builder = Client::builder().no_proxy().redirect(redirects);
+    if device.flag("ssl_insecure") == Some(true) {
+        builder = builder.tls_danger_accept_invalid_certs(true);
+    } else if let Some(bundle) = env::var_os("REQUESTS_CA_BUNDLE") {
+        builder = builder.tls_certs_only(Certificate::from_pem_bundle(&fs::read(bundle)?)?);
+    }
+    Ok(builder.build()?)
+}
+
+async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, String> {
+    // Anything else would change the URL's host, which receives the password.
+    if !path.starts_with('/') {
+        return Err("the service returned a link that is not a path".to_owned());
+    }
+    let (ip, port) = (
+        device.option("ip").unwrap_or_default(),
+        device.option("ipport").unwrap_or("443"),
+    );
+    let url = match ip.contains(':') {
+        true => format!("https://[{ip}]:{port}{path}"),
+        false => format!("https://{ip}:{port}{path}"),
+    };
+    let request = client
+        .get(url)
+        .basic_auth(
+            device.option("username").unwrap_or_default(),
+            device.option("password"),
+        )
+        .header("Accept", "application/json")
+        .header("OData-Version", "4.0");
+    let describe = |error: reqwest::Error| Chain(&error.without_url()).to_string();
+    let mut response = request.send().await.map_err(describe)?;
+    if !response.status().is_success() {
+        return Err(format!("HTTP status {}", response.status()));
+    }
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > DOCUMENT_BYTES_MAX {
+            return Err("the response is larger than 1 MiB".to_owned());
+        }
+    }
+    serde_json::from_slice(&body).map_err(|error| format!("invalid JSON: {error}"))
+}
+
+/// Reads 32 hexadecimal digits, ignoring separators.
+fn parse(text: &str) -> Option<u128> {
+    let digits = text.replace(|c: char| c.is_whitespace() || c == '-', "");
+    let is_uuid = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    u128::from_str_radix(&digits, 16).ok().filter(|_| is_uuid)
+}
+
+fn canonical(bits: u128) -> String {
+    let mut text = format!("{bits:032x}");
+    for at in [20, 16, 12, 8] {
+        text.insert(at, '-');
+    }
+    text
+}
+
+/// Compares sorted bytes, which covers every byte order.
+fn is_placeholder(bits: u128) -> bool {
+    let sorted = |bits: u128| {
+        let mut bytes = bits.to_be_bytes();
+        bytes.sort_unstable();
+        bytes
+    };
+    bits == bits.rotate_left(8) || PLACEHOLDERS.map(sorted).contains(&sorted(bits))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_are_recognised_in_any_byte_order() {
+        for (text, expected) in [
+            ("00000000-0000-0000-0000-000000000000", true),
+            ("FFFFFFFF-FFFF-FFFF-FFFF-FFFFFFFFFFFF", true),
+            ("03000200-0400-0500-0006-000700080009", true),
+            ("00020003-0004-0005-0006-000700080009", true),
+            (" 09 00 08 00 07 00 06 00 00 05 00 04 00 02 00 03\n", true),
+            ("00000000-0000-0000-0000-ac1f6b8a12c4", false),
+            ("4c4c4544-0042-3510-8052-b4c04f564433", false),
+        ] {
+            assert_eq!(parse(text).map(is_placeholder), Some(expected), "{text}");
+        }
+        assert_eq!(parse("4c4c4544-0042"), None);
+    }
+}

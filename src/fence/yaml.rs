@@ -1,0 +1,183 @@
+//! Parses YAML into a tree with line numbers, in which every scalar is text.
+//!
+//! A typed reader would turn the password `0123` into a number, and quote values in its errors.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError, StrInput};
+
+use super::problem::Problem;
+
+/// The deepest nesting that is read. The format needs six levels.
+const DEPTH_MAX: usize = 16;
+
+/// The largest document in bytes once aliases are expanded; 10,000 hosts need about 10 MB.
+const EXPANDED_BYTES_MAX: usize = 64 << 20;
+
+/// What a node counts towards that limit, besides its text.
+const NODE_BYTES: usize = 32;
+
+/// A value and its line.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) line: usize,
+    pub(super) value: Value,
+}
+
+/// Has no `Debug`, because any text may be a password.
+#[derive(Clone)]
+pub(super) enum Value {
+    /// Nothing was written.
+    Empty,
+    Text(Rc<str>),
+    List(Rc<[Node]>),
+    /// In the file's order, with duplicate keys.
+    Map(Rc<[Entry]>),
+}
+
+/// A key, its line and its value.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub(super) key: Rc<str>,
+    pub(super) line: usize,
+    pub(super) node: Node,
+}
+
+/// Reads a single document, expanding aliases and merge keys.
+pub(super) fn read(text: &str) -> Result<Node, Problem> {
+    let mut reader = Reader {
+        parser: Parser::new_from_str(text),
+        anchors: BTreeMap::new(),
+        bytes: 0,
+    };
+    let empty = Node {
+        line: 1,
+        value: Value::Empty,
+    };
+    let root = reader.node(0)?.unwrap_or(empty);
+    while let Some(next) = reader.node(0)? {
+        if !matches!(next.value, Value::Empty) {
+            return Err(Problem::at(next.line, "only one YAML document is allowed"));
+        }
+    }
+    Ok(root)
+}
+
+struct Reader<'a> {
+    parser: Parser<'a, StrInput<'a>>,
+    /// Each anchored node with its expanded size.
+    anchors: BTreeMap<usize, (Node, usize)>,
+    bytes: usize,
+}
+
+impl Reader<'_> {
+    /// The next node; None at the end of a collection or of the text.
+    fn node(&mut self, depth: usize) -> Result<Option<Node>, Problem> {
+        while let Some(next) = self.parser.next() {
+            let (event, span) = next.map_err(|error| syntax_problem(&error))?;
+            if matches!(event, Event::SequenceEnd | Event::MappingEnd) {
+                break;
+            }
+            if event.is_node() || event.is_alias() {
+                return self.build(&event, span.start.line(), depth).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    fn build(&mut self, event: &Event<'_>, line: usize, depth: usize) -> Result<Node, Problem> {
+        if depth > DEPTH_MAX {
+            return Err(Problem::at(line, "nested too deeply"));
+        }
+        if event
+            .tag()
+            .is_some_and(|tag| !tag.is_yaml_core_schema_tag("str"))
+        {
+            let message = "YAML tags are not supported; quote a value that starts with !";
+            return Err(Problem::at(line, message));
+        }
+        let bytes_before = self.bytes;
+        let value = match event {
+            Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&**text, "" | "~") => {
+                Value::Empty
+            }
+            Event::Scalar(text, ..) => {
+                self.bytes += text.len();
+                Value::Text(Rc::from(&**text))
+            }
+            Event::SequenceStart(..) => Value::List(self.children(depth)?.into()),
+            Event::MappingStart(..) => Value::Map(entries(self.children(depth)?)?.into()),
+            _ => self.alias(event, line)?,
+        };
+        self.bytes += NODE_BYTES;
+        if self.bytes > EXPANDED_BYTES_MAX {
+            return Err(Problem::at(line, "too large once aliases are expanded"));
+        }
+        let node = Node { line, value };
+        if let Some(anchor) = event.anchor_id() {
+            self.anchors
+                .insert(anchor, (node.clone(), self.bytes - bytes_before));
+        }
+        Ok(node)
+    }
+
+    fn children(&mut self, depth: usize) -> Result<Vec<Node>, Problem> {
+        let mut nodes = Vec::new();
+        while let Some(node) = self.node(depth + 1)? {
+            nodes.push(node);
+        }
+        Ok(nodes)
+    }
+
+    fn alias(&mut self, event: &Event<'_>, line: usize) -> Result<Value, Problem> {
+        let anchor = event.alias_id().and_then(|id| self.anchors.get(&id));
+        let message = "unknown alias; quote a value that starts with *";
+        let (node, bytes) = anchor.ok_or_else(|| Problem::at(line, message))?;
+        self.bytes += bytes;
+        Ok(node.value.clone())
+    }
+}
+
+/// Pairs a mapping's nodes. Its own keys win over merged ones, and earlier merges over later ones.
+fn entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
+    let (mut own, mut merged) = (Vec::new(), Vec::new());
+    let mut nodes = nodes.into_iter();
+    while let (Some(Node { line, value }), Some(node)) = (nodes.next(), nodes.next()) {
+        match value {
+            Value::Text(key) if &*key == "<<" => merged.extend(merged_entries(&node)?),
+            Value::Text(key) => own.push(Entry { key, line, node }),
+            _ => return Err(Problem::at(line, "a key must be text")),
+        }
+    }
+    let mut keys: BTreeSet<_> = own.iter().map(|entry| entry.key.clone()).collect();
+    merged.retain(|entry| keys.insert(entry.key.clone()));
+    own.extend(merged);
+    Ok(own)
+}
+
+fn merged_entries(node: &Node) -> Result<Vec<Entry>, Problem> {
+    let maps = match &node.value {
+        Value::List(maps) => maps,
+        _ => std::slice::from_ref(node),
+    };
+    let mut all = Vec::new();
+    for map in maps {
+        let Value::Map(entries) = &map.value else {
+            return Err(Problem::at(node.line, "<< needs a mapping"));
+        };
+        all.extend_from_slice(entries);
+    }
+    Ok(all)
+}
+
+fn syntax_problem(error: &ScanError) -> Problem {
+    // One of the parser's messages continues with a character of the file.
+    let info = error.info();
+    let reason = info.split(": `").next().unwrap_or_default();
+    let column = error.marker().col() + 1;
+    let message = format!("invalid YAML at column {column}: {reason}");
+    Problem::at(error.marker().line(), message)
+}
