@@ -185,7 +185,10 @@ fn render_assessment(page: &mut Page, assessment: &Assessment) {
         Mode::Auto => "fences when all gates are open",
     };
     page.field("Mode", &format!("{mode} ({meaning})"));
-    page.field("Verdict", &format!("{verdict} (rule {row})"));
+    page.field(
+        "Verdict",
+        &format!("{verdict} (row {row} of the verdict table)"),
+    );
     page.field("Evidence", evidence);
     if let Some(grace) = grace {
         page.field("Grace", &grace_text(grace));
@@ -196,7 +199,7 @@ fn render_assessment(page: &mut Page, assessment: &Assessment) {
     let closed = gates.iter().filter(|gate| !gate.is_open).count();
     let title = match verdict.is_failure() {
         true => "Gates",
-        false => "Gates, if the host failed now",
+        false => "Gates (they matter only after a failure)",
     };
     page.heading(&match closed {
         0 => format!("{title}: all open"),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::page::{Page, between, utc, with_detail};
-use crate::decider::{Ending, Fence, FencedBy, Incident, Instance, InstanceState};
+use crate::decider::{Fence, FencedBy, Incident, Instance, InstanceState, Phase};
 use crate::model::UtcTime;
 use crate::status::text::printable;
 
@@ -27,6 +27,8 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         "failed_at": Value::from(incident.failed_at),
         "opened_at": Value::from(incident.opened_at),
         "would_fence_at": Value::from(incident.would_fence_at),
+        "fenced_at": Value::from(incident.fenced_at),
+        "returned_at": Value::from(incident.returned_at),
         "approval": approval,
         "fence": incident.fence.as_ref().map(fence_json),
         "needs": incident.needs,
@@ -81,13 +83,18 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     if let Some(text) = fence_text(incident) {
         page.field("  Fenced", &text);
     }
+    if let Some(at) = incident.returned_at {
+        page.field(
+            "  Returned",
+            &format!("by itself after {}", between(failed_at, at)),
+        );
+    }
     if !incident.instances.is_empty() {
         page.field("  Instances", &instance_counts(incident));
     }
     match &incident.closed {
         Some(closure) => {
-            let text = format!("after {}", between(failed_at, closure.at));
-            page.field("  Closed", &with_detail(&text, &closure.message));
+            page.field("  Closed", &with_detail(&utc(closure.at), &closure.message));
         }
         None => {
             for need in &incident.needs {
@@ -97,26 +104,29 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     }
 }
 
+/// Whether the host was fenced or, in `observe` mode, would have been.
 fn fence_text(incident: &Incident) -> Option<String> {
     let after = |at| between(incident.failed_at, at);
-    let ending = incident.closed.as_ref().map(|closure| closure.ending);
-    Some(match (&incident.fence, incident.would_fence_at) {
-        (Some(Fence { at, by }), _) => match by {
-            FencedBy::Level(level) => format!("after {}, through {level}", after(*at)),
-            FencedBy::Operator(user) => format!("after {}, confirmed by {user}", after(*at)),
-        },
-        (None, _) if !incident.levels_off.is_empty() || ending == Some(Ending::Recovered) => {
-            return None;
-        }
-        (None, Some(at)) => format!(
-            "no (observe mode), but it would have been after {}",
+    if let Some(at) = incident.fenced_at {
+        let how = match incident.fence.as_ref().map(|fence| &fence.by) {
+            Some(FencedBy::Level(level)) => format!(", through {level}"),
+            Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
+            None if incident.phase == Phase::Fencing => ", but seen running since".to_owned(),
+            None => String::new(),
+        };
+        return Some(format!("after {}{how}", after(at)));
+    }
+    if !incident.levels_off.is_empty() {
+        return Some("not confirmed; power-off may have been sent".to_owned());
+    }
+    match (incident.would_fence_at, incident.returned_at) {
+        (Some(at), _) => Some(format!(
+            "no, but auto mode would have fenced it after {}",
             after(at)
-        ),
-        (None, None) if ending == Some(Ending::Cancelled) => {
-            "no: the host came back first".to_owned()
-        }
-        (None, None) => return None,
-    })
+        )),
+        (None, Some(_)) => Some("no; the grace period or a gate held it back".to_owned()),
+        (None, None) => None,
+    }
 }
 
 fn instance_counts(incident: &Incident) -> String {

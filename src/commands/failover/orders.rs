@@ -8,7 +8,7 @@ use super::{Failure, incident_id, resolve, run, time};
 use crate::commands::log;
 use crate::commands::maintenance::{operator, reason};
 use crate::config::Settings;
-use crate::decider::{Incident, NeedCode, Order, Response};
+use crate::decider::{NeedCode, Order, Response};
 use crate::model::{Direction, UtcTime, parse_time};
 use crate::program::format::{self, Format};
 use crate::program::{ConfigArgs, DaemonError};
@@ -92,36 +92,29 @@ pub struct ConfirmIdentityArgs {
 struct Outcome {
     /// None if there was nothing to do.
     order: Option<Order>,
+    /// One line for each host concerned.
     message: String,
-    /// The incidents that `--all` selected.
-    selected: Vec<Incident>,
 }
 
 /// Runs `compute-ha approve`.
 pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
         let until = expiry(&args.until, journal.now().await?)?;
-        let selected = match args.all {
+        let mut incidents = match args.all {
             true => awaiting_approval(journal).await?,
-            false => Vec::new(),
+            false => args.incidents.clone(),
         };
-        let mut incidents = args.incidents.clone();
-        incidents.extend(selected.iter().map(|incident| incident.id));
         incidents.sort_unstable();
         incidents.dedup();
         if incidents.is_empty() {
+            let message = "no incident needs approval".to_owned();
             return Ok(Outcome {
                 order: None,
-                message: "no incident needs approval".to_owned(),
-                selected,
+                message,
             });
         }
         let order = Order::Approve { incidents, until };
-        let outcome = carry_out(settings, journal, args.options.reason(), order).await?;
-        Ok(Outcome {
-            selected,
-            ..outcome
-        })
+        carry_out(settings, journal, args.options.reason(), order).await
     };
     run(config, "approval", command, printer(args.options.format))
 }
@@ -194,7 +187,6 @@ async fn carry_out(
             return Ok(Outcome {
                 order: Some(order),
                 message,
-                selected: Vec::new(),
             });
         }
         Ok(Response::Refused(why)) => harmless(&why),
@@ -219,7 +211,7 @@ fn expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
     Ok(until)
 }
 
-async fn awaiting_approval(journal: &Journal) -> Result<Vec<Incident>, Failure> {
+async fn awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
     let open = IncidentFilter {
         host: None,
         closed_since: UtcTime::from_unix_micros(i64::MAX),
@@ -227,8 +219,7 @@ async fn awaiting_approval(journal: &Journal) -> Result<Vec<Incident>, Failure> 
     };
     let mut incidents = journal.incidents(open).await?;
     incidents.retain(|it| it.needs.iter().any(|need| need.code == NeedCode::Approval));
-    incidents.reverse();
-    Ok(incidents)
+    Ok(incidents.iter().map(|incident| incident.id).collect())
 }
 
 /// Logs and prints an outcome.
@@ -237,17 +228,14 @@ fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), Daem
         if outcome.order.is_some() {
             // The journal has the record. An unwritable log must not make a command that took effect look failed.
             let _ = log(settings, || {
-                tracing::warn!(user = operator(settings), "{}", harmless(&outcome.message));
+                for line in outcome.message.lines() {
+                    tracing::warn!(user = operator(settings), "{}", harmless(line));
+                }
             });
         }
         format::answer(format, &to_json(&outcome), |options| {
             let mut page = Page::new(options.width);
-            page.line(&outcome.message);
-            for incident in &outcome.selected {
-                let (host, verdict) = (printable(&incident.host), incident.verdict);
-                let id = format!("  {} ", incident.id);
-                page.item(&id, 8, &format!("{host} ({verdict})"));
-            }
+            outcome.message.lines().for_each(|line| page.line(line));
             page.finish()
         })
     }

@@ -8,6 +8,9 @@ use crate::status::text::{age, columns, harmless, pad_right, wrap};
 /// The fewest columns for text beside a label, however narrow the terminal is.
 const TEXT_COLUMNS_MIN: usize = 20;
 
+/// A no-break space.
+const TIE: char = '\u{a0}';
+
 /// Text under construction. Everything that is added loses its control characters.
 pub(super) struct Page {
     text: String,
@@ -42,8 +45,8 @@ impl Page {
         let mut margin = pad_right(&harmless(label), indent);
         let indent = columns(&margin);
         let width = self.width.saturating_sub(indent).max(TEXT_COLUMNS_MIN);
-        for line in wrap(&harmless(text), width) {
-            self.text += (margin + &line).trim_end();
+        for line in wrap(&tie_commands(&harmless(text)), width) {
+            self.text += (margin + &line.replace(TIE, " ")).trim_end();
             self.text.push('\n');
             margin = " ".repeat(indent);
         }
@@ -69,5 +72,35 @@ pub(super) fn with_detail(text: &str, detail: &str) -> String {
     match detail {
         "" => text.to_owned(),
         detail => format!("{text}: {detail}"),
+    }
+}
+
+/// Keeps each `compute-ha COMMAND ARGUMENT` on one line, so that it can be copied.
+fn tie_commands(text: &str) -> String {
+    let tied = |rest: &str| rest.replacen(' ', &TIE.to_string(), 1);
+    let mut parts = text.split("compute-ha ");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, rest| {
+        format!("{text}compute-ha{TIE}{}", tied(rest))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_wraps_beside_its_label_but_not_within_a_command() {
+        let mut page = Page::new(40);
+        page.field(
+            "Needs",
+            "then run compute-ha approve 12 or\x1b wait a while",
+        );
+        let expected = [
+            "Needs       then run\n",
+            "            compute-ha approve 12 or\u{fffd}\n",
+            "            wait a while\n",
+        ];
+        assert_eq!(page.finish(), expected.concat());
     }
 }

@@ -8,6 +8,7 @@ use super::error::JournalError;
 use super::handle::{Journal, transaction};
 use super::queue::answer;
 use crate::decider::{Event, Incident, Report, Stored, Write};
+use crate::model::UtcTime;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, Existing, SqlColumn, SqlTable, table};
 
@@ -117,7 +118,7 @@ async fn store_writes(session: &mut DbSession, writes: &[Write]) -> Result<(), J
 }
 
 fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
-    let fenced_at = incident.fence.as_ref().map(|it| it.at.unix_micros());
+    let fenced_at = incident.fenced_at.map(UtcTime::unix_micros);
     let closed_at = incident.closed.as_ref().map(|it| it.at.unix_micros());
     Ok(vec![
         ("id", number(incident.id).into()),

@@ -1,16 +1,17 @@
 //! The decider's lease, journal and command queue on each engine, and the commands that use them.
 
+mod cloud;
+mod commands;
 mod galera;
 mod lease;
 mod queue;
 mod records;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ceilometer_ha::clock;
 use ceilometer_ha::decider::{
-    Answer, Command, Event, EventKind, Incident, Order, Phase, Report, Response, Verdict,
+    Answer, Command, Event, EventKind, Incident, Order, Report, Response,
 };
 use ceilometer_ha::model::{Secret, UtcTime};
 use ceilometer_ha::storage::Database;
@@ -58,31 +59,16 @@ fn ago(seconds: u32) -> UtcTime {
     clock::utc().before(seconds.into())
 }
 
+/// An open incident, read from the oldest form of its record.
 fn incident(id: u64, host: &str) -> Incident {
     let now = clock::utc();
-    Incident {
-        id,
-        host: host.to_owned(),
-        cluster: "west".to_owned(),
-        verdict: Verdict::FailedDead,
-        failed_at: now,
-        opened_at: now,
-        phase: Phase::Failed,
-        phase_since: now,
-        needs: Vec::new(),
-        approval: None,
-        boot_id: None,
-        running: BTreeSet::new(),
-        has_disabled: false,
-        has_forced_down: false,
-        would_fence_at: None,
-        kdump_at: None,
-        levels_off: Vec::new(),
-        fence: None,
-        migration_floor: None,
-        instances: BTreeMap::new(),
-        closed: None,
-    }
+    let record = serde_json::json!({
+        "id": id, "host": host, "cluster": "west", "verdict": "failed_dead",
+        "failed_at": now, "opened_at": now, "phase": "failed", "phase_since": now,
+        "has_disabled": false, "has_forced_down": false,
+        "needs": [], "running": [], "levels_off": [], "instances": {},
+    });
+    serde_json::from_value(record).unwrap()
 }
 
 fn event(incident: Option<u64>, message: &str) -> Event {
