@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::actions::Survey;
 use super::cloud::{Guest, GuestState, Migration, Server};
 use super::policy::Policy;
+use super::report::Prospect;
 
 /// The metadata keys that include or exclude an instance: Masakari's and InstanceHA's.
 const ENABLED_KEYS: [&str; 2] = ["HA_Enabled", "evacuable"];
@@ -185,6 +186,20 @@ impl<'a> Tenancy<'a> {
             }
         }
         stakes
+    }
+
+    pub(super) fn prospects(self, policy: &Policy) -> Vec<Prospect> {
+        let prospect = |server: &Server| Prospect {
+            id: server.id.clone(),
+            name: server.name.clone(),
+            exclusion: self
+                .exclusion(server, policy)
+                .map(|exclusion| match exclusion {
+                    Exclusion::OptedOut => "its metadata excludes it".to_owned(),
+                    Exclusion::Ineligible(reason) => reason,
+                }),
+        };
+        self.residents().map(prospect).collect()
     }
 
     /// The instances to start again if the host reboots.

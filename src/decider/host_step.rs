@@ -13,7 +13,7 @@ use super::eligibility::Tenancy;
 use super::facts::{Decider, Facts, Heartbeat, Host, Storage};
 use super::policy::Policy;
 use super::records::{Incident, Phase, Verdict, Write};
-use super::report::{Basis, Event, EventKind, HostReport, Report};
+use super::report::{Basis, Event, EventKind, HostReport, PREVIEWS_MAX, Preview, Report};
 use super::state::State;
 use super::timer::{Timer, seconds};
 use super::turn::{Pace, Turn};
@@ -90,6 +90,13 @@ pub(super) fn run(
         commands,
         &mut output.responses,
     );
+    if output.report.previews.len() < PREVIEWS_MAX {
+        output.report.previews.extend(
+            incident
+                .as_ref()
+                .and_then(|incident| preview(&turn, incident)),
+        );
+    }
 
     let Turn {
         case,
@@ -144,6 +151,20 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
         );
     }
     incident.needs = needs;
+}
+
+fn preview(turn: &Turn<'_>, incident: &Incident) -> Option<Preview> {
+    let tenancy = turn
+        .watch
+        .survey()
+        .and_then(|survey| turn.tenancy(&incident.host, survey));
+    (incident.phase == Phase::Failed && incident.closed.is_none()).then(|| Preview {
+        incident: incident.id,
+        host: incident.host.clone(),
+        at: turn.timer.now,
+        assessment: turn.case.assess(),
+        instances: tenancy.map_or(Vec::new(), |tenancy| tenancy.prospects(&turn.case.policy)),
+    })
 }
 
 fn is_explain(command: &Command) -> bool {

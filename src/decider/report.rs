@@ -25,6 +25,31 @@ pub struct Report {
     pub verdicts: Vec<(String, Verdict)>,
     /// The hosts whose evidence the next step needs fresh: those in `verdicts`, and their witnesses.
     pub relied_on: BTreeSet<String>,
+    /// The incidents in the `failed` phase, up to [`PREVIEWS_MAX`].
+    pub previews: Vec<Preview>,
+}
+
+/// The most previews in a report. Further incidents have none, which keeps a mass outage cheap to publish.
+pub const PREVIEWS_MAX: usize = 50;
+
+/// What is about to happen to a failed host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preview {
+    pub incident: u64,
+    pub host: String,
+    pub at: UtcTime,
+    pub assessment: Assessment,
+    /// Its instances in Nova; empty until they have been listed.
+    pub instances: Vec<Prospect>,
+}
+
+/// What fencing would mean for one instance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Prospect {
+    pub id: String,
+    pub name: String,
+    /// Why it would not be evacuated.
+    pub exclusion: Option<String>,
 }
 
 /// A journal entry.
