@@ -201,3 +201,73 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} needs a restart'
           description: 'Some changed options take effect only after a restart. The log names them.'
+      - alert: CeilometerHaDeciderNoLeader
+        expr: 'max(ceilometer_ha_decider_leader) == 0'
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'No decider holds the lease'
+          description: 'Failed hosts are not fenced or evacuated. Check `/readyz` and the log of each decider; the database may be unavailable.'
+      - alert: CeilometerHaDeciderEvidenceStale
+        expr: 'ceilometer_ha_decider_evidence_lag_seconds > 10'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot read current evidence'
+          description: 'This decider cannot fence. The database is slow or unavailable; check `/readyz`.'
+      - alert: CeilometerHaDeciderStopped
+        expr: 'ceilometer_ha_decider_stopped == 1'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The stop file is set on {{ $labels.instance }}'
+          description: 'While this decider is the leader, nothing is fenced or evacuated. Remove the file named by `[decider] stop_file`.'
+      - alert: CeilometerHaDeciderIncident
+        expr: 'sum(ceilometer_ha_decider_incidents) > 0'
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Open host incidents: {{ $value }}'
+          description: 'A host has failed and is not back in service. Run `compute-ha incidents`.'
+      - alert: CeilometerHaDeciderNeedsOperator
+        expr: 'max by (code) (ceilometer_ha_decider_needs) > 0'
+        labels:
+          severity: critical
+        annotations:
+          summary: 'An incident needs an operator: {{ $labels.code }}'
+          description: 'Instances may be down until you act. `compute-ha incidents` shows what to do.'
+      - alert: CeilometerHaDeciderSharedStorageOutage
+        expr: 'max(ceilometer_ha_decider_hosts{verdict="shared_storage_outage"}) > 0'
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Hosts that lost storage without a witness: {{ $value }}'
+          description: 'The storage itself may be down, so these hosts are not fenced. Run `compute-ha explain HOST`.'
+      - alert: CeilometerHaDeciderHostUnprotected
+        expr: 'max by (verdict) (ceilometer_ha_decider_hosts{verdict=~"agent_down|unknown"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Hosts with the verdict {{ $labels.verdict }}: {{ $value }}'
+          description: 'The decider lacks the evidence to protect these hosts. Run `compute-ha status` and `compute-ha explain HOST`.'
+      - alert: CeilometerHaDeciderFenceDeviceBroken
+        expr: 'max(ceilometer_ha_decider_device_problems) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Fence levels that failed their check: {{ $value }}'
+          description: 'Fencing these hosts may fail. The decider log and `compute-ha explain HOST` show the error.'
+      - alert: CeilometerHaDeciderOpenStackUnavailable
+        expr: 'sum by (instance) (increase(ceilometer_ha_decider_actions_total{action="list_services",result=~"not_sent|refused|unknown"}[2m])) > 5'
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} cannot reach Keystone or Nova'
+          description: 'No host is fenced until both respond. The decider log shows the error.'

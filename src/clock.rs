@@ -19,6 +19,14 @@ pub fn monotonic() -> Duration {
         .unwrap_or_default()
 }
 
+/// The time since boot, including any suspend, which the monotonic clock omits. A lease that expired while the
+/// machine slept must not look valid. `Duration::MAX` if it cannot be read, so that every deadline has passed.
+#[cfg(feature = "decider")]
+pub(crate) fn uptime() -> Duration {
+    use nix::time::{ClockId, clock_gettime};
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
+}
+
 /// The wall clock in UTC: what a reading is stamped with. It may be set back or jump, so nothing
 /// is ever ordered or timed by it.
 pub fn utc() -> UtcTime {

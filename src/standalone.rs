@@ -1,4 +1,4 @@
-//! Runs the agent, collector and dashboard in one process and prints live status, for demos and single machines.
+//! Runs the agent, collector, decider and dashboard in one process and prints live status, for demos and single machines.
 
 use std::convert::Infallible;
 use std::io::{self, IsTerminal};
@@ -11,8 +11,9 @@ use super::agent::Agent;
 use super::collector::Collector;
 use crate::agent::privileges::RawSockets;
 use crate::commands::status;
-use crate::config::{LibvirtSettings, Purpose, Settings};
+use crate::config::{DeciderSettings, LibvirtSettings, Purpose, Settings};
 use crate::dashboard::Dashboard;
+use crate::decide::{self, Decider};
 use crate::log::Chain;
 use crate::program::format::table_options;
 use crate::program::instance_lock::Role;
@@ -53,6 +54,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     if args.check_config {
         crate::agent::plan::print_part(&settings, &configuration.pipeline)?;
         crate::collector::plan::print_part(&settings.collector)?;
+        decide::print_plan(&configuration)?;
         check_config::print_connection(&settings.database)?;
         return check_config::print_daemon(&settings, &configuration.options);
     }
@@ -67,9 +69,11 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     runtime.block_on(async {
         let collector = Collector::start(&configuration, &secret).await?;
         let agent = Arc::new(Agent::start(&configuration, &secret)?);
+        let decider = Decider::start(&configuration)?;
+        let decider_address = DeciderSettings::from_draft(&configuration.texts).http_listen;
         // What may fail comes first.
-        let parts: Vec<Arc<dyn Part>> = vec![agent.clone(), collector.part()];
-        let health = vec![agent.health(), collector.health()];
+        let parts: Vec<Arc<dyn Part>> = vec![agent.clone(), collector.part(), decider.part()];
+        let health = vec![agent.health(), collector.health(), decider.health()];
         let service = Arc::new(Service::ready(health));
         let reloads = Reloads::start(reader, configuration, (&log, &service), parts)?;
         tokio::spawn(http::serve(
@@ -80,15 +84,18 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             settings.collector.http_listen,
             reloads.watch(collector.health()),
         ));
+        tokio::spawn(http::serve(decider_address, reloads.watch(decider.health())));
         let dashboard = serve_dashboard(&settings).await;
         if let Some(hangups) = hangups {
             tokio::spawn(reloads.at(hangups));
         }
         tokio::select! {
             () = end.wait() => {}
-            never = show(&settings, hints(args, &settings, dashboard), is_terminal) => match never {},
+            never = show(&settings, hints(args, &settings, dashboard, decider_address), is_terminal) => match never {},
         }
         service.stopping();
+        // The decider must not see the others stop.
+        decider.stop().await;
         // The agent first, so that what it still has to say is stored.
         let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;
         collector.stop().await;
@@ -153,7 +160,12 @@ async fn write(text: String) -> Result<(), DaemonError> {
 }
 
 /// Where else to look.
-fn hints(args: &ConfigArgs, settings: &Settings, dashboard: Option<SocketAddr>) -> String {
+fn hints(
+    args: &ConfigArgs,
+    settings: &Settings,
+    dashboard: Option<SocketAddr>,
+    decider: Option<SocketAddr>,
+) -> String {
     let mut hints = Vec::new();
     if let Some(address) = dashboard {
         hints.push(format!("dashboard http://{address}/"));
@@ -165,6 +177,7 @@ fn hints(args: &ConfigArgs, settings: &Settings, dashboard: Option<SocketAddr>) 
     for (what, address) in [
         ("agent    ", settings.agent.http_listen),
         ("collector", settings.collector.http_listen),
+        ("decider  ", decider),
     ] {
         if let Some(address) = address {
             hints.push(format!(

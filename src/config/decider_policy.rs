@@ -40,6 +40,11 @@ impl DeciderSettings {
 }
 
 impl Draft {
+    /// Whether this program runs a decider.
+    pub(crate) fn has_decider(&self) -> bool {
+        self.uses(&DeciderSettings::mode.title())
+    }
+
     /// Whether an option is set, even to its default. A file that is named explicitly must exist.
     pub(crate) fn is_set(&self, option: &OptionSpec) -> bool {
         !self.setting(option).is_empty()

@@ -1,3 +1,149 @@
 //! Runs the decider: reads evidence, calls the pure core, journals its decisions and executes them.
-#[doc(hidden)]
+//!
+//! ```text
+//! lease ─► commands ─► evidence ─► decider::step ─► journal commit ─► executor
+//!                                        ▲                               │
+//!                                        └─────────── replies ───────────┘
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `driver` | the loop above |
+//! | `leadership` | acquiring, renewing and releasing the lease |
+//! | `term` | the state that lasts as long as one lease |
+//! | `continuity` | detection of read gaps and clock jumps |
+//! | `executor` | runs actions; makes no choices |
+//! | `guard` | the checks before each effect: lease and stop file |
+//! | `setup` | the settings that a reload replaces |
+//! | `health`, `telemetry` | health endpoints, metrics and log lines |
+
+mod continuity;
+mod driver;
+mod executor;
+mod guard;
+mod health;
+mod leadership;
+mod setup;
+mod telemetry;
+mod term;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use self::driver::Driver;
+use self::health::DeciderHealth;
+use self::setup::Setup;
+pub(crate) use self::setup::print_plan;
+use crate::config::DeciderSettings;
+use crate::metrics::{self, Metrics};
+use crate::model::{Secret, Shared};
+use crate::program::reload::{Part, Reader, Reloads};
+use crate::program::signals::{End, Hangups};
+use crate::program::systemd::Service;
+use crate::program::{
+    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, check_config, http, logging, process,
+    process_metrics, reload, signals,
+};
 pub use crate::storage::evidence::{Evidence, Pass, Topology};
+use crate::web::Health;
+
+/// What the decider serves under `/metrics`.
+pub const METRICS: &[Metrics] = &[
+    logging::METRICS,
+    reload::METRICS,
+    process_metrics::METRICS,
+    telemetry::METRICS,
+];
+
+/// How long a shutdown waits for the database, besides [`DRAIN_LIMIT`] for effects. After it, the lease expires.
+const RELEASE_LIMIT: Duration = Duration::from_secs(2);
+
+/// Runs the decider until SIGTERM or SIGINT.
+pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
+    let runtime = signals::runtime()?;
+    let hangups = Hangups::listen(&runtime)?;
+    let reader = Reader::for_decider(args);
+    let configuration = reader.read()?;
+    let settings = Arc::clone(&configuration.settings);
+    if args.check_config {
+        print_plan(&configuration)?;
+        check_config::print_connection(&settings.database)?;
+        check_config::print_log(&settings.log)?;
+        return check_config::print_options(&configuration.options);
+    }
+    let address = DeciderSettings::from_draft(&configuration.texts).http_listen;
+    let end = End::listen(&runtime)?;
+    let log = Arc::new(process::begin(&settings, None, &[])?);
+    runtime.block_on(async {
+        let decider = Decider::start(&configuration)?;
+        let service = Arc::new(Service::ready(vec![decider.health()]));
+        let parts = vec![decider.part()];
+        let reloads = Reloads::start(reader, configuration, (&log, &service), parts)?;
+        tokio::spawn(http::serve(address, reloads.watch(decider.health())));
+        tokio::spawn(reloads.at(hangups));
+        end.wait().await;
+        service.stopping();
+        decider.stop().await;
+        Ok(())
+    })?;
+    runtime.shutdown_background();
+    Ok(())
+}
+
+/// A running decider.
+pub(crate) struct Decider {
+    setup: Shared<Setup>,
+    health: Arc<DeciderHealth>,
+    stop: oneshot::Sender<()>,
+    driver: JoinHandle<()>,
+}
+
+impl Decider {
+    /// Starts the loop on the current runtime. It does not wait for the database.
+    pub(crate) fn start(configuration: &Configuration) -> Result<Self, DaemonError> {
+        metrics::begin(METRICS, &[]);
+        telemetry::begin();
+        let setup = Shared::new(Setup::new(configuration));
+        let health = Arc::new(DeciderHealth::new(METRICS));
+        let driver = Driver::new(&configuration.settings, setup.clone(), Arc::clone(&health))
+            .map_err(|error| DaemonError::failed("starting the decider", error))?;
+        let (stop, stopped) = oneshot::channel();
+        Ok(Decider {
+            setup,
+            health,
+            stop,
+            driver: tokio::spawn(driver.run(stopped)),
+        })
+    }
+
+    pub(crate) fn health(&self) -> Arc<dyn Health> {
+        self.health.clone()
+    }
+
+    pub(crate) fn part(&self) -> Arc<dyn Part> {
+        Arc::new(self.setup.clone())
+    }
+
+    /// Lets effects in flight finish briefly, and releases the lease.
+    pub(crate) async fn stop(mut self) {
+        // A loop that has ended needs no signal.
+        let _ = self.stop.send(());
+        let limit = DRAIN_LIMIT + RELEASE_LIMIT;
+        if tokio::time::timeout(limit, &mut self.driver).await.is_err() {
+            tracing::warn!("decider shutdown timed out; its lease will expire");
+            // Dropping its tasks kills the fence agents that they run.
+            self.driver.abort();
+            let _ = self.driver.await;
+        }
+    }
+}
+
+impl Part for Shared<Setup> {
+    fn reload(&self, configuration: &Configuration, _: &Secret) -> Result<(), DaemonError> {
+        self.set(Setup::new(configuration));
+        Ok(())
+    }
+}

@@ -33,6 +33,8 @@ pub(crate) use cli::{format, output};
 pub(crate) use credentials::{key_files, keys, secret};
 pub(crate) use daemon::{http, instance_lock, process, process_metrics, reload, systemd};
 pub(crate) use loader::configuration::{self, Configuration};
+#[cfg(feature = "decider")]
+pub(crate) use loader::decider_files::DeciderFiles;
 #[cfg(feature = "agent")]
 pub(crate) use loader::pipeline_file;
 pub(crate) use loader::{check_config, defaults, files};

@@ -28,7 +28,7 @@ use ceilometer_ha::receiver::health::ReceiverHealth;
 use ceilometer_ha::status::ProblemKind;
 use ceilometer_ha::storage::RowRefusal;
 use ceilometer_ha::wire::Refusal;
-use ceilometer_ha::{agent, collector, pipeline, pollsters};
+use ceilometer_ha::{agent, collector, decide, pipeline, pollsters};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -371,10 +371,11 @@ fn declared(lists: &[Metrics]) -> BTreeMap<&'static str, Declaration> {
     by_name
 }
 
-/// Those of both daemons.
+/// Those of all daemons.
 fn all_declared() -> BTreeMap<&'static str, Declaration> {
     let mut all = declared(agent::METRICS);
     all.extend(declared(collector::METRICS));
+    all.extend(declared(decide::METRICS));
     all
 }
 
@@ -393,7 +394,7 @@ fn metrics_table(metrics: &BTreeMap<&str, Declaration>, is_there: impl Fn(&str) 
 #[test]
 fn metrics_are_those_of_the_daemons() {
     let (agent, collector) = (declared(agent::METRICS), declared(collector::METRICS));
-    for lists in [agent::METRICS, collector::METRICS] {
+    for lists in [agent::METRICS, collector::METRICS, decide::METRICS] {
         // It refuses a name that Prometheus doesn't allow.
         ceilometer_ha::metrics::begin(lists, &[]);
         ceilometer_ha::metrics::render(lists, clock::now(), || {});
@@ -412,6 +413,7 @@ fn metrics_are_those_of_the_daemons() {
             ("both", metrics_table(&agent, is_of_both)),
             ("agent", metrics_table(&agent, own)),
             ("collector", metrics_table(&collector, own)),
+            ("decider", metrics_table(&declared(decide::METRICS), own)),
             ("closed lists", table(["Metric", "Label", "Values"], lists)),
         ],
     );
@@ -481,6 +483,7 @@ fn assert_names_metrics(document: &str) {
             continue;
         };
         let selector = selector.split('}').next().unwrap();
+        let selector = selector.rsplit(',').next().unwrap();
         let (label, value) = selector.split_once('=').unwrap();
         let value = value.trim_matches(['~', '"']);
         let values = metric.last_label_is.map(|values| values());

@@ -32,6 +32,7 @@ const MADE_UP: &str =
     "udp://test, udp://storage, udp://management, udp://again, udp://192.0.2.6:4953";
 const AGENT_HTTP_PORT: u16 = 19180;
 const COLLECTOR_HTTP_PORT: u16 = 19181;
+const DECIDER_HTTP_PORT: u16 = 19182;
 /// The first second byte of the addresses: 127.0 and its neighbours belong to everybody.
 const FIRST_NETWORK: u8 = 16;
 
@@ -42,6 +43,7 @@ static SITES: AtomicU8 = AtomicU8::new(FIRST_NETWORK);
 pub enum Daemon {
     Agent,
     Collector,
+    Decider,
 }
 
 /// The files and the address of one test's daemons.
@@ -89,6 +91,7 @@ impl Site {
             ("OS_COLLECTOR__UDP_PORT", UDP_PORT.to_string()),
             ("OS_COLLECTOR__HTTP_LISTEN", self.http(Daemon::Collector)),
             ("OS_AGENT__HTTP_LISTEN", self.http(Daemon::Agent)),
+            ("OS_DECIDER__HTTP_LISTEN", self.http(Daemon::Decider)),
             ("OS_DASHBOARD__HTTP_LISTEN", format!("{}:8780", self.ip)),
             ("OS_DATABASE__HISTORY_INTERVAL", "0".to_owned()),
             (
@@ -392,6 +395,7 @@ impl Site {
         let port = match daemon {
             Daemon::Agent => AGENT_HTTP_PORT,
             Daemon::Collector => COLLECTOR_HTTP_PORT,
+            Daemon::Decider => DECIDER_HTTP_PORT,
         };
         format!("{}:{port}", self.ip)
     }

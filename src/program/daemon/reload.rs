@@ -23,12 +23,12 @@ use crate::config::{Change, Problem};
 use crate::log::Chain;
 use crate::metrics::metrics;
 use crate::model::Secret;
+use crate::program::DaemonError;
 pub(crate) use crate::program::configuration::Reader;
 use crate::program::configuration::{Configuration, Seen, look};
 use crate::program::logging::LogGuard;
 use crate::program::signals::Hangups;
 use crate::program::workers::{Workers, within};
-use crate::program::{DaemonError, secret};
 use crate::web::Health;
 
 /// How long files are waited for. A healthy disk takes milliseconds; later it is worth saying that the
@@ -224,7 +224,7 @@ impl Reloader {
             // First, so that the next look finds what changes after it.
             let seen = look(&running.settings);
             let loaded = reader.read_again(&running).and_then(|(new, change)| {
-                let secret = secret::telemetry_secret(&new.settings)?;
+                let secret = reader.secret(&new.settings)?;
                 Ok((new, change, secret))
             });
             (seen, loaded)

@@ -43,7 +43,7 @@ fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
 }
 
 /// How much is logged, and where to.
-fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
+pub(crate) fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
     let level = match (settings.debug, settings.verbose) {
         (true, _) => "debug",
         (false, true) => "info",
@@ -68,7 +68,7 @@ fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
 }
 
 /// The options that differ from their default.
-fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
+pub(crate) fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
     let mut changed = options
         .iter()
         .filter(|option| !option.is_default)

@@ -4,20 +4,24 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
+#[cfg(feature = "decider")]
+use super::decider_files::DeciderFiles;
 use super::files;
 #[cfg(feature = "agent")]
 use super::pipeline_file;
 use crate::config::{Change, Draft, Loaded, Problem, Purpose, SetOption, Settings};
+use crate::model::Secret;
 #[cfg(feature = "agent")]
 use crate::pipeline::{self, Pipeline};
 use crate::program::keys::Keys;
-use crate::program::{ConfigArgs, DaemonError};
+use crate::program::{ConfigArgs, DaemonError, secret};
 
 /// Reads the files of one program, the same ones each time.
 #[derive(Clone)]
 pub(crate) struct Reader {
     args: ConfigArgs,
     purpose: Purpose,
+    scope: fn(Draft) -> Draft,
     adjust: fn(&mut Settings),
 }
 
@@ -34,6 +38,9 @@ pub(crate) struct Configuration {
     pub(crate) texts: Draft,
     /// The keys of hosts.
     pub(crate) keys: Keys,
+    /// Empty where no decider runs.
+    #[cfg(feature = "decider")]
+    pub(crate) decider: DeciderFiles,
     /// What is odd about it.
     pub(in crate::program) warnings: Vec<Problem>,
     /// The pipeline's file, as it was just before it was read.
@@ -48,7 +55,25 @@ impl Reader {
         Reader {
             args: args.clone(),
             purpose,
+            scope: |draft| draft,
             adjust: |_| {},
+        }
+    }
+
+    /// The reader of `compute-ha decide`.
+    #[cfg(feature = "decider")]
+    pub(crate) fn for_decider(args: &ConfigArgs) -> Self {
+        Reader {
+            scope: Draft::for_decider,
+            ..Reader::new(args, Purpose::Operator)
+        }
+    }
+
+    /// The telemetry secret; empty for the decider, which neither signs nor verifies.
+    pub(in crate::program) fn secret(&self, settings: &Settings) -> Result<Secret, DaemonError> {
+        match self.purpose {
+            Purpose::Operator => Ok(Secret::default()),
+            _ => secret::telemetry_secret(settings),
         }
     }
 
@@ -59,7 +84,8 @@ impl Reader {
 
     /// Reads everything, for a start, and says on stderr what is odd about it: there is no log yet.
     pub(crate) fn read(&self) -> Result<Configuration, DaemonError> {
-        let loaded = files::load_settings(&self.args, self.purpose)?;
+        let loaded = files::load(&self.args, self.purpose, self.scope)?;
+        files::print(&loaded.warnings);
         let told = loaded.warnings.len();
         let configuration = self.complete(loaded)?;
         files::print(configuration.warnings.iter().skip(told));
@@ -72,7 +98,7 @@ impl Reader {
         &self,
         running: &Configuration,
     ) -> Result<(Configuration, Change), DaemonError> {
-        let loaded = files::load(&self.args, self.purpose)?;
+        let loaded = files::load(&self.args, self.purpose, self.scope)?;
         let (loaded, mut change) = loaded.after(&running.texts).map_err(DaemonError::Config)?;
         let new = self.complete(loaded)?;
         #[cfg(feature = "agent")]
@@ -82,6 +108,10 @@ impl Reader {
         if running.keys != new.keys {
             change.live.push("host keys".to_owned());
         }
+        #[cfg(feature = "decider")]
+        change
+            .live
+            .extend(new.decider.changes_since(&running.decider));
         Ok((new, change))
     }
 
@@ -105,7 +135,11 @@ impl Reader {
             true => pipeline_file::load(&settings, self.args.strict, &mut warnings)?,
             false => Pipeline::default(),
         };
+        #[cfg(feature = "decider")]
+        let decider = DeciderFiles::load(&texts, &mut warnings)?;
         Ok(Configuration {
+            #[cfg(feature = "decider")]
+            decider,
             settings: Arc::new(settings),
             #[cfg(feature = "agent")]
             pipeline,

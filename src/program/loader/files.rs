@@ -21,14 +21,19 @@ const READ_BY_OTHERS: u32 = 0o004;
 
 /// The usual way of [`load`]: says what is odd on stderr.
 pub fn load_settings(args: &ConfigArgs, purpose: Purpose) -> Result<Loaded, DaemonError> {
-    let loaded = load(args, purpose)?;
+    let loaded = load(args, purpose, |draft| draft)?;
     print(&loaded.warnings);
     Ok(loaded)
 }
 
 /// Reads and checks the configuration: files in the order given, then the files of directories, then
 /// systemd's credentials, then the environment. It says nothing.
-pub(super) fn load(args: &ConfigArgs, purpose: Purpose) -> Result<Loaded, DaemonError> {
+/// `scope` can change which sections the program uses.
+pub(super) fn load(
+    args: &ConfigArgs,
+    purpose: Purpose,
+    scope: fn(Draft) -> Draft,
+) -> Result<Loaded, DaemonError> {
     let files = texts(args)?;
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -46,7 +51,7 @@ pub(super) fn load(args: &ConfigArgs, purpose: Purpose) -> Result<Loaded, Daemon
         environment: &environment,
         strict: args.strict,
     };
-    let draft = Draft::read(purpose, &inputs);
+    let draft = scope(Draft::read(purpose, &inputs));
     let secrets: Vec<SecretText> = draft
         .secret_files()
         .iter()

@@ -2,6 +2,8 @@
 
 pub(crate) mod check_config;
 pub(crate) mod configuration;
+#[cfg(feature = "decider")]
+pub(crate) mod decider_files;
 pub(crate) mod defaults;
 pub(crate) mod files;
 #[cfg(feature = "agent")]

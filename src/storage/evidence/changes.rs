@@ -17,7 +17,7 @@ const REORDER_SECONDS: f64 = 5.0;
 const CHANGES_MAX: i64 = 20_000;
 
 /// The host that each change concerns.
-pub(super) const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connectivity' \
+const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connectivity' \
      THEN coalesce(alias.observer, changed.resource_id) ELSE changed.observer END \
      FROM ha_change AS changed LEFT JOIN ha_host_alias AS alias ON alias.alias = changed.resource_id \
      WHERE changed.id > ? AND changed.meter IN ('compute.heartbeat', 'compute.host', 'compute.shutdown', \

@@ -51,6 +51,8 @@ pub struct Pass {
     pub ended_at: UtcTime,
     /// How many hosts it read.
     pub hosts_read: usize,
+    /// Whether hosts may have been added or removed.
+    pub is_list_changed: bool,
 }
 
 impl Evidence {
@@ -97,6 +99,7 @@ impl Evidence {
         let cursor = self.cursor.take();
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
+        let is_full = changed.is_none();
         if let Some(changed) = changed {
             wanted.extend(changed);
             wanted.extend(changes::overdue_or_excused(session, began_at).await?);
@@ -108,13 +111,19 @@ impl Evidence {
             self.refreshed_at = began_at;
         }
         let names = Vec::from_iter(wanted);
-        self.update(session, hosts, &names).await?;
+        // A full read may follow a pass that failed after it had changed the list.
+        let is_list_changed = self.update(session, hosts, &names).await? || is_full;
+        if is_list_changed {
+            self.similar_names = similar_names(hosts);
+        }
+        self.mark_conflicts(hosts);
         let ended_at = UtcTime::from_unix_micros(session.now().await?);
         self.cursor = Some(cursor);
         Ok(Pass {
             began_at,
             ended_at,
             hosts_read: names.len(),
+            is_list_changed,
         })
     }
 
@@ -143,13 +152,13 @@ impl Evidence {
         Ok(due)
     }
 
-    /// Reads these hosts, and removes those that have no agent.
+    /// Reads these hosts, and removes those that have no agent. Returns whether any was added or removed.
     async fn update(
-        &mut self,
+        &self,
         session: &mut DbSession,
         hosts: &mut BTreeMap<String, Host>,
         names: &[String],
-    ) -> Result<(), StoreError> {
+    ) -> Result<bool, StoreError> {
         let mut is_list_changed = false;
         for chunk in names.chunks(rows::NAMES_MAX) {
             let mut found = rows::read(session, chunk).await?;
@@ -163,12 +172,7 @@ impl Evidence {
                 };
             }
         }
-        // A full read may follow a pass that failed after it had changed the list.
-        if is_list_changed || names.len() >= hosts.len() {
-            self.similar_names = similar_names(hosts);
-        }
-        self.mark_conflicts(hosts);
-        Ok(())
+        Ok(is_list_changed)
     }
 
     /// Two agents with similar names may be one machine, unless their system UUIDs differ.

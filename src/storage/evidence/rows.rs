@@ -16,7 +16,7 @@ use crate::storage::session::{DbSession, FromRow, SqlRow, SqlValue};
 pub(super) const NAMES_MAX: usize = 256;
 
 /// Names with `@` belong to `compute-ha send-sample`.
-pub(super) const AGENTS: &str = "SELECT who.observer, who.epoch, who.received_at, live.silent_since, \
+const AGENTS: &str = "SELECT who.observer, who.epoch, who.received_at, live.silent_since, \
      live.silent_until, live.ping_failed_at, planned.expires_at FROM ha_observer AS who \
      LEFT JOIN ha_liveness AS live ON live.observer = who.observer \
      LEFT JOIN ha_maintenance AS planned ON planned.observer = who.observer \
@@ -30,11 +30,10 @@ const COLUMNS: &str =
 
 /// The rest of the statement for each kind of reading. Probes are selected from the index of meters before the view
 /// evaluates them.
-pub(super) const OWN: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
+const OWN: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
      ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'storage_connectivity', 'storage_gateway.status')";
-pub(super) const PROBES: &str =
-    "'{}' FROM ha_present WHERE meter = 'host.connectivity' AND resource IN (*)";
-pub(super) const NETWORKS: &str =
+const PROBES: &str = "'{}' FROM ha_present WHERE meter = 'host.connectivity' AND resource IN (*)";
+const NETWORKS: &str =
     "metadata FROM ha_present WHERE meter = 'host_network.connectivity' AND host IN (*)";
 
 /// One snapshot of a host's rows.
@@ -238,5 +237,42 @@ impl FromRow for Reading {
             // One host's unreadable metadata must not stop the pass.
             metadata: serde_json::from_str(&row.read::<String>()?).unwrap_or_default(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlx::{Connection, Row, raw_sql};
+
+    use super::*;
+    use crate::storage::schema::view::views;
+    use crate::storage::session::Engine;
+
+    #[tokio::test]
+    async fn queries_scan_no_table_and_group_nothing() {
+        let connection = sqlx::SqliteConnection::connect("sqlite::memory:");
+        let mut connection = connection.await.unwrap();
+        let liveness = include_str!("../sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
+        let tables = include_str!("../sql/ha_sqlite.sql");
+        let schema = AssertSqlSafe(format!("{tables}{liveness}{}", views(Engine::Sqlite)));
+        raw_sql(schema).execute(&mut connection).await.unwrap();
+        let select = |rest| format!("SELECT {COLUMNS}, {rest}");
+        for (text, first) in [
+            (AGENTS.to_owned(), "(observer=?)"),
+            (select(OWN), "observer=?"),
+            (select(PROBES), "ix_ha_state_meter (meter=?)"),
+            (select(NETWORKS), "ix_ha_state_meter (meter=?)"),
+        ] {
+            let text = format!("EXPLAIN QUERY PLAN {}", text.replace("(*)", "('a', 'b')"));
+            let rows = sqlx::query(AssertSqlSafe(text)).fetch_all(&mut connection);
+            let rows = rows.await.unwrap();
+            let mut plan = Vec::from_iter(rows.iter().map(|row| row.get::<String, _>(3)));
+            plan.retain(|line| !line.contains("clock") && !line.contains("CONSTANT"));
+            let is_cheap = |line: &String| line.starts_with("SEARCH") || line.contains("SUBQUERY");
+            assert!(
+                plan[0].contains(first) && plan.iter().all(is_cheap),
+                "{plan:#?}"
+            );
+        }
     }
 }

@@ -201,6 +201,17 @@ fn prometheus_reads_every_daemon_without_a_complaint_and_finds_what_is_documente
             shown.extend(names(&scrape));
         }
     }
+    let decider = wait_until("the standalone's decider to lead", || {
+        let (_, scrape) = together
+            .get(Daemon::Decider, "/metrics")
+            .ok_or("no answer")?;
+        match sum(&scrape, "decider_hosts", "healthy") {
+            1 => Ok(scrape),
+            _ => Err(scrape),
+        }
+    });
+    assert_eq!(complaints(&decider), "", "{decider}");
+    shown.extend(names(&decider));
     let text = fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
     let documented: BTreeSet<String> = rows

@@ -1,0 +1,141 @@
+//! Tracks since when evidence has been read without a gap or a jump of the database's clock.
+//!
+//! Pure: no I/O and no clock.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::model::UtcTime;
+
+/// The longest time from the end of one read to the end of the next that is not a gap.
+const GAP_MAX: Duration = Duration::from_secs(5);
+
+/// The largest step of the database's clock, in seconds, that is not a jump.
+const JUMP_SECONDS_MAX: f64 = 1.0;
+
+/// One read of the evidence: its start and end by the database's clock, and the uptime before and after it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Read {
+    pub(super) database: (UtcTime, UtcTime),
+    pub(super) uptime: (Duration, Duration),
+}
+
+/// Why the evidence is no longer continuous.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Interruption {
+    Gap(Duration),
+    /// By at least so many seconds; negative if backwards.
+    ClockJump(f64),
+}
+
+impl fmt::Display for Interruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Interruption::Gap(gap) => write!(f, "no evidence was read for {gap:.1?}"),
+            Interruption::ClockJump(by) => write!(f, "the database's clock jumped by {by:+.1} s"),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Continuity {
+    /// The latest read, and the start of its uninterrupted series.
+    latest: Option<(Read, UtcTime)>,
+}
+
+impl Continuity {
+    /// Records a successful read. Returns since when the evidence is continuous, and why if that has just restarted.
+    pub(super) fn record(&mut self, read: Read) -> (UtcTime, Option<Interruption>) {
+        let now = read.database.1;
+        let interruption = self.latest.and_then(|(last, _)| interruption(last, read));
+        let since = match (self.latest, interruption) {
+            (Some((_, since)), None) => since.min(now),
+            _ => now,
+        };
+        self.latest = Some((read, since));
+        (since, interruption)
+    }
+}
+
+/// A query may have run at any moment of its read, so only a difference outside those bounds is a jump.
+fn interruption(last: Read, read: Read) -> Option<Interruption> {
+    let between = |from: Duration, to: Duration| to.saturating_sub(from);
+    let jump = |(from, to): (UtcTime, UtcTime), min: Duration, max: Duration| {
+        let elapsed = to.seconds_since(from);
+        let excess = elapsed - elapsed.clamp(min.as_secs_f64(), max.max(min).as_secs_f64());
+        (excess.abs() > JUMP_SECONDS_MAX).then_some(Interruption::ClockJump(excess))
+    };
+    let (min, max) = (
+        between(last.uptime.1, read.uptime.0),
+        between(last.uptime.0, read.uptime.1),
+    );
+    let took = between(read.uptime.0, read.uptime.1);
+    let gap = between(last.uptime.1, read.uptime.1);
+    jump((last.database.1, read.database.0), min, max)
+        .or(jump(read.database, Duration::ZERO, took))
+        .or((gap > GAP_MAX).then_some(Interruption::Gap(gap)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Interruption::{ClockJump, Gap};
+    use super::*;
+
+    fn at(second: i64) -> UtcTime {
+        UtcTime::from_unix_micros(second * 1_000_000)
+    }
+
+    /// The result of a read that follows one at 1000 s by the database's clock and at an uptime of 10 s.
+    fn second_read(database: (i64, i64), uptime: (u64, u64)) -> (UtcTime, Option<Interruption>) {
+        let read = |database: (i64, i64), uptime: (u64, u64)| Read {
+            database: (at(database.0), at(database.1)),
+            uptime: (Duration::from_secs(uptime.0), Duration::from_secs(uptime.1)),
+        };
+        let mut continuity = Continuity::default();
+        let first = continuity.record(read((1000, 1000), (10, 10)));
+        assert_eq!(first, (at(1000), None));
+        continuity.record(read(database, uptime))
+    }
+
+    #[test]
+    fn a_slow_read_is_neither_a_gap_nor_a_jump() {
+        assert_eq!(second_read((1001, 1001), (11, 11)), (at(1000), None));
+        assert_eq!(second_read((1001, 1001), (11, 15)), (at(1000), None));
+        assert_eq!(second_read((1005, 1005), (11, 15)), (at(1000), None));
+    }
+
+    #[test]
+    fn a_gap_restarts_the_period() {
+        let gap = Some(Gap(Duration::from_secs(6)));
+        assert_eq!(second_read((1006, 1006), (16, 16)), (at(1006), gap));
+        assert_eq!(second_read((1001, 1006), (11, 16)), (at(1006), gap));
+    }
+
+    #[test]
+    fn a_jump_in_either_direction_restarts_the_period() {
+        for (database, by) in [
+            ((1003, 1003), 2.0),
+            ((999, 999), -2.0),
+            ((1001, 4601), 3600.0),
+            ((1001, 901), -100.0),
+        ] {
+            let expected = (at(database.1), Some(ClockJump(by)));
+            assert_eq!(second_read(database, (11, 11)), expected);
+        }
+    }
+
+    #[test]
+    fn the_period_never_starts_in_the_future() {
+        let read = |micros, millis| Read {
+            database: (
+                UtcTime::from_unix_micros(micros),
+                UtcTime::from_unix_micros(micros),
+            ),
+            uptime: (Duration::from_millis(millis), Duration::from_millis(millis)),
+        };
+        let mut continuity = Continuity::default();
+        continuity.record(read(1_000_000, 0));
+        let expected = (UtcTime::from_unix_micros(900_000), None);
+        assert_eq!(continuity.record(read(900_000, 100)), expected);
+    }
+}

@@ -1,0 +1,123 @@
+//! Runs the core's actions against Nova, the fence devices and the database. It makes no choices and never retries.
+
+use std::sync::Arc;
+
+use super::guard::Permit;
+use super::setup::Setup;
+use crate::decider::{
+    Action, Failure, FailureKind, KDUMP_WAIT, Outcome, Request, Survey, match_services,
+};
+use crate::fence::Fencer;
+use crate::log::Chain;
+use crate::openstack::Nova;
+use crate::storage::Database;
+
+/// The clients for one configuration and one set of hosts.
+pub(super) struct Executor {
+    pub(super) setup: Arc<Setup>,
+    pub(super) fencer: Option<Fencer>,
+    agents: Vec<String>,
+    /// Separate from the evidence reader's connection, which a survey must not delay.
+    database: Arc<Database>,
+}
+
+impl Executor {
+    pub(super) fn new(setup: Arc<Setup>, agents: Vec<String>, database: Arc<Database>) -> Self {
+        let (names, timeout) = (
+            agents.iter().map(String::as_str),
+            setup.policy.fence_timeout,
+        );
+        let file = setup.files.devices.as_ref();
+        Executor {
+            fencer: file.map(|file| Fencer::new(file, names, timeout)),
+            setup,
+            agents,
+            database,
+        }
+    }
+
+    /// Runs one action. The clients enforce `api_timeout` and `fence_timeout`.
+    pub(super) async fn run(&self, request: &Request, permit: &Permit) -> Result<Outcome, Failure> {
+        if request.action.is_effect() {
+            permit.check(&self.setup.stop_file).await?;
+        }
+        let (host, done) = (request.host.as_str(), |()| Outcome::Done);
+        match &request.action {
+            Action::ListServices => {
+                let agents = self.agents.iter().map(String::as_str);
+                let services = self.nova()?.services().await?;
+                Ok(Outcome::Services(match_services(agents, services)))
+            }
+            Action::Survey {
+                nova_host,
+                instances,
+                traced,
+            } => {
+                let survey = self.survey(host, nova_host.as_deref(), instances, traced);
+                survey.await.map(Outcome::Survey)
+            }
+            Action::CheckDevices => self.fencer()?.check(host).await.map(Outcome::Devices),
+            Action::PowerStatus { level } => {
+                let status = self.fencer()?.power_status(host, level);
+                status.await.map(Outcome::Power)
+            }
+            Action::AwaitKdump => {
+                let notice = self.fencer()?.await_kdump(host, KDUMP_WAIT);
+                notice.await.map(Outcome::Kdump)
+            }
+            Action::PowerOff { level } => self.fencer()?.power_off(host, level).await.map(done),
+            Action::PowerOn { level } => self.fencer()?.power_on(host, level).await.map(done),
+            Action::Disable { service, reason } => {
+                self.nova()?.disable(service, reason).await.map(done)
+            }
+            Action::Enable { service } => self.nova()?.enable(service).await.map(done),
+            Action::ForceDown { service, is_down } => {
+                self.nova()?.force_down(service, *is_down).await.map(done)
+            }
+            Action::Evacuate { instance } => self.nova()?.evacuate(instance).await.map(done),
+            Action::Start { instance } => self.nova()?.start(instance).await.map(done),
+            // The driver ends the term.
+            Action::HandOver => Ok(Outcome::Done),
+        }
+    }
+
+    async fn survey(
+        &self,
+        host: &str,
+        nova_host: Option<&str>,
+        instances: &[String],
+        traced: &[String],
+    ) -> Result<Survey, Failure> {
+        let nova = match nova_host {
+            Some(name) => Some(self.nova()?.inventory(name, instances, traced).await?),
+            None => None,
+        };
+        let servers = nova.iter().flat_map(|inventory| &inventory.servers);
+        let ids = Vec::from_iter(servers.map(|server| server.id.clone()));
+        let guests = self.database.guests(host, &ids);
+        let message = match tokio::time::timeout(self.setup.policy.api_timeout, guests).await {
+            Ok(Ok(guests)) => return Ok(Survey { nova, guests }),
+            Ok(Err(error)) => Chain(&error).to_string(),
+            Err(_) => "timed out reading the instances' current state".to_owned(),
+        };
+        let kind = FailureKind::Unknown;
+        Err(Failure { kind, message })
+    }
+
+    fn nova(&self) -> Result<&Nova, Failure> {
+        let nova = self.setup.files.nova.as_deref();
+        nova.ok_or_else(|| not_configured("OpenStack credentials"))
+    }
+
+    fn fencer(&self) -> Result<&Fencer, Failure> {
+        let fencer = self.fencer.as_ref();
+        fencer.ok_or_else(|| not_configured("fence devices"))
+    }
+}
+
+fn not_configured(what: &str) -> Failure {
+    Failure {
+        kind: FailureKind::NotSent,
+        message: format!("no {what} are configured"),
+    }
+}

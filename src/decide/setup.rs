@@ -1,0 +1,64 @@
+//! Holds the settings that a reload replaces, and prints them for `--check-config`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::config::DeciderSettings;
+use crate::decider::Policy;
+use crate::program::{Configuration, DaemonError, DeciderFiles, output};
+use crate::storage::evidence::Topology;
+
+/// One version of the decider's configuration.
+pub(super) struct Setup {
+    pub(super) policy: Policy,
+    pub(super) topology: Topology,
+    pub(super) files: DeciderFiles,
+    pub(super) stop_file: PathBuf,
+    /// None keeps the journal forever.
+    pub(super) journal_time_to_live: Option<Duration>,
+}
+
+impl Setup {
+    pub(super) fn new(configuration: &Configuration) -> Self {
+        let settings = DeciderSettings::from_draft(&configuration.texts);
+        Setup {
+            policy: settings.policy(),
+            topology: Topology::from(&settings),
+            files: configuration.decider.clone(),
+            stop_file: settings.stop_file,
+            journal_time_to_live: settings.journal_time_to_live,
+        }
+    }
+
+    /// The sources of facts that are not configured.
+    pub(super) fn missing(&self) -> Vec<String> {
+        let sources = [
+            ("OpenStack credentials", self.files.nova.is_none()),
+            ("fence devices", self.files.devices.is_none()),
+        ];
+        let missing = sources.into_iter().filter(|(_, is_missing)| *is_missing);
+        missing.map(|(name, _)| name.to_owned()).collect()
+    }
+}
+
+/// Prints what the decider would do with this configuration.
+pub(crate) fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
+    let settings = DeciderSettings::from_draft(&configuration.texts);
+    let files = &configuration.decider;
+    output::say!("decider in {} mode", settings.mode)?;
+    for entry in &settings.cluster_modes {
+        output::say!("  cluster {:?} in {} mode", entry.cluster, entry.mode)?;
+    }
+    match settings.clouds_file.filter(|_| files.nova.is_some()) {
+        Some(path) => output::say!("  OpenStack credentials from {}", path.display())?,
+        None => output::say!("  no OpenStack credentials")?,
+    }
+    match files.devices.as_ref().zip(settings.fence_devices_file) {
+        Some((file, path)) => {
+            let (path, hosts) = (path.display(), file.host_names().count());
+            output::say!("  fence devices from {path}; hosts: {hosts}")?;
+        }
+        None => output::say!("  no fence devices")?,
+    }
+    output::say!("  stop file {}", settings.stop_file.display())
+}

@@ -1,0 +1,128 @@
+//! Holds the core's state and its outstanding requests for as long as one lease lasts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinSet;
+
+use super::executor::Executor;
+use super::guard::Permit;
+use super::telemetry;
+use crate::decider::{self, Decision, Facts, Policy, Reply, Report, Request, State, Stored};
+use crate::model::UtcTime;
+use crate::storage::journal::{Journal, JournalError};
+
+/// One period as the leader. Dropping it cancels its reads, revokes its permit and discards all further replies.
+pub(super) struct Term {
+    pub(super) token: u64,
+    pub(super) permit: Permit,
+    /// The hosts whose evidence the next step needs fresh.
+    pub(super) relied_on: BTreeSet<String>,
+    /// None after a step that could not be committed.
+    state: Option<State>,
+    reads: JoinSet<()>,
+    /// Each request sends one reply, so the core's limits bound the channel.
+    sender: UnboundedSender<Reply>,
+    receiver: UnboundedReceiver<Reply>,
+    replies: Vec<Reply>,
+}
+
+impl Term {
+    pub(super) fn new(token: u64, permit: Permit, stored: Stored) -> Self {
+        let (sender, receiver) = unbounded_channel();
+        Term {
+            token,
+            permit,
+            state: Some(State::restore(stored)),
+            relied_on: BTreeSet::new(),
+            reads: JoinSet::new(),
+            sender,
+            receiver,
+            replies: Vec::new(),
+        }
+    }
+
+    /// Waits for a reply, and keeps it for the next step. Cancel-safe.
+    pub(super) async fn await_reply(&mut self) {
+        self.replies.extend(self.receiver.recv().await);
+    }
+
+    /// Sets aside the replies for the next step. This precedes the read, so the evidence is newer than any of them.
+    pub(super) fn collect_replies(&mut self) {
+        while let Ok(reply) = self.receiver.try_recv() {
+            self.replies.push(reply);
+        }
+        while self.reads.try_join_next().is_some() {}
+    }
+
+    /// Runs one step and commits its report. Returns the actions, which may now run. After an error, the term must end.
+    pub(super) async fn step(
+        &mut self,
+        journal: &Journal,
+        policy: &Policy,
+        facts: &mut Facts,
+        now: UtcTime,
+    ) -> Result<Vec<Request>, JournalError> {
+        facts.replies = std::mem::take(&mut self.replies);
+        loop {
+            let old = self.state.take().ok_or(JournalError::Deposed)?;
+            let backup = (!facts.commands.is_empty()).then(|| old.clone());
+            let Decision {
+                state,
+                actions,
+                report,
+            } = decider::step(policy, old, facts, now);
+            match self.commit(journal, &report).await {
+                Ok(()) => {
+                    report.events.iter().for_each(telemetry::log_event);
+                    telemetry::show_leader(facts, &report, state.stored());
+                    (self.state, self.relied_on) = (Some(state), report.relied_on);
+                    return Ok(actions);
+                }
+                Err(JournalError::CommandWithdrawn(id))
+                    if facts.commands.iter().any(|command| command.id == id) =>
+                {
+                    facts.commands.retain(|command| command.id != id);
+                    self.state = backup;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Starts an action. An effect joins `effects`, because it must not be cancelled when the term ends.
+    pub(super) fn spawn(
+        &mut self,
+        request: Request,
+        executor: &Arc<Executor>,
+        effects: &mut JoinSet<()>,
+    ) {
+        let tasks = match request.action.is_effect() {
+            true => effects,
+            false => &mut self.reads,
+        };
+        let (executor, permit) = (Arc::clone(executor), self.permit.clone());
+        let sender = self.sender.clone();
+        tasks.spawn(async move {
+            let result = executor.run(&request, &permit).await;
+            telemetry::action_ended(&request, &result);
+            let id = request.id;
+            // The receiver is gone if the term has ended.
+            let _ = sender.send(Reply { id, result });
+        });
+    }
+
+    async fn commit(&self, journal: &Journal, report: &Report) -> Result<(), JournalError> {
+        if report.events.is_empty() && report.writes.is_empty() && report.answers.is_empty() {
+            return Ok(());
+        }
+        journal.commit(self.token, report).await
+    }
+}
+
+impl Drop for Term {
+    fn drop(&mut self) {
+        self.permit.revoke();
+    }
+}

@@ -1,0 +1,102 @@
+//! Loads the decider's OpenStack credentials and fence devices.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use super::files::read_bounded;
+use crate::config::spec::OptionSpec;
+use crate::config::{DeciderSettings, Draft, FILE_BYTES_MAX, Problem, Problems, Severity};
+use crate::fence::DevicesFile;
+use crate::log::Chain;
+use crate::openstack::Nova;
+use crate::program::DaemonError;
+
+/// The contents of `clouds_file` and `fence_devices_file`; None if one is not configured.
+#[derive(Clone, Default)]
+pub(crate) struct DeciderFiles {
+    pub(crate) nova: Option<Arc<Nova>>,
+    pub(crate) devices: Option<DevicesFile>,
+    /// Digests of the two files, to report what a reload changed.
+    digests: [Option<[u8; 32]>; 2],
+}
+
+impl DeciderFiles {
+    /// Reads both files and reports all their problems together. It contacts no server.
+    pub(super) fn load(draft: &Draft, warnings: &mut Vec<Problem>) -> Result<Self, DaemonError> {
+        if !draft.has_decider() {
+            return Ok(DeciderFiles::default());
+        }
+        let settings = DeciderSettings::from_draft(draft);
+        let (of_clouds, of_devices) = (
+            &DeciderSettings::clouds_file,
+            &DeciderSettings::fence_devices_file,
+        );
+        let mut find = |option: &OptionSpec, path: &Option<PathBuf>| {
+            let path = path.clone()?;
+            (draft.is_set(option) || exists(option, &path, warnings)).then_some(path)
+        };
+        let clouds = find(of_clouds, &settings.clouds_file);
+        let devices = find(of_devices, &settings.fence_devices_file);
+        let mut errors = Vec::new();
+        let mut fail = |option: &OptionSpec, message: String| {
+            errors.push(Problem::new(Severity::Error, message).about(option.title()));
+        };
+        if let (None, Some(path), true) = (&clouds, &settings.clouds_file, settings.may_act()) {
+            let path = path.display();
+            let message = format!("approve and auto modes require OpenStack credentials in {path}");
+            fail(of_clouds, message);
+        }
+        let (cloud, timeout) = (settings.cloud.as_deref(), settings.api_timeout);
+        let nova = clouds.as_deref().and_then(|path| {
+            let nova = Nova::from_clouds_yaml(path, cloud, timeout).map(Arc::new);
+            nova.map_err(|it| fail(of_clouds, Chain(&it).to_string()))
+                .ok()
+        });
+        let file = devices.as_deref().and_then(|path| {
+            let file = DevicesFile::load(path);
+            file.map_err(|it| fail(of_devices, Chain(&it).to_string()))
+                .ok()
+        });
+        if !errors.is_empty() {
+            return Err(DaemonError::Config(Problems::new(errors)));
+        }
+        if file.is_none() && settings.may_act() {
+            let message =
+                "no fence devices are configured, so every fence needs `compute-ha confirm-off`";
+            warnings.push(Problem::new(Severity::Warning, message).about(of_devices.title()));
+        }
+        Ok(DeciderFiles {
+            nova,
+            devices: file,
+            digests: [clouds, devices].map(|path| digest(&path?)),
+        })
+    }
+
+    /// What a reload changed.
+    pub(super) fn changes_since(&self, old: &DeciderFiles) -> Vec<String> {
+        let names = ["OpenStack credentials", "fence devices"].into_iter();
+        let files = names.zip(self.digests.iter().zip(&old.digests));
+        let changed = files.filter(|(_, (new, old))| new != old);
+        changed.map(|(name, _)| name.to_owned()).collect()
+    }
+}
+
+/// Whether a default file exists. One in a directory that this user cannot search is skipped with a warning.
+fn exists(option: &OptionSpec, path: &Path, warnings: &mut Vec<Problem>) -> bool {
+    let Err(error) = path.symlink_metadata() else {
+        return true;
+    };
+    if error.kind() != ErrorKind::NotFound {
+        let message = format!("ignoring {}: {error}", path.display());
+        warnings.push(Problem::new(Severity::Warning, message).about(option.title()));
+    }
+    false
+}
+
+fn digest(path: &Path) -> Option<[u8; 32]> {
+    let bytes = read_bounded(path, FILE_BYTES_MAX).ok()?;
+    Some(Sha256::digest(bytes).into())
+}
