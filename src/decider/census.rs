@@ -217,17 +217,14 @@ fn was_fenced(record: Option<&HostRecord>, timer: Timer) -> bool {
     fences.any(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
 }
 
-/// A silent host counts before its verdict is in. The verdicts of one outage come seconds apart, and the first host
-/// would otherwise pass as a single failure.
+/// Hosts fail and return seconds apart in one outage, and neither the first nor the last may pass as a single failure.
+/// So a silent host counts before its verdict is in, and one that has returned counts until its incident ends.
 fn is_failing(host: &Host, incident: Option<&Incident>, verdict: Option<Verdict>) -> bool {
+    let incident = incident.filter(|one| matches!(one.phase, Phase::Failed | Phase::Fencing));
     match incident {
-        Some(incident) if incident.phase == Phase::Fencing => {
-            incident.verdict != Verdict::FailedPoweredOff
-        }
-        _ if host.is_silent() => !matches!(
-            verdict,
-            Some(Verdict::AgentDown | Verdict::FailedPoweredOff)
-        ),
-        _ => has_lost_storage(host),
+        _ if verdict == Some(Verdict::AgentDown) => false,
+        Some(incident) => incident.verdict != Verdict::FailedPoweredOff,
+        None if host.is_silent() => verdict != Some(Verdict::FailedPoweredOff),
+        None => has_lost_storage(host),
     }
 }

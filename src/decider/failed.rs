@@ -15,6 +15,9 @@ use super::turn::{Pace, Turn};
 /// How soon a change to a Nova service that has not shown up is repeated.
 pub(super) const SERVICE_RETRY: Duration = seconds(15);
 
+/// How long the first reads of an incident may take before closed gates are reported.
+const HOLD_AFTER: Duration = seconds(5);
+
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.finding.verdict.is_failure() {
         (incident.verdict, incident.returned_at) = (turn.finding.verdict, None);
@@ -38,8 +41,10 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if assessment.closed_gates().next().is_some() {
-        log_hold(turn, &assessment);
-        return list_needs(turn, incident, &assessment);
+        if log_hold(turn, incident, &assessment) {
+            list_needs(turn, incident, &assessment);
+        }
+        return;
     }
     if is_evidence_fresh(turn, incident) && turn.may_act() {
         turn.enter(
@@ -85,7 +90,8 @@ fn observe(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment
     }
     let is_assumed = |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
     if !assessment.closed_gates().all(is_assumed) {
-        return log_hold(turn, assessment);
+        log_hold(turn, incident, assessment);
+        return;
     }
     incident.would_fence_at = Some(turn.timer.now);
     let mut message = "auto mode would fence the host now".to_owned();
@@ -95,7 +101,11 @@ fn observe(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment
     turn.log(EventKind::WouldFence, message);
 }
 
-fn log_hold(turn: &mut Turn<'_>, assessment: &Assessment) {
+/// Journals a change of the closed gates. Returns false while it is too early to report them.
+fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
+    if turn.timer.age(incident.opened_at) < HOLD_AFTER {
+        return false;
+    }
     let closed = Vec::from_iter(assessment.closed_gates().map(|gate| gate.gate));
     if closed != turn.watch.held_by {
         turn.watch.held_by = closed;
@@ -108,6 +118,17 @@ fn log_hold(turn: &mut Turn<'_>, assessment: &Assessment) {
             format!("not fencing; closed gates: {reasons}"),
         );
     }
+    true
+}
+
+/// Why a gate needs approval, without the numbers that change from step to step.
+fn cause(gate: &GateReport) -> &str {
+    match gate.gate {
+        Gate::MassFailure => "too many hosts have failed",
+        Gate::Flapping => "the host was fenced twice in 24 h",
+        Gate::Benefit => "it may not recover more instances than it stops",
+        _ => &gate.detail,
+    }
 }
 
 fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
@@ -115,7 +136,9 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
     let mut approvable = Vec::new();
     for gate in assessment.closed_gates() {
         match (gate.gate, gate.opened_by) {
-            (_, Some(Opener::Approval)) => approvable.push(gate.gate.as_str()),
+            (_, Some(Opener::Approval)) => {
+                approvable.push(format!("{}: {}", gate.gate, cause(gate)))
+            }
             (Gate::Identity, Some(Opener::Operator | Opener::Configuration)) => {
                 let message = format!(
                     "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id}`",
@@ -131,7 +154,7 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
     if !approvable.is_empty() {
         let message = format!(
             "fencing needs approval ({}); check `compute-ha explain {host}`, then run `compute-ha approve {id}`",
-            approvable.join(", ")
+            approvable.join("; ")
         );
         turn.need(NeedCode::Approval, message);
     }

@@ -12,24 +12,24 @@ use crate::model::UtcTime;
 
 /// The grace period of a failed host.
 pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
-    let (start, is_single) = match verdict {
+    let (mut starts, is_single) = match verdict {
         Verdict::FailedPoweredOff => return Some(report(Duration::ZERO, Duration::ZERO, &[])),
         Verdict::FailedStorage => {
             let witnesses = &case.peers.witnesses;
-            let witnessed = witnesses.iter().map(|witness| witness.since).max();
             let single = (witnesses.len() == 1).then_some("doubled for a single witness");
-            (case.trouble_since().max(witnessed), single)
+            (witnesses.iter().map(|one| one.since).collect(), single)
         }
         Verdict::FailedDead => {
             let is_single = case.unreachable_since().len() == 1;
             (
-                last_sign(case),
+                last_signs(case),
                 is_single.then_some("doubled for a single observer"),
             )
         }
-        Verdict::Hung => (case.trouble_since(), None),
+        Verdict::Hung => (Vec::new(), None),
         _ => return None,
     };
+    starts.extend(case.trouble_since());
     let mut period = case.policy.grace * if is_single.is_some() { 2 } else { 1 };
     let mut notes = Vec::from_iter(is_single.map(str::to_owned));
     if let Some((domain, count @ 2..)) = &case.peers.worst_domain
@@ -40,7 +40,9 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
             "extended because {count} hosts in {domain} have failed"
         )];
     }
-    let held = case.timer().held(start.unwrap_or(case.at));
+    // After the clock was set back, the latest time is not the latest event.
+    let held = starts.into_iter().map(|start| case.timer().held(start));
+    let held = held.min().unwrap_or_default();
     let mut remaining = period.saturating_sub(held);
     if let Some((wait, note)) = kdump(case, verdict, held) {
         remaining = remaining.max(wait);
@@ -50,23 +52,15 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     Some(report(period, remaining, &notes))
 }
 
-/// The latest of: the last heartbeat, the last ping reply, the last report to Nova, and the time from which two
-/// observers agree.
-fn last_sign(case: &Case) -> Option<UtcTime> {
-    let unreachable = case.unreachable_since().into_iter().take(2).max();
-    let report = case
-        .nova
-        .history
-        .as_ref()
-        .and_then(|history| history.report);
-    let reported = report.map(|report| report.after.sent_at);
-    let signs = [
-        case.trouble_since(),
-        case.answered_at,
-        unreachable,
-        reported,
-    ];
-    signs.into_iter().max().flatten()
+/// The last ping reply, the last report to Nova, and since when the first two observers have agreed.
+fn last_signs(case: &Case) -> Vec<UtcTime> {
+    let history = case.nova.history.as_ref();
+    let reported = history.and_then(|history| Some(history.report?.after.sent_at));
+    let unreachable = case.unreachable_since().into_iter().take(2);
+    unreachable
+        .chain(case.answered_at)
+        .chain(reported)
+        .collect()
 }
 
 /// How much longer kdump may delay the fence of a host that has been gone for `held`.

@@ -121,6 +121,9 @@ pub(super) fn run(
     let is_needed =
         is_open || finding.verdict != Verdict::Healthy || watch.explaining_since.is_some();
     let is_forgotten = !is_open && !context.facts.hosts.contains_key(name);
+    if watch.explaining_since.is_some() {
+        report.relied_on.insert(name.to_owned());
+    }
     if is_needed && !is_forgotten && (is_open || incident.is_none()) {
         state.watches.insert(name.to_owned(), watch);
     }

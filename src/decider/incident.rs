@@ -26,7 +26,7 @@ use super::records::{Incident, NeedCode, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
-use super::{evacuating, failed, fencing, recovering};
+use super::{evacuating, failed, fencing, grace, recovering};
 
 /// Opens an incident if the host has failed, or has rebooted unannounced and left guests stopped.
 pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
@@ -70,6 +70,11 @@ pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let message = match has_crashed {
         true => "the host rebooted without notice while guests were running".to_owned(),
         false => format!("{}: {}", incident.verdict, turn.finding.evidence),
+    };
+    let grace = grace::grace(case, turn.finding.verdict).map(|grace| grace.remaining_seconds);
+    let message = match grace {
+        Some(seconds @ 1..) => format!("{message}; the grace period ends in {seconds} s"),
+        _ => message,
     };
     turn.log(EventKind::Opened, message);
     Some(incident)

@@ -96,6 +96,10 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
 fn track_modes(policy: &Policy, state: &mut State, facts: &Facts, now: UtcTime) {
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
+    // The clock may have been set back.
+    auto_since
+        .values_mut()
+        .for_each(|since| *since = now.min(*since));
     for cluster in facts.hosts.values().map(|host| &host.cluster) {
         if !auto_since.contains_key(cluster) && policy.mode_of(cluster) == Mode::Auto {
             auto_since.insert(cluster.clone(), now);
@@ -110,7 +114,10 @@ fn receive(
     report: &mut Report,
 ) {
     let mark = state.requests.mark();
-    if let (true, Err(failure)) = (request.action.is_effect(), &finished.result) {
+    if let Err(failure) = &finished.result
+        && request.action.is_effect()
+        && !has_taken_effect(state, &request)
+    {
         let message = format!(
             "{} failed ({}): {failure}",
             request.action.name(),
@@ -141,6 +148,17 @@ fn receive(
     if let Some(watch) = state.watches.get_mut(&request.host) {
         watch.record(request.action, finished, mark);
     }
+}
+
+/// Nova disables the service of a dead host at once, and then fails to answer while it waits for that host.
+fn has_taken_effect(state: &State, request: &Request) -> bool {
+    let known = state
+        .services
+        .by_host
+        .get(&request.host)
+        .zip(request.incident);
+    matches!(request.action, Action::Disable { .. })
+        && known.is_some_and(|(history, incident)| history.service.is_disabled_for(incident))
 }
 
 fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Event {

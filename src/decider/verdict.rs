@@ -109,14 +109,12 @@ fn powered_off(case: &Case) -> Option<(Verdict, String)> {
     is_off.then(|| (Verdict::FailedPoweredOff, silence(case)))
 }
 
-/// Too few observers leave the decision to an operator; see the operator gate. Without Nova credentials the row
+/// One observer where two are required leaves the decision to an operator; see the operator gate. Without Nova credentials the row
 /// matches on the probes alone, so that `observe` records the failure; the self-check gate is then closed.
 fn dead(case: &Case) -> Option<(Verdict, String)> {
-    let is_confirmed = match case.decider.has_nova {
-        true => case.is_service_stale(case.stale_period()),
-        false => !case.unreachable_since().is_empty(),
-    };
-    (is_confirmed && !case.host.answers_pings()).then(|| (Verdict::FailedDead, silence(case)))
+    let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
+    let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());
+    (is_unreachable && is_stale).then(|| (Verdict::FailedDead, silence(case)))
 }
 
 fn hung(case: &Case) -> Option<(Verdict, String)> {
@@ -159,7 +157,9 @@ fn silence(case: &Case) -> String {
         case.power
             .map(|power| format!("its fence device reports power {power}")),
     );
-    parts.extend(case.service_still_for().map(|still| {
+    let is_telling =
+        |still: &_| is_service_alive(case) || *still > case.policy.nova_report_interval;
+    parts.extend(case.service_still_for().filter(is_telling).map(|still| {
         let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
         if is_service_alive(case) {
             "its Nova service still reports".to_owned()
