@@ -1,13 +1,13 @@
 //! Loads the leader's state, and commits the result of a step.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use super::columns::{decode, encode, name, number};
 use super::error::JournalError;
-use super::handle::{Journal, transaction};
+use super::handle::{Journal, query, transaction};
 use super::queue::answer;
-use crate::decider::{Event, Incident, Report, Stored, Write};
+use crate::decider::{Event, HostRecord, Incident, Report, Stored, Write};
 use crate::model::UtcTime;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, Existing, SqlColumn, SqlTable, table};
@@ -53,6 +53,13 @@ impl Journal {
             }
             Ok(stored)
         })
+    }
+
+    /// The host records as last committed. Unlike [`Journal::load`], it only reads.
+    pub async fn host_records(&self) -> Result<BTreeMap<String, HostRecord>, JournalError> {
+        query!(self.reader, |session| Ok(load_records(session)
+            .await?
+            .hosts))
     }
 
     /// Commits a step's events, writes and answers in one transaction, if this decider still holds the lease.

@@ -8,7 +8,10 @@ use super::error::JournalError;
 use super::handle::{Journal, query};
 use crate::decider::{Basis, Incident};
 use crate::model::{UtcTime, as_text};
-use crate::storage::session::values;
+use crate::storage::error::StoreError;
+use crate::storage::session::{FromRow, SqlRow, values};
+
+const READ_OPERATION: &str = "failed to read the journal";
 
 /// Selects incidents. Open ones are never left out because of their age or number.
 #[derive(Debug, Clone, Copy)]
@@ -23,8 +26,13 @@ pub struct IncidentFilter<'a> {
 /// A journal entry without its basis.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Entry {
+    /// Entries are committed in the order of their IDs, which are never reused.
+    pub id: u64,
     #[serde(serialize_with = "as_text")]
     pub at: UtcTime,
+    /// Empty if it concerns no particular host.
+    pub host: String,
+    pub incident: Option<u64>,
     /// An [`EventKind`](crate::decider::EventKind), possibly of a newer version.
     pub kind: String,
     pub message: String,
@@ -81,18 +89,32 @@ impl Journal {
 
     /// An incident's entries in the order in which they were written.
     pub async fn timeline(&self, incident: u64) -> Result<Vec<Entry>, JournalError> {
-        let text =
-            "SELECT recorded_at, kind, message FROM ha_journal WHERE incident = ? ORDER BY id";
-        let rows: Vec<(i64, String, String)> = query!(self.reader, |session| {
-            let (operation, values) = ("failed to read the journal", values![number(incident)]);
-            Ok(session.ask(operation, text, values).await?)
-        })?;
-        let entry = |(at, kind, message)| Entry {
-            at: UtcTime::from_unix_micros(at),
-            kind,
-            message,
-        };
-        Ok(rows.into_iter().map(entry).collect())
+        let text = "SELECT id, recorded_at, host, incident, kind, message FROM ha_journal \
+             WHERE incident = ? ORDER BY id";
+        query!(self.reader, |session| {
+            Ok(session
+                .ask(READ_OPERATION, text, values![number(incident)])
+                .await?)
+        })
+    }
+
+    /// Up to `limit` entries that follow the one with this ID, in order. ID 0 precedes all entries.
+    pub async fn entries_after(&self, id: u64, limit: u32) -> Result<Vec<Entry>, JournalError> {
+        let text = "SELECT id, recorded_at, host, incident, kind, message FROM ha_journal \
+             WHERE id > ? ORDER BY id LIMIT ?";
+        query!(self.reader, |session| {
+            let values = values![i64::try_from(id).unwrap_or(i64::MAX), i64::from(limit)];
+            Ok(session.ask(READ_OPERATION, text, values).await?)
+        })
+    }
+
+    /// The ID of the newest entry, or 0.
+    pub async fn last_entry_id(&self) -> Result<u64, JournalError> {
+        let text = "SELECT coalesce(max(id), 0) FROM ha_journal";
+        query!(self.reader, |session| {
+            let id: i64 = session.ask_one(READ_OPERATION, text, vec![]).await?;
+            Ok(id.cast_unsigned())
+        })
     }
 
     /// A host's latest journalled assessment at or before this time.
@@ -100,10 +122,7 @@ impl Journal {
         let text = "SELECT id, basis FROM ha_assessment WHERE host = ? AND recorded_at <= ? \
              ORDER BY recorded_at DESC, id DESC LIMIT 1";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
-            let (operation, values) = (
-                "failed to read the journal",
-                values![host, at.unix_micros()],
-            );
+            let (operation, values) = (READ_OPERATION, values![host, at.unix_micros()]);
             Ok(session.ask(operation, text, values).await?)
         })?;
         let read =
@@ -117,6 +136,19 @@ impl Journal {
              UNION SELECT host FROM ha_incident";
         query!(self.reader, |session| {
             Ok(session.ask("failed to list hosts", text, vec![]).await?)
+        })
+    }
+}
+
+impl FromRow for Entry {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Entry {
+            id: row.read::<i64>()?.cast_unsigned(),
+            at: UtcTime::from_unix_micros(row.read()?),
+            host: row.read()?,
+            incident: row.read::<Option<i64>>()?.map(i64::cast_unsigned),
+            kind: row.read()?,
+            message: row.read()?,
         })
     }
 }

@@ -11,6 +11,7 @@
 //! | `deciders` | the list of running deciders |
 //! | `commit` | loading the state and committing a step |
 //! | `queue` | operator commands and their answers |
+//! | `published` | further data that the leader publishes |
 //! | `history` | reads of incidents, entries and assessments |
 //! | `prune` | deletion of old entries |
 
@@ -22,6 +23,7 @@ mod handle;
 mod history;
 mod lease;
 mod prune;
+mod published;
 mod queue;
 mod takeover;
 

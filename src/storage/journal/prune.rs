@@ -30,7 +30,9 @@ impl Journal {
 }
 
 async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, StoreError> {
-    let entries = "recorded_at < ? AND NOT EXISTS (SELECT 1 FROM ha_incident \
+    // The newest entry stays, so that its ID is not reused.
+    let entries = "recorded_at < ? AND id < (SELECT max(id) FROM ha_journal) \
+         AND NOT EXISTS (SELECT 1 FROM ha_incident \
          WHERE ha_incident.id = ha_journal.incident AND (closed_at IS NULL OR closed_at >= ?))";
     let assessments = "recorded_at < ? \
          AND NOT EXISTS (SELECT 1 FROM ha_journal WHERE assessment = ha_assessment.id)";

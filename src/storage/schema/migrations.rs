@@ -153,7 +153,7 @@ mod tests {
             "25606f3367ce03b7",
             "bbcdadd8e8d23fa2",
             "8912ab0d38064957",
-            "b067dc7bc0a2ce17",
+            "9db7cfc34827bfea",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }

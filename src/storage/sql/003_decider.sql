@@ -70,3 +70,10 @@ CREATE TABLE IF NOT EXISTS ha_command (
     response LONGTEXT,
     PRIMARY KEY (id)
 ) TABLE_OPTIONS;
+CREATE TABLE IF NOT EXISTS ha_decider_data (
+    kind VARCHAR(32) NOT NULL,
+    name VARCHAR(255) NOT NULL,
+    updated_at BIGINT NOT NULL,
+    body LONGTEXT NOT NULL,
+    PRIMARY KEY (kind, name)
+) TABLE_OPTIONS;

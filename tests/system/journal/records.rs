@@ -1,5 +1,7 @@
 //! Committing, loading, reading and pruning records.
 
+use std::sync::Arc;
+
 use ceilometer_ha::decider::{
     Closure, Ending, FleetRecord, HostRecord, Instance, InstanceState, Stored, Write,
 };
@@ -74,10 +76,51 @@ on_each_engine! {
         let mut expected = Stored::default();
         report.writes.into_iter().for_each(|write| expected.apply(write));
         assert!(second.load(2).await.unwrap() == expected);
+        assert_eq!(first.host_records().await.unwrap(), expected.hosts);
         let timeline = second.timeline(1).await.unwrap();
         assert!(timeline.iter().map(|entry| &entry.message).eq(&messages));
         let columns = "SELECT id, host, cluster, state, verdict FROM ha_incident WHERE closed_at IS NOT NULL";
         assert_eq!(scratch.look(columns).await, ["2|b|west|cancelled|failed_dead"]);
+    }
+
+    async fn entries_are_read_in_pages(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        assert_eq!(leader.last_entry_id().await.unwrap(), 0);
+        for incident in [Some(7), None, Some(8), Some(9)] {
+            let events = vec![event(incident, "paged")];
+            leader.commit(1, &Report { events, ..Report::default() }).await.unwrap();
+        }
+        assert_eq!(leader.last_entry_id().await.unwrap(), 4);
+        let page = leader.entries_after(1, 2).await.unwrap();
+        let page = Vec::from_iter(page.iter().map(|it| (it.id, &*it.host, it.incident)));
+        assert_eq!(page, [(2, "node-1", None), (3, "node-1", Some(8))]);
+        assert_eq!(leader.entries_after(u64::MAX, 2).await.unwrap(), []);
+    }
+
+    async fn only_the_leader_publishes_and_a_read_only_account_can_read(scratch: Scratch) {
+        let mut scratch = scratch;
+        let leader = Arc::new(leader(&scratch.url).await);
+        let named = |name: &str, value: u32| (name.to_owned(), value);
+        let (start, publisher) = (ago(1), Arc::clone(&leader));
+        let first = [named("a", 1), named("b", 2), named("🔥", 3)];
+        tokio::spawn(async move { publisher.publish(1, "one", &first, &[]).await }).await.unwrap().unwrap();
+        leader.publish(1, "two", &[named("a", 4)], &[]).await.unwrap();
+        leader.publish(1, "one", &[named("b", 5)], &["a".to_owned()]).await.unwrap();
+        assert_deposed(leader.publish(2, "one", &[named("b", 6)], &[]).await);
+
+        if !scratch.is_sqlite() {
+            scratch.server().sql("REVOKE ALL ON ceilometer.* FROM ceilometer@localhost; \
+                 GRANT SELECT ON ceilometer.* TO ceilometer@localhost");
+        }
+        let reader = journal(&scratch.url);
+        let all = reader.published::<u32>("one").await.unwrap();
+        assert!(all.iter().all(|(_, at, _)| *at >= start));
+        let all = Vec::from_iter(all.into_iter().map(|(name, _, value)| (name, value)));
+        assert_eq!(all, [named("b", 5), named("🔥", 3)]);
+        assert_eq!(reader.published_one::<u32>("two", "a").await.unwrap().unwrap().1, 4);
+        assert_eq!(reader.published_one::<u32>("one", "a").await.unwrap(), None);
+        let error = reader.published::<String>("two").await.unwrap_err();
+        assert_eq!(error.to_string(), "unreadable record of two \"a\" in table ha_decider_data");
     }
 
     async fn a_failed_commit_stores_nothing(scratch: Scratch) {
@@ -158,7 +201,7 @@ on_each_engine! {
         let week = Duration::from_secs((7 * DAY).into());
         assert!(leader.prune(1, week).await.unwrap() < 300, "one batch");
         while leader.prune(1, week).await.unwrap() > 0 {}
-        for (table, kept) in [("ha_journal", "1 2 4"), ("ha_assessment", "1 2 4"), ("ha_incident", "1 2")] {
+        for (table, kept) in [("ha_journal", "1 2 4 604"), ("ha_assessment", "1 2 4"), ("ha_incident", "1 2")] {
             let ids = scratch.look(&format!("SELECT id FROM {table} ORDER BY id")).await;
             assert_eq!(ids.join(" "), kept, "{table}");
         }
