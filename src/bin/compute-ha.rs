@@ -6,9 +6,9 @@ use ceilometer_ha::commands::{
     events, failover, forget, history, init, key, listen, maintenance, migrate_from_original,
     quarantine, reset_identity, send_sample, simulate_fleet, status,
 };
-use ceilometer_ha::dashboard;
 use ceilometer_ha::doctor::controller;
 use ceilometer_ha::program::{self, ConfigArgs, Format};
+use ceilometer_ha::{dashboard, decide};
 use clap::{Parser, Subcommand};
 
 /// Inspect and manage compute-node health monitoring.
@@ -53,6 +53,10 @@ enum Command {
     /// Put a host into maintenance, which mutes its alerts and keeps it from being reported as dead; end or list
     /// maintenance
     Maintenance(maintenance::MaintenanceArgs),
+
+    /// Run the decider, which fences failed hosts and evacuates their instances; in the default observe mode it only
+    /// records what it would do
+    Decide,
 
     /// Show why a host is or is not fenced: the verdict, its evidence and every gate
     Explain(failover::ExplainArgs),
@@ -134,6 +138,7 @@ fn main() -> ExitCode {
         Command::Serve => dashboard::run(&config),
         Command::Doctor { format } => controller::run(&config, format),
         Command::Maintenance(args) => maintenance::run(&config, &args),
+        Command::Decide => decide::run(&config),
         Command::Explain(args) => failover::explain(&config, &args),
         Command::Incidents(args) => failover::incidents(&config, &args),
         Command::Approve(args) => failover::approve(&config, &args),
