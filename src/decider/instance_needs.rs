@@ -9,9 +9,13 @@ use super::records::{Incident, Instance, InstanceState as State, NeedCode};
 use super::timer::seconds;
 use super::turn::Turn;
 
-/// After this long in one state, an instance needs an operator.
+/// An instance that has been blocked for this long needs an operator.
 const BLOCKED_MAX: Duration = seconds(120);
+
+/// So does one that has been moving for this long.
 const MOVING_MAX: Duration = seconds(600);
+
+/// So does one that has not been seen running this long after it moved.
 const NOT_RUNNING_MAX: Duration = seconds(300);
 
 /// How many instances a message names.

@@ -34,8 +34,10 @@ const TRACE_TIMEOUT: Duration = seconds(120);
 const RUNNING_PERIOD: Duration = seconds(30);
 
 /// Freed capacity on an existing host is not visible in the service list, so an evacuation that ended in `error` is
-/// also retried at this interval, `ERRORS_MAX` times.
+/// also retried at this interval.
 const CAPACITY_RETRY: Duration = seconds(300);
+
+/// After this many errors, only a new target host or an operator causes a retry.
 const ERRORS_MAX: u32 = 12;
 
 /// A new state, and why.

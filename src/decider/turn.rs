@@ -18,8 +18,10 @@ use super::verdict::Finding;
 use super::watch::{Attempt, FenceRound, Watch};
 
 /// The most concurrent reads of one kind, so that a mass outage floods neither Nova nor this machine. Further reads
-/// wait for a later step. Those that an effect is waiting for have the higher limit.
+/// wait for a later step.
 const ROUTINE_READS_MAX: usize = 8;
+
+/// The same for reads that an effect is waiting for.
 const URGENT_READS_MAX: usize = 32;
 
 /// How recent a power reading must be to support an effect.
