@@ -1,0 +1,167 @@
+//! Kills the decider at every journalled step of whole incidents, and checks how each one ends.
+
+use ceilometer_ha::decider::Action;
+
+use super::scenario::final_facts;
+use super::world::trace::{Trace, starts_with_words};
+use super::world::{CrashPoint, Seconds, World};
+
+/// A small cloud with short waits, because each incident runs about a hundred times.
+const CLOUD: [&str; 10] = [
+    "c1,c2 controller",
+    "n1,n2,n3 compute",
+    "vm1,vm2 on n1",
+    "c1 decider",
+    "policy parallel_evacuations 1",
+    "policy startup 5s",
+    "policy fence_timeout 10s",
+    "policy api_timeout 10s",
+    "policy cancel_after 10s",
+    "policy recovery_probation 20s",
+];
+const DEADLINE: Seconds = 900;
+const EVACUATED: [&str; 4] = [
+    "n1 off disabled forced-down",
+    "n1 incident evacuated",
+    "vm1 runs on",
+    "vm2 runs on",
+];
+const IN_SERVICE: [&str; 4] = [
+    "n1 on enabled not-forced-down",
+    "n1 incident none",
+    "vm1 runs on",
+    "vm2 runs on",
+];
+
+#[test]
+fn storage_failure() {
+    crash_everywhere(&[(1, "n1 storage-cut")], &EVACUATED);
+}
+
+#[test]
+fn power_loss_and_automatic_recovery() {
+    crash_everywhere(
+        &[(0, "policy auto_recover_after 5s"), (1, "n1 power-loss")],
+        &IN_SERVICE,
+    );
+}
+
+#[test]
+fn dead_power_feed_and_second_level() {
+    let timeline = [(0, "operator confirm-identity n1"), (1, "n1 feed-dead")];
+    crash_everywhere_in(&["n1 levels bmc,pdu"], &timeline, &EVACUATED);
+}
+
+#[test]
+fn approval_and_lost_reply() {
+    let timeline = [(1, "n1 frozen"), (100, "operator approve 1")];
+    crash_everywhere_in(
+        &["policy mode approve", "vm1 reply-lost"],
+        &timeline,
+        &EVACUATED,
+    );
+}
+
+#[test]
+fn returning_power() {
+    let timeline = [(1, "n1 power-loss"), (14, "n1 power-on")];
+    crash_everywhere_in(&["n1 guests-start-on-boot"], &timeline, &EVACUATED);
+}
+
+#[test]
+fn short_outage() {
+    crash_everywhere(&[(1, "n1 storage-cut for 20")], &IN_SERVICE);
+}
+
+#[test]
+fn reboot_during_the_grace_period() {
+    crash_everywhere(
+        &[(1, "n1 storage-cut for 30"), (25, "n1 resets 10")],
+        &IN_SERVICE,
+    );
+}
+
+fn crash_everywhere(timeline: &[(Seconds, &str)], outcome: &[&str]) {
+    crash_everywhere_in(&[], timeline, outcome);
+}
+
+fn crash_everywhere_in(cloud: &[&str], timeline: &[(Seconds, &str)], outcome: &[&str]) {
+    let mut trace = Trace::default();
+    let mut world = World::new(CLOUD.iter().chain(cloud).copied(), &mut trace);
+    world.is_thorough = false;
+    for (at, line) in timeline {
+        world.schedule(*at, line);
+    }
+    let mut steps = 0;
+    while !has_ended(&world, outcome) {
+        world.decide(&mut trace);
+        if world
+            .pending()
+            .is_some_and(|pending| pending.is_journalled())
+        {
+            steps += 1;
+            for point in CrashPoint::ALL {
+                crash(world.clone(), trace.clone(), point, outcome);
+            }
+        }
+        world.commit(&mut trace);
+        world.act(&mut trace);
+        assert_sound(&world, &trace);
+    }
+    assert!(
+        steps >= 4,
+        "only {steps} steps were journalled:\n{}",
+        trace.text()
+    );
+    println!(
+        "{steps} journalled steps, {} crashes",
+        steps * CrashPoint::ALL.len()
+    );
+}
+
+fn crash(mut world: World, mut trace: Trace, point: CrashPoint, outcome: &[&str]) {
+    let mut actions = world.pending().unwrap().actions.iter();
+    let is_evacuating = actions.any(|request| matches!(request.action, Action::Evacuate { .. }));
+    // The journal then shows a request that was never sent, which nobody can tell from a lost one.
+    let outcome = match (point, is_evacuating) {
+        (CrashPoint::AfterCommit, true) => &[
+            "n1 off disabled forced-down",
+            "n1 needs evacuation_unanswered",
+        ],
+        _ => outcome,
+    };
+    world.interrupt(point, "decider crashes 2", &mut trace);
+    while !has_ended(&world, outcome) {
+        world.tick(&mut trace);
+        assert_sound(&world, &trace);
+    }
+    for instance in ["vm1", "vm2"] {
+        let requests = trace.times(&format!("{instance} evacuate"));
+        assert!(
+            requests.len() <= 1,
+            "{instance} was requested twice:\n{}",
+            trace.text()
+        );
+    }
+}
+
+fn has_ended(world: &World, outcome: &[&str]) -> bool {
+    if !world.timeline.is_empty() || world.now() % 5 != 0 {
+        return false;
+    }
+    let facts = final_facts(world);
+    outcome
+        .iter()
+        .all(|words| facts.iter().any(|fact| starts_with_words(fact, words)))
+}
+
+fn assert_sound(world: &World, trace: &Trace) {
+    let violations = &world.auditor.violations;
+    assert!(violations.is_empty(), "{violations:?}\n{}", trace.text());
+    assert!(
+        world.now() < DEADLINE,
+        "stuck with {:?}\n{}",
+        final_facts(world),
+        trace.text()
+    );
+}

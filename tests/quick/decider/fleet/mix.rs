@@ -1,0 +1,239 @@
+//! Draws outages and failures. The rates are assumptions, not measurements.
+
+use fastrand::Rng;
+
+use super::super::world::Seconds;
+
+/// Hosts per rack. A rack shares a switch, and two neighbours share a power feed.
+pub(super) const RACK: usize = 4;
+/// No transient outage lasts longer.
+const OUTAGE_MAX: f64 = 3600.0;
+/// The shape of the Pareto distribution of outage durations: the mean is five times the minimum.
+const TAIL: f64 = 1.25;
+
+/// How hostile a simulation is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Mix {
+    pub name: &'static str,
+    /// The mean duration of a host's network outage in seconds. Shared outages last 30 times as long.
+    pub mean_outage: f64,
+    /// Multiplies the rates of real failures.
+    pub failure_factor: f64,
+    /// The chance that another fault begins within a minute of each fault.
+    pub coincidence: f64,
+}
+
+impl Mix {
+    pub(crate) const ORDINARY: Mix = Mix {
+        name: "ordinary",
+        mean_outage: 1.0,
+        failure_factor: 1.0,
+        coincidence: 0.05,
+    };
+    pub(crate) const HOSTILE: Mix = Mix {
+        name: "hostile",
+        mean_outage: 10.0,
+        failure_factor: 30.0,
+        coincidence: 0.5,
+    };
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rate {
+    /// Transient, per host and year.
+    Host(u32),
+    /// Transient, per cloud and year.
+    Cloud(u32),
+    /// A real failure, per 100 hosts and year.
+    Failure(u32),
+}
+
+/// A kind of fault. In its script lines, `HOST`, `PAIR`, `RACK` and `HALF` stand for random hosts; `SHORT` and `LONG`
+/// for the duration of a host's or a shared outage; `BOOT` for a boot time; and `JUMP` for a clock step.
+#[derive(Debug)]
+pub(super) struct Kind {
+    pub name: &'static str,
+    pub rate: Rate,
+    pub lines: &'static [&'static str],
+    /// Whether the specification refers it to an operator even when nothing else is wrong.
+    pub needs_operator: bool,
+}
+
+const fn kind(name: &'static str, rate: Rate, lines: &'static [&'static str]) -> Kind {
+    Kind {
+        name,
+        rate,
+        lines,
+        needs_operator: false,
+    }
+}
+
+const fn manual(name: &'static str, rate: Rate, lines: &'static [&'static str]) -> Kind {
+    Kind {
+        name,
+        rate,
+        lines,
+        needs_operator: true,
+    }
+}
+
+pub(super) const KINDS: &[Kind] = &[
+    kind(
+        "storage network outage",
+        Rate::Host(6),
+        &["HOST storage-cut for SHORT"],
+    ),
+    kind(
+        "management network outage",
+        Rate::Host(3),
+        &["HOST management-cut for SHORT"],
+    ),
+    kind(
+        "outage of all networks",
+        Rate::Host(3),
+        &["HOST isolated for SHORT"],
+    ),
+    kind(
+        "agent crash",
+        Rate::Host(1),
+        &["HOST agent-crashed for LONG"],
+    ),
+    kind(
+        "announced reboot",
+        Rate::Host(1),
+        &["HOST guests-start-on-boot", "HOST reboots BOOT"],
+    ),
+    kind("BMC outage", Rate::Host(1), &["HOST bmc-dead for LONG"]),
+    kind(
+        "shared storage outage",
+        Rate::Cloud(4),
+        &["cloud storage-down for LONG"],
+    ),
+    kind(
+        "rack switch outage",
+        Rate::Cloud(2),
+        &["RACK isolated for LONG"],
+    ),
+    kind(
+        "partition of half the hosts",
+        Rate::Cloud(1),
+        &["HALF isolated for LONG"],
+    ),
+    kind(
+        "controller isolated",
+        Rate::Cloud(2),
+        &["c1 isolated for LONG"],
+    ),
+    kind(
+        "observer off the storage network",
+        Rate::Cloud(2),
+        &["c2 storage-cut for LONG"],
+    ),
+    kind(
+        "collector outage",
+        Rate::Cloud(4),
+        &["cloud collector-down for LONG"],
+    ),
+    kind(
+        "database outage",
+        Rate::Cloud(4),
+        &["cloud database-down for LONG"],
+    ),
+    kind("Nova outage", Rate::Cloud(4), &["cloud nova-down for LONG"]),
+    kind(
+        "Nova conductor outage",
+        Rate::Cloud(2),
+        &["cloud conductor-down for LONG"],
+    ),
+    kind(
+        "Keystone outage",
+        Rate::Cloud(2),
+        &["cloud keystone-down for LONG"],
+    ),
+    kind("decider crash", Rate::Cloud(4), &["decider crashes LONG"]),
+    kind("clock jump", Rate::Cloud(2), &["cloud clock-jumps JUMP"]),
+    kind("power loss", Rate::Failure(5), &["HOST power-loss"]),
+    kind("dead host", Rate::Failure(5), &["HOST frozen"]),
+    kind("storage failure", Rate::Failure(5), &["HOST storage-cut"]),
+    kind("crash and reboot", Rate::Failure(5), &["HOST resets BOOT"]),
+    kind("dead power feed", Rate::Failure(1), &["PAIR feed-dead"]),
+    manual(
+        "dead power feed and PDU",
+        Rate::Failure(1),
+        &["HOST feed-dead", "HOST pdu-dead"],
+    ),
+    manual("hung host", Rate::Failure(2), &["HOST hung"]),
+];
+
+/// One drawn fault.
+pub(super) struct Fault {
+    pub kind: &'static Kind,
+    pub lines: Vec<String>,
+    /// The hosts that really fail.
+    pub failed: Vec<String>,
+}
+
+impl Mix {
+    /// How often a kind occurs in one cloud in a year.
+    pub(super) fn per_year(&self, kind: &Kind, hosts: usize) -> f64 {
+        match kind.rate {
+            Rate::Host(rate) => f64::from(rate) * hosts as f64,
+            Rate::Cloud(rate) => f64::from(rate),
+            Rate::Failure(rate) => f64::from(rate) / 100.0 * self.failure_factor * hosts as f64,
+        }
+    }
+
+    pub(super) fn total_per_year(&self, hosts: usize) -> f64 {
+        KINDS.iter().map(|kind| self.per_year(kind, hosts)).sum()
+    }
+
+    pub(super) fn draw(&self, rng: &mut Rng, hosts: &[String]) -> Fault {
+        let mut left = rng.f64() * self.total_per_year(hosts.len());
+        let reached = |kind: &&Kind| {
+            left -= self.per_year(kind, hosts.len());
+            left <= 0.0
+        };
+        let kind = KINDS.iter().find(reached).unwrap_or(&KINDS[0]);
+        let host = rng.usize(..hosts.len());
+        let group = |size: usize| hosts.chunks(size).nth(host / size).unwrap().join(",");
+        let sign = if rng.bool() { 1 } else { -1 };
+        let values = [
+            ("HOST", group(1)),
+            ("PAIR", group(2)),
+            ("RACK", group(RACK)),
+            ("HALF", group(hosts.len() / 2)),
+            ("SHORT", duration(rng, self.mean_outage).to_string()),
+            ("LONG", duration(rng, self.mean_outage * 30.0).to_string()),
+            ("BOOT", rng.i64(20..=240).to_string()),
+            ("JUMP", (sign * duration(rng, 100.0)).to_string()),
+        ];
+        let fill = |line: &&str| {
+            values
+                .iter()
+                .fold((*line).to_owned(), |line, (key, value)| {
+                    line.replace(key, value)
+                })
+        };
+        let lines = Vec::from_iter(kind.lines.iter().map(fill));
+        let subjects = lines[0].split(' ').next().unwrap().split(',');
+        let failed = subjects.filter(|_| matches!(kind.rate, Rate::Failure(_)));
+        let failed = failed.map(str::to_owned).collect();
+        Fault {
+            kind,
+            lines,
+            failed,
+        }
+    }
+}
+
+/// A heavy-tailed duration.
+fn duration(rng: &mut Rng, mean: f64) -> Seconds {
+    let minimum = mean * (TAIL - 1.0) / TAIL;
+    whole_seconds((minimum / (1.0 - rng.f64()).powf(1.0 / TAIL)).min(OUTAGE_MAX))
+}
+
+/// Rounds up, so that every outage hits at least one round.
+#[allow(clippy::cast_possible_truncation)] // Durations are far below 2^63 s.
+pub(super) fn whole_seconds(seconds: f64) -> Seconds {
+    seconds.ceil() as Seconds
+}

@@ -1,0 +1,111 @@
+//! Counts and prints the results of a simulation.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use ceilometer_ha::decider::NeedCode;
+
+use super::super::world::Seconds;
+use super::super::world::trace::Trace;
+use super::mix::KINDS;
+
+/// Only the first problems keep their logs.
+const LOGS_MAX: usize = 5;
+
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    pub host_years: f64,
+    pub steps: u64,
+    pub faults: BTreeMap<&'static str, u64>,
+    pub fences_of_failed_hosts: u64,
+    /// Fences during a transient outage that had kept the host's guests from working for the whole grace period.
+    pub fences_in_long_outages: u64,
+    /// All other fences.
+    pub false_fences: u64,
+    /// By kind of failure, the seconds until all instances ran again without an operator.
+    pub recovered: BTreeMap<&'static str, Vec<Seconds>>,
+    /// By kind of failure, reason, and whether `approve` or `confirm-off` was enough.
+    pub referred: BTreeMap<(&'static str, NeedCode, bool), u64>,
+    /// Failed hosts whose instances stayed down without a call for an operator.
+    pub unrecovered: u64,
+    /// Bursts without a real failure in which an operator was called.
+    pub outages_referred: u64,
+    /// Bursts that ended with a call that the simulated operator could not resolve.
+    pub left_with_operator: u64,
+    pub problems: Vec<String>,
+}
+
+impl Tally {
+    pub(super) fn problem(&mut self, mut text: String, trace: &Trace) {
+        if self.problems.len() < LOGS_MAX {
+            text = format!("{text}\n{}", trace.text());
+        }
+        self.problems.push(text);
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "{:.0} host-years in {} steps\nfaults:",
+            self.host_years, self.steps
+        )?;
+        for kind in KINDS {
+            writeln!(
+                f,
+                "{:>9} {}",
+                self.faults.get(kind.name).unwrap_or(&0),
+                kind.name
+            )?;
+        }
+        writeln!(f, "hosts fenced:")?;
+        writeln!(f, "{:>9} had failed", self.fences_of_failed_hosts)?;
+        writeln!(
+            f,
+            "{:>9} were in a transient outage that had outlasted the grace period",
+            self.fences_in_long_outages
+        )?;
+        writeln!(f, "{:>9} were healthy (false fences)", self.false_fences)?;
+        writeln!(f, "failed hosts recovered without an operator:")?;
+        for (kind, times) in &self.recovered {
+            let mut times = times.clone();
+            times.sort_unstable();
+            let (median, maximum) = (times[times.len() / 2], times[times.len() - 1]);
+            writeln!(
+                f,
+                "{:>9} {kind}: median {median} s, maximum {maximum} s",
+                times.len()
+            )?;
+        }
+        writeln!(f, "failed hosts referred to an operator:")?;
+        for ((kind, need, is_recovered), count) in &self.referred {
+            let result = if *is_recovered {
+                "then recovered"
+            } else {
+                "needs manual repair"
+            };
+            writeln!(f, "{count:>9} {kind}: {need}, {result}")?;
+        }
+        writeln!(f, "other results:")?;
+        writeln!(
+            f,
+            "{:>9} failed hosts were neither recovered nor referred",
+            self.unrecovered
+        )?;
+        writeln!(
+            f,
+            "{:>9} transient outages called an operator",
+            self.outages_referred
+        )?;
+        writeln!(
+            f,
+            "{:>9} bursts of faults ended with manual repair pending",
+            self.left_with_operator
+        )?;
+        writeln!(f, "{:>9} problems", self.problems.len())?;
+        self.problems
+            .iter()
+            .try_for_each(|problem| writeln!(f, "{problem}"))
+    }
+}

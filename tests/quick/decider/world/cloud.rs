@@ -1,0 +1,231 @@
+//! Holds everything outside the decider, and performs the decider's actions as the executor does.
+
+use ceilometer_ha::decider::{
+    Action, Failure, FailureKind, KDUMP_WAIT, LevelCheck, Outcome, Policy, Power, Request, Survey,
+};
+
+use super::collector::Collector;
+use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
+use super::machine::Machine;
+use super::nova::Nova;
+use super::{Machines, Seconds, failure, seconds};
+
+/// How long a fence agent tries to reach a device.
+const CONNECT_TIMEOUT: Seconds = 5;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Cloud {
+    pub now: Seconds,
+    pub machines: Machines,
+    pub nova: Nova,
+    pub collector: Collector,
+    pub faults: Faults<CloudFault>,
+}
+
+/// The result of an action, and how long it takes to arrive.
+pub(crate) type Performed = (Result<Outcome, Failure>, Seconds);
+
+impl Cloud {
+    /// Advances the hosts and Nova, and returns the hosts that have booted.
+    pub(crate) fn advance(&mut self, by: Seconds) -> Vec<String> {
+        let before = self.now;
+        self.now += by;
+        let mut booted = Vec::new();
+        for (name, machine) in &mut self.machines {
+            if machine.tick(self.now) {
+                booted.push(name.clone());
+            }
+        }
+        if !self
+            .faults
+            .has_any(&[CloudFault::NovaDown, CloudFault::ConductorDown])
+        {
+            self.nova.tick(&mut self.machines, before, self.now);
+        }
+        booted
+    }
+
+    pub(crate) fn collect(&mut self) {
+        self.collector.tick(&self.machines, &self.faults, self.now);
+    }
+
+    /// The hosts on which a guest process of this instance exists.
+    pub(crate) fn hosts_running(&self, instance: &str) -> Vec<&str> {
+        let hosts = self.machines.iter().filter(|(_, it)| it.may_run(instance));
+        hosts.map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Whether a compute host works, reports and takes new instances.
+    pub(crate) fn is_in_service(&self, host: &str) -> bool {
+        let (machine, service) = (&self.machines[host], &self.nova.services[host]);
+        let is_reporting = machine.sends_readings() && !machine.is_nova_compute_starting;
+        machine.is_working()
+            && is_reporting
+            && service.disabled.is_none()
+            && !service.is_forced_down
+    }
+
+    /// Performs an action that was sent `age` seconds ago; None if it has to wait longer.
+    pub(crate) fn perform(
+        &mut self,
+        policy: &Policy,
+        request: &Request,
+        age: Seconds,
+    ) -> Option<Performed> {
+        let (host, now) = (&request.host, self.now);
+        Some(match &request.action {
+            Action::HandOver => (Ok(Outcome::Done), 0),
+            Action::AwaitKdump => {
+                let has_notice = self.machines[host].sends_kdump_notice(now);
+                let is_over = has_notice || age >= seconds(KDUMP_WAIT);
+                is_over.then_some((Ok(Outcome::Kdump(has_notice)), 0))?
+            }
+            Action::CheckDevices => check_devices(policy, &self.machines[host]),
+            Action::PowerStatus { level } => {
+                let (power, delay) = power_status(policy, &self.machines[host], level);
+                (power.map(Outcome::Power), delay)
+            }
+            Action::PowerOff { level } => self.switch(policy, host, level, Power::Off),
+            Action::PowerOn { level } => self.switch(policy, host, level, Power::On),
+            Action::Survey {
+                nova_host: None, ..
+            } => (Ok(self.survey(request)), 0),
+            _ => self.call_nova(policy, request),
+        })
+    }
+
+    fn switch(&mut self, policy: &Policy, host: &str, level: &str, power: Power) -> Performed {
+        let machine = self.machines.get_mut(host).unwrap();
+        let (reached, delay) = power_status(policy, machine, level);
+        if reached.is_ok() {
+            machine.switch(level, power, self.now);
+        }
+        (reached.map(|_| Outcome::Done), delay)
+    }
+
+    fn call_nova(&mut self, policy: &Policy, request: &Request) -> Performed {
+        let fail = |kind, message| (Err(failure(kind, message)), 0);
+        let done = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
+        let has = |fault| self.faults.has(fault);
+        match &request.action {
+            _ if has(CloudFault::NoCredentials) => {
+                fail(FailureKind::NotSent, "no OpenStack credentials")
+            }
+            _ if has(CloudFault::NovaDown) => {
+                fail(FailureKind::NotSent, "Nova: connection refused")
+            }
+            Action::ListServices if has(CloudFault::KeystoneDown) => {
+                fail(FailureKind::NotSent, "Keystone: connection refused")
+            }
+            Action::Evacuate { .. } if has(CloudFault::KeystoneDown) => {
+                fail(FailureKind::Unknown, "500 ConnectFailure")
+            }
+            Action::ForceDown { .. } if has(CloudFault::NovaRefusesForceDown) => fail(
+                FailureKind::Refused,
+                "403 Policy doesn't allow os-services:update",
+            ),
+            Action::ListServices => {
+                let services = self.nova.services.iter();
+                let listed = services.map(|(host, it)| (host.clone(), it.listed(host, self.now)));
+                (Ok(Outcome::Services(listed.collect())), 0)
+            }
+            Action::Survey { .. } => (Ok(self.survey(request)), 0),
+            Action::Disable { service, reason } => {
+                self.set_disabled(policy, service, Some(reason.clone()))
+            }
+            Action::Enable { service } => self.set_disabled(policy, service, None),
+            Action::ForceDown { service, is_down } => {
+                done(self.nova.force_down(service, *is_down, self.now))
+            }
+            Action::Evacuate { instance } => self.evacuate(policy, instance),
+            Action::Start { instance } => done(self.nova.start(instance, &mut self.machines)),
+            other => panic!("{other:?} is not a call to Nova"),
+        }
+    }
+
+    /// Nova saves the change, and then calls the host if it believes that the service is up.
+    fn set_disabled(&mut self, policy: &Policy, host: &str, reason: Option<String>) -> Performed {
+        self.nova.set_disabled(host, reason, self.now);
+        if self.nova.services[host].is_up(self.now) && !self.machines[host].reaches_nova() {
+            return timed_out(policy);
+        }
+        (Ok(Outcome::Done), 0)
+    }
+
+    fn evacuate(&mut self, policy: &Policy, id: &str) -> Performed {
+        let faults = self.nova.instances.get(id).map(|it| it.faults.clone());
+        let has = |fault| faults.as_ref().is_some_and(|faults| faults.has(fault));
+        let result = if has(InstanceFault::Lost) {
+            return timed_out(policy);
+        } else if has(InstanceFault::NotSent) {
+            Err(failure(FailureKind::NotSent, "Nova: connection refused"))
+        } else if has(InstanceFault::Refused) {
+            Err(failure(FailureKind::Refused, "409 Instance is locked"))
+        } else {
+            self.nova.evacuate(id, self.now)
+        };
+        match result {
+            Ok(()) if has(InstanceFault::ReplyLost) => {
+                (Err(failure(FailureKind::Unknown, "504 Gateway Timeout")), 0)
+            }
+            result => (result.map(|()| Outcome::Done), 0),
+        }
+    }
+
+    fn survey(&self, request: &Request) -> Outcome {
+        let Action::Survey {
+            nova_host,
+            instances,
+            traced,
+        } = &request.action
+        else {
+            panic!("{request:?} is not a survey");
+        };
+        let nova = nova_host.as_ref();
+        let nova = nova.map(|host| self.nova.inventory(host, instances, traced, &self.faults));
+        let servers = nova.iter().flat_map(|inventory| &inventory.servers);
+        let ids = Vec::from_iter(servers.map(|server| server.id.as_str()));
+        let mut guests = self.collector.guests(&request.host, &ids);
+        for guest in &mut guests {
+            let instance = self.nova.instances.get(&guest.instance);
+            guest.disks = instance.and_then(|it| it.disks.clone());
+        }
+        Outcome::Survey(Survey { nova, guests })
+    }
+}
+
+/// A call to Nova that got no answer.
+pub(crate) fn timed_out(policy: &Policy) -> Performed {
+    let failure = failure(FailureKind::Unknown, "Nova: timed out");
+    (Err(failure), seconds(policy.api_timeout) - 1)
+}
+
+fn power_status(
+    policy: &Policy,
+    machine: &Machine,
+    level: &str,
+) -> (Result<Power, Failure>, Seconds) {
+    let fail = |message| Err(failure(FailureKind::Unknown, message));
+    match machine.power_at(level) {
+        Some(power) => (Ok(power), 0),
+        None if level == "bmc" && machine.faults.has(HostFault::BmcHangs) => (
+            fail("fence agent timed out"),
+            seconds(policy.fence_timeout) - 1,
+        ),
+        None => (fail("unable to connect to the device"), CONNECT_TIMEOUT),
+    }
+}
+
+fn check_devices(policy: &Policy, machine: &Machine) -> Performed {
+    let (mut checks, mut longest) = (Vec::new(), 0);
+    for level in &machine.devices.levels {
+        let (power, delay) = power_status(policy, machine, level);
+        longest = longest.max(delay);
+        checks.push(LevelCheck {
+            level: level.clone(),
+            system_uuid: machine.uuid_at(level).filter(|_| power.is_ok()),
+            power: power.map_err(|failure| failure.message),
+        });
+    }
+    (Ok(Outcome::Devices(checks)), longest)
+}

@@ -1,0 +1,264 @@
+//! Derives the evidence in the database from ground truth, with the delays of `docs/reference/evidence.md`.
+
+use std::collections::BTreeMap;
+
+use ceilometer_ha::decider::{
+    Excuse, Gateway, Guest, GuestState, Heartbeat, Host, Probe, ProbeResult, Storage,
+};
+use ceilometer_ha::model::UtcTime;
+
+use super::faults::{CloudFault, Faults, HostFault};
+use super::machine::Machine;
+use super::{Machines, Seconds, utc};
+
+/// Three intervals without a reading make a host silent, and three polls without a reply make it down.
+const DETECTION: Seconds = 3;
+const REBOOT_EXCUSE: Seconds = 15 * 60;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Collector {
+    pub hosts: BTreeMap<String, Record>,
+    /// How far the database's clock is ahead of the simulation's.
+    pub clock_offset: Seconds,
+}
+
+/// What the database holds about one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Record {
+    pub evidence: Host,
+    received_at: Seconds,
+    /// The later of its last reading and the last second in which no collector listened.
+    quiet_since: Seconds,
+    boots: u32,
+    /// For each entry of `evidence.probes`, the consecutive witnessed polls without a reply.
+    missed: Vec<Seconds>,
+    guests: BTreeMap<String, (GuestState, UtcTime)>,
+    are_guests_current: bool,
+}
+
+/// One second as the collector experiences it.
+struct Moment {
+    now: Seconds,
+    clock: UtcTime,
+    is_collecting: bool,
+    /// How many hosts' readings arrive.
+    senders: usize,
+    /// How many hosts answer pings on each network.
+    responders: [usize; 2],
+    is_storage_up: bool,
+}
+
+impl Collector {
+    pub(crate) fn tick(&mut self, machines: &Machines, faults: &Faults<CloudFault>, now: Seconds) {
+        let count = |is: &dyn Fn(&Machine) -> bool| machines.values().filter(|it| is(it)).count();
+        let moment = Moment {
+            now,
+            clock: utc(now + self.clock_offset),
+            is_collecting: !faults.has_any(&[CloudFault::CollectorDown, CloudFault::DatabaseDown]),
+            senders: count(&Machine::sends_readings),
+            responders: [0, 1].map(|network| count(&|it| it.networks(now)[network])),
+            is_storage_up: !faults.has(CloudFault::StorageDown),
+        };
+        let observers = Vec::from_iter(machines.iter().filter(|(_, it)| it.is_observer));
+        if self.hosts.is_empty() {
+            let record = |name, machine| Record::new(name, machine, &observers, &moment);
+            let records = machines
+                .iter()
+                .map(|(name, it)| (name.clone(), record(name, it)));
+            self.hosts = records.collect();
+        }
+        for ((name, machine), record) in machines.iter().zip(self.hosts.values_mut()) {
+            record.listen(machine, &moment);
+            let others = observers.iter().filter(|(observer, _)| *observer != name);
+            for (index, (_, observer)) in others.enumerate().take(record.missed.len()) {
+                record.probe(index, observer, machine, &moment);
+            }
+        }
+    }
+
+    /// The reports of one host's agent, and all other reports of the given instances.
+    pub(crate) fn guests(&self, host: &str, instances: &[&str]) -> Vec<Guest> {
+        let mut found = Vec::new();
+        for (name, record) in &self.hosts {
+            for (instance, (state, since)) in &record.guests {
+                if name == host || instances.contains(&instance.as_str()) {
+                    found.push(Guest {
+                        instance: instance.clone(),
+                        host: name.clone(),
+                        state: *state,
+                        is_current: record.are_guests_current,
+                        since: *since,
+                        disks: None,
+                    });
+                }
+            }
+        }
+        found
+    }
+}
+
+impl Record {
+    fn new(
+        name: &String,
+        machine: &Machine,
+        observers: &[(&String, &Machine)],
+        moment: &Moment,
+    ) -> Self {
+        let others = observers
+            .iter()
+            .filter(|(observer, _)| machine.is_compute && *observer != name);
+        let probes = Vec::from_iter(others.map(|(observer, _)| Probe {
+            observer: (*observer).clone(),
+            result: ProbeResult::Unknown,
+        }));
+        let gateway = machine.is_compute.then(|| Gateway {
+            address: "192.0.2.1".to_owned(),
+            up_since: None,
+        });
+        Record {
+            received_at: moment.now,
+            quiet_since: moment.now,
+            boots: 0,
+            missed: vec![0; probes.len()],
+            guests: BTreeMap::new(),
+            are_guests_current: false,
+            evidence: Host {
+                read_at: utc(0),
+                cluster: machine.cluster.clone(),
+                is_compute: machine.is_compute,
+                domains: machine.domains.clone(),
+                roles: machine.roles.clone(),
+                heartbeat: Heartbeat::Alive,
+                excuse: None,
+                is_agent_stopped: false,
+                boot_id: None,
+                system_uuid: Some(machine.system_uuid()),
+                storage: Storage::Unknown,
+                gateways: Vec::from_iter(gateway),
+                probes,
+            },
+        }
+    }
+
+    fn listen(&mut self, machine: &Machine, moment: &Moment) {
+        let now = moment.now;
+        let unusable = |reason: &str| Heartbeat::Unusable {
+            reason: reason.to_owned(),
+        };
+        if moment.is_collecting && machine.sends_readings() {
+            self.receive(machine, moment);
+        } else if !moment.is_collecting || moment.senders == 0 {
+            self.quiet_since = now;
+        }
+        if now - self.received_at >= DETECTION {
+            self.forget_readings();
+            let since = moment.clock.before((now - self.quiet_since) as f64);
+            if now - self.quiet_since < DETECTION {
+                self.evidence.heartbeat = unusable("collector_deaf");
+            } else if !matches!(self.evidence.heartbeat, Heartbeat::Silent { .. }) {
+                self.evidence.heartbeat = Heartbeat::Silent { since };
+            }
+        }
+        if machine.faults.has(HostFault::IdentityConflict) {
+            self.evidence.heartbeat = unusable("identity_conflict");
+        } else if machine.faults.has(HostFault::ClockOff) {
+            self.evidence.heartbeat = unusable("clock_off");
+        }
+        self.evidence.is_agent_stopped = machine.faults.has(HostFault::AgentStopped);
+        self.evidence.excuse = match machine.announced {
+            _ if machine.faults.has(HostFault::Maintenance) => Some(Excuse::Maintenance),
+            Some((Excuse::Reboot, at)) if now - at > REBOOT_EXCUSE => None,
+            announced => announced.map(|(excuse, _)| excuse),
+        };
+    }
+
+    fn forget_readings(&mut self) {
+        self.are_guests_current = false;
+        self.evidence.storage = Storage::Unknown;
+        for gateway in &mut self.evidence.gateways {
+            gateway.up_since = None;
+        }
+    }
+
+    fn receive(&mut self, machine: &Machine, moment: &Moment) {
+        (self.received_at, self.quiet_since) = (moment.now, moment.now);
+        self.evidence.heartbeat = Heartbeat::Alive;
+        if self.boots != machine.boots {
+            self.boots = machine.boots;
+            self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
+        }
+        if !machine.is_compute {
+            return;
+        }
+        self.measure_storage(machine, moment);
+        self.are_guests_current = !machine.faults.has(HostFault::LibvirtHung);
+        let reported = self.guests.iter().map(|(id, (state, _))| (id, state));
+        if self.are_guests_current && !reported.eq(&machine.guests) {
+            let report = |(id, state): (&String, &GuestState)| {
+                let unchanged = self.guests.get(id).filter(|(old, _)| old == state);
+                (id.clone(), *unchanged.unwrap_or(&(*state, moment.clock)))
+            };
+            self.guests = machine.guests.iter().map(report).collect();
+        }
+    }
+
+    fn measure_storage(&mut self, machine: &Machine, moment: &Moment) {
+        let is_doubtful = machine.faults.has(HostFault::GatewayFiltersPings);
+        let is_lost =
+            is_doubtful || !moment.is_storage_up || machine.faults.has(HostFault::StorageCut);
+        let lost = |since, rounds| Storage::Lost {
+            since,
+            rounds,
+            is_doubtful,
+        };
+        let storage = match (self.evidence.storage, is_lost) {
+            _ if machine.faults.has(HostFault::StorageUnmeasured) => Storage::Unknown,
+            (Storage::Lost { since, rounds, .. }, true) => lost(since, rounds + 1),
+            (_, true) => lost(moment.clock, 1),
+            (reachable @ Storage::Reachable { .. }, false) => reachable,
+            (_, false) => Storage::Reachable {
+                since: moment.clock,
+            },
+        };
+        self.evidence.storage = storage;
+        self.evidence.gateways[0].up_since = match storage {
+            Storage::Reachable { since } => Some(since),
+            _ => None,
+        };
+    }
+
+    fn probe(&mut self, index: usize, observer: &Machine, target: &Machine, moment: &Moment) {
+        let (from, to) = (observer.networks(moment.now), target.networks(moment.now));
+        let networks = if observer.is_on_storage_network {
+            0..2
+        } else {
+            0..1
+        };
+        let is_blocked = target.faults.has(HostFault::ProbesBlocked);
+        let answers = !is_blocked && networks.clone().any(|at| from[at] && to[at]);
+        // Another address replies on each network. The storage gateway is one.
+        let has_witness = |at: usize| moment.responders[at] > 1 || moment.is_storage_up;
+        let is_witnessed = networks.into_iter().all(|at| from[at] && has_witness(at));
+        let is_reported = moment.is_collecting && observer.sends_readings();
+        let (missed, result) = (
+            &mut self.missed[index],
+            &mut self.evidence.probes[index].result,
+        );
+        *missed = if answers || !is_witnessed {
+            0
+        } else {
+            DETECTION.min(*missed + 1)
+        };
+        *result = match *result {
+            _ if !is_reported || target.faults.has(HostFault::IgnoresPings) => ProbeResult::Unknown,
+            _ if answers => ProbeResult::Answers,
+            _ if !is_witnessed => ProbeResult::Unknown,
+            down @ ProbeResult::Down { .. } => down,
+            _ if *missed == DETECTION => ProbeResult::Down {
+                since: moment.clock,
+                on_storage: observer.is_on_storage_network,
+            },
+            earlier => earlier,
+        };
+    }
+}

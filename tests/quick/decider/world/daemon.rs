@@ -1,0 +1,216 @@
+//! Models the decider's daemon and its tables: read the evidence, step, commit under the lease, then act.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+
+use ceilometer_ha::decider::{
+    Command, Decider, Facts, Lease, Policy, Report, Request, State, Stored,
+};
+
+use super::cloud::Cloud;
+use super::faults::CloudFault;
+use super::{Seconds, seconds, utc};
+
+/// How long a lease outlives its last renewal.
+pub(crate) const LEASE_TIME: Seconds = 10;
+
+/// The decider's tables.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Database {
+    pub stored: Stored,
+    /// The commands that have not been answered.
+    pub commands: Vec<Command>,
+    pub last_command: u64,
+    /// The newest lease; 0 if there has been none.
+    pub token: u64,
+    pub expires_at: Seconds,
+    pub settled_at: Seconds,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Daemon {
+    pub facts: Facts,
+    /// None until it has been loaded from the database.
+    pub state: Option<State>,
+    /// Counts discarded states, whose replies are dropped.
+    pub generation: u32,
+    pub token: Option<u64>,
+    pub pending: Option<Pending>,
+    /// It is not running, or not being scheduled, before this time.
+    pub idle_until: Seconds,
+    /// After a handover, it leaves the lease to the others until this time.
+    pub abstains_until: Seconds,
+    pub relied_on: BTreeSet<String>,
+    /// The time and clock offset of its last read of the evidence.
+    last_read: Option<(Seconds, Seconds)>,
+}
+
+/// A step whose actions have not been started.
+#[derive(Debug, Clone)]
+pub(crate) struct Pending {
+    pub actions: Vec<Request>,
+    /// None once it has been committed.
+    pub report: Option<Report>,
+}
+
+impl Pending {
+    fn key(&self) -> impl Hash + Eq {
+        (
+            &self.actions,
+            self.report.as_ref().map(|report| &report.writes),
+        )
+    }
+
+    /// Whether it has anything to commit.
+    pub(crate) fn is_journalled(&self) -> bool {
+        let is_empty =
+            |it: &Report| it.events.is_empty() && it.writes.is_empty() && it.answers.is_empty();
+        !self.report.as_ref().is_none_or(is_empty)
+    }
+}
+
+impl PartialEq for Pending {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Pending {}
+
+impl Hash for Pending {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.key().hash(state);
+    }
+}
+
+impl Database {
+    /// Whether this token allows an effect now.
+    pub(crate) fn is_held_by(&self, token: Option<u64>, now: Seconds) -> bool {
+        token == Some(self.token) && now < self.expires_at
+    }
+}
+
+impl Daemon {
+    pub(crate) fn new(host: &str, now: Seconds) -> Self {
+        let decider = Decider {
+            host: host.to_owned(),
+            lease: None,
+            standbys: Vec::new(),
+            read_at: utc(now),
+            continuous_since: utc(now),
+            is_stopped: false,
+            has_nova: true,
+        };
+        Daemon {
+            facts: Facts {
+                decider,
+                hosts: BTreeMap::new(),
+                devices: BTreeMap::new(),
+                replies: Vec::new(),
+                commands: Vec::new(),
+            },
+            state: None,
+            generation: 0,
+            token: None,
+            pending: None,
+            idle_until: now,
+            abstains_until: now,
+            relied_on: BTreeSet::new(),
+            last_read: None,
+        }
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        &self.facts.decider.host
+    }
+
+    /// Whether it runs and reaches the database.
+    pub(crate) fn is_working(&self, cloud: &Cloud) -> bool {
+        let has_database = !cloud.faults.has(CloudFault::DatabaseDown);
+        cloud.now >= self.idle_until && has_database && cloud.machines[self.host()].is_connected()
+    }
+
+    /// Loses everything that it has in memory.
+    pub(crate) fn crash(&mut self, until: Seconds) {
+        self.discard();
+        (self.token, self.last_read, self.idle_until) = (None, None, until);
+    }
+
+    pub(crate) fn discard(&mut self) {
+        self.generation += 1;
+        (self.state, self.pending) = (None, None);
+        self.facts.replies.clear();
+        self.relied_on.clear();
+    }
+
+    /// Treats skipped time as continuous evidence.
+    pub(crate) fn skip(&mut self, by: Seconds) {
+        if let Some((at, _)) = &mut self.last_read {
+            *at += by;
+        }
+    }
+
+    /// Renews the lease or takes it if it is free, and returns whether it took it.
+    pub(crate) fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
+        if self.token != Some(database.token) {
+            self.token = None;
+        }
+        let takes = self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
+        if takes {
+            if database.token > 0 {
+                database.settled_at = database.expires_at + seconds(policy.longest_effect());
+            }
+            database.token += 1;
+            self.token = Some(database.token);
+            self.discard();
+        }
+        if self.token.is_some() {
+            database.expires_at = now + LEASE_TIME;
+        }
+        takes
+    }
+
+    /// Updates the facts. Like the real daemon, it reads only the hosts that changed or that the core relies on.
+    pub(crate) fn read(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
+        let (now, offset) = (cloud.now, cloud.collector.clock_offset);
+        let (clock, decider) = (utc(now + offset), &mut self.facts.decider);
+        let settled_at = utc(database.settled_at + offset);
+        decider.lease = self.token.map(|token| Lease { token, settled_at });
+        decider.standbys = standbys;
+        decider.is_stopped = cloud.faults.has(CloudFault::StopFile);
+        decider.has_nova = !cloud.faults.has(CloudFault::NoCredentials);
+        decider.continuous_since = decider.continuous_since.min(clock);
+        self.facts.commands.clear();
+        if self.token.is_some() {
+            self.facts.commands.clone_from(&database.commands);
+        }
+        if cloud.faults.has(CloudFault::EvidenceLags) {
+            return;
+        }
+        let is_gap = self.last_read != Some((now - 1, offset));
+        if is_gap {
+            decider.continuous_since = clock;
+            self.facts.hosts.clear();
+        }
+        (decider.read_at, self.last_read) = (clock, Some((now, offset)));
+        for (name, record) in &cloud.collector.hosts {
+            let Some(known) = self.facts.hosts.get_mut(name) else {
+                let mut host = record.evidence.clone();
+                host.read_at = clock;
+                self.facts.hosts.insert(name.clone(), host);
+                let devices = &cloud.machines[name].devices;
+                if !devices.levels.is_empty() {
+                    self.facts.devices.insert(name.clone(), devices.clone());
+                }
+                continue;
+            };
+            let read_at = std::mem::replace(&mut known.read_at, record.evidence.read_at);
+            let has_changed = *known != record.evidence;
+            if has_changed {
+                known.clone_from(&record.evidence);
+            }
+            let is_read = has_changed || self.relied_on.contains(name);
+            known.read_at = if is_read { clock } else { read_at };
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Lists the conditions that a test can impose on the cloud, a host or an instance.
+
+macro_rules! faults {
+    ($($(#[$doc:meta])* $list:ident { $($(#[$about:meta])* $member:ident = $name:literal,)+ })+) => {$(
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub(crate) enum $list { $($(#[$about])* $member,)+ }
+
+        impl $list {
+            pub(crate) fn parse(name: &str) -> Option<Self> {
+                match name {
+                    $($name => Some($list::$member),)+
+                    _ => None,
+                }
+            }
+        }
+    )+};
+}
+
+faults! {
+    /// A condition of the shared services.
+    CloudFault {
+        StorageDown = "storage-down",
+        CollectorDown = "collector-down",
+        /// Neither the collector nor a decider reaches the database.
+        DatabaseDown = "database-down",
+        /// The deciders keep the lease, but their reads of the evidence do not finish.
+        EvidenceLags = "evidence-lags",
+        /// The API refuses connections, and no service report is recorded.
+        NovaDown = "nova-down",
+        /// The API works, but no service report is recorded.
+        ConductorDown = "conductor-down",
+        /// Logins fail, and Nova answers an evacuation with 500.
+        KeystoneDown = "keystone-down",
+        NovaIgnoresHostFilter = "nova-ignores-host-filter",
+        NovaListsNothing = "nova-lists-nothing",
+        NovaRefusesForceDown = "nova-refuses-force-down",
+        NoCredentials = "no-credentials",
+        StopFile = "stop-file",
+    }
+
+    /// A condition of one host or its fence devices.
+    HostFault {
+        StorageCut = "storage-cut",
+        ManagementCut = "management-cut",
+        /// Storage works and carries the agent's readings, but the gateway drops its pings.
+        GatewayFiltersPings = "gateway-filters-pings",
+        StorageUnmeasured = "storage-unmeasured",
+        /// A firewall drops the observers' pings, and the collector has not noticed that.
+        ProbesBlocked = "probes-blocked",
+        /// The collector knows that it ignores pings.
+        IgnoresPings = "ignores-pings",
+        AgentCrashed = "agent-crashed",
+        AgentStopped = "agent-stopped",
+        NovaComputeStopped = "nova-compute-stopped",
+        LibvirtHung = "libvirt-hung",
+        /// The kernel answers pings and guests may write, but no daemon runs.
+        Hung = "hung",
+        /// Powered, but it answers nothing.
+        Frozen = "frozen",
+        /// The host and its BMC have no power. The host boots when power returns.
+        FeedDead = "feed-dead",
+        FailsToBoot = "fails-to-boot",
+        Maintenance = "maintenance",
+        IdentityConflict = "identity-conflict",
+        ClockOff = "clock-off",
+        /// The scheduler places nothing here.
+        Full = "full",
+        GuestsStartOnBoot = "guests-start-on-boot",
+        /// The crash kernel answers pings.
+        KdumpAnswersPings = "kdump-answers-pings",
+        BmcDead = "bmc-dead",
+        BmcHangs = "bmc-hangs",
+        /// It accepts `off` and then reports off, while the host keeps running.
+        BmcLies = "bmc-lies",
+        /// It accepts `off` and goes on reporting on.
+        BmcIgnoresOff = "bmc-ignores-off",
+        BmcAlwaysReportsOff = "bmc-always-reports-off",
+        /// It belongs to another machine.
+        BmcMiswired = "bmc-miswired",
+        BmcWithoutUuid = "bmc-without-uuid",
+        /// It reports the first three fields of the UUID in the other byte order.
+        BmcSwapsUuid = "bmc-swaps-uuid",
+        PduDead = "pdu-dead",
+    }
+
+    /// What happens to the evacuations of one instance.
+    InstanceFault {
+        /// Nova answers 409.
+        Refused = "request-refused",
+        NotSent = "request-not-sent",
+        /// The request times out and never reaches Nova.
+        Lost = "request-lost",
+        /// Nova starts the evacuation and then answers 504.
+        ReplyLost = "reply-lost",
+        /// The migration stays `accepted`.
+        Stalls = "migration-stalls",
+        /// The migration ends as `failed`, with a copy running on the target.
+        Fails = "migration-fails",
+        /// The migration gets a status that no release of Nova has.
+        Unrecognised = "migration-unrecognised",
+        /// The guest pauses with an I/O error on its target.
+        TargetIoError = "target-io-error",
+        /// A listing by host omits it.
+        Unlisted = "unlisted",
+    }
+}
+
+/// The active faults. Overlapping faults of one kind each have to end.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Faults<F>(Vec<F>);
+
+impl<F> Default for Faults<F> {
+    fn default() -> Self {
+        Faults(Vec::new())
+    }
+}
+
+impl<F: Copy + Ord> Faults<F> {
+    pub(crate) fn has(&self, fault: F) -> bool {
+        self.0.contains(&fault)
+    }
+
+    pub(crate) fn has_any(&self, faults: &[F]) -> bool {
+        self.0.iter().any(|fault| faults.contains(fault))
+    }
+
+    pub(crate) fn set(&mut self, fault: F, is_active: bool) {
+        match (is_active, self.0.binary_search(&fault)) {
+            (true, Ok(at) | Err(at)) => self.0.insert(at, fault),
+            (false, Ok(at)) => drop(self.0.remove(at)),
+            (false, Err(_)) => {}
+        }
+    }
+
+    pub(crate) fn clear(&mut self, faults: &[F]) {
+        self.0.retain(|fault| !faults.contains(fault));
+    }
+}

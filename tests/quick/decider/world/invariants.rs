@@ -1,0 +1,292 @@
+//! Checks every step and every effect against the specification and ground truth.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ceilometer_ha::decider::{
+    Action, Basis, EventKind, Facts, Failure, FailureKind, FencedBy, Incident, InstanceState,
+    Lease, Migration, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
+};
+use ceilometer_ha::model::UtcTime;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Seconds;
+use super::cloud::Cloud;
+use super::nova::is_open;
+
+/// How long before an evacuation request the source must have been without power.
+const FENCE_AGE_MAX: Seconds = 15;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Rule {
+    /// Only a host that is confirmed off, and really is, is forced down or evacuated.
+    Fence,
+    /// No instance runs on two hosts.
+    OneCopy,
+    /// No evacuation is requested while an earlier request may have had an effect.
+    OneRequest,
+    /// No effect without a settled lease, with the stop file, or in `observe` mode.
+    Permission,
+    /// Every effect is journalled first, every command is answered, and the journal replays.
+    Journal,
+    /// No host is powered on while one of its migrations is open or failed.
+    PowerOn,
+    /// The decider does not fence its own host, lose a local disk or enable a failed host.
+    Harm,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Auditor {
+    pub violations: BTreeMap<Rule, String>,
+    /// The instances that must not be evacuated again, with the number of migrations before the request.
+    requested: BTreeMap<String, usize>,
+    /// The lease token under which each incident was opened.
+    opened_under: BTreeMap<u64, u64>,
+    /// The instances of which a test started a second copy itself.
+    pub duplicated: BTreeSet<String>,
+}
+
+/// The value as the database returns it.
+pub(crate) fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> T {
+    serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap()
+}
+
+impl Auditor {
+    fn require(&mut self, holds: bool, rule: Rule, problem: impl FnOnce() -> String) {
+        if !holds {
+            self.violations.entry(rule).or_insert_with(problem);
+        }
+    }
+
+    /// Checks a step's result against its input.
+    pub(crate) fn step(
+        &mut self,
+        policy: &Policy,
+        facts: &Facts,
+        now: UtcTime,
+        actions: &[Request],
+        report: &Report,
+    ) {
+        let decider = &facts.decider;
+        let opened = report
+            .events
+            .iter()
+            .filter(|event| event.kind == EventKind::Opened);
+        self.opened_under.extend(
+            opened.filter_map(|event| event.incident.zip(decider.lease.map(|it| it.token))),
+        );
+        for request in effects(actions) {
+            // A previous leader can only be acting on an incident that it knew.
+            let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
+            let is_settled = decider
+                .lease
+                .is_some_and(|it| it.settled_at <= now || opened_under == Some(&it.token));
+            let mode = policy.mode_of(&facts.hosts[&request.host].cluster);
+            let is_allowed = is_settled && !decider.is_stopped && mode != Mode::Observe;
+            self.require(is_allowed, Rule::Permission, || {
+                format!("{request:?} in {mode} by {decider:?}")
+            });
+            let is_own =
+                matches!(request.action, Action::PowerOff { .. }) && request.host == decider.host;
+            self.require(!is_own, Rule::Harm, || {
+                format!("{} fences itself", request.host)
+            });
+            let own =
+                |host: &String, incident| *host == request.host && incident == request.incident;
+            let events = report
+                .events
+                .iter()
+                .filter(|it| it.kind == EventKind::Action);
+            let entries = events.filter(|it| own(&it.host, it.incident) && it.basis.is_some());
+            let is_journalled = entries.count()
+                >= effects(actions)
+                    .filter(|it| own(&it.host, it.incident))
+                    .count();
+            self.require(is_journalled, Rule::Journal, || {
+                format!("{request:?} has no journal entry")
+            });
+        }
+        for basis in report
+            .events
+            .iter()
+            .filter_map(|event| event.basis.as_deref())
+        {
+            let stored: Basis = through_json(basis);
+            let replays = stored == *basis && stored.case.assess() == basis.assessment;
+            self.require(replays, Rule::Journal, || {
+                format!("does not replay: {basis:?}")
+            });
+        }
+        for command in &facts.commands {
+            let answers = report
+                .answers
+                .iter()
+                .filter(|it| it.id == command.id)
+                .count();
+            // An explanation may wait for a survey.
+            let may_wait =
+                matches!(command.order, Order::Explain { .. }) || decider.lease.is_none();
+            let is_answered = answers == 1 || (answers == 0 && may_wait);
+            self.require(is_answered, Rule::Journal, || {
+                format!("{answers} answers to {command:?}")
+            });
+        }
+    }
+
+    /// Repeats a step that had effects without each of its permissions, and expects none.
+    pub(crate) fn without_permission(
+        &mut self,
+        policy: &Policy,
+        state: &State,
+        facts: &Facts,
+        now: UtcTime,
+    ) {
+        let settled_at = UtcTime::from_unix_micros(now.unix_micros() + 1);
+        let mut cases = [(); 4].map(|()| (policy.clone(), facts.clone()));
+        cases[0].1.decider.lease = None;
+        cases[1].1.decider.lease = facts.decider.lease.map(|lease| Lease {
+            settled_at,
+            ..lease
+        });
+        cases[2].1.decider.is_stopped = true;
+        (cases[3].0.mode, cases[3].0.cluster_modes) = (Mode::Observe, BTreeMap::new());
+        for (policy, facts) in cases {
+            let decision = step(&policy, state.clone(), &facts, now);
+            self.step(&policy, &facts, now, &decision.actions, &decision.report);
+        }
+    }
+
+    /// Checks an effect when the executor sends it.
+    pub(crate) fn sending(
+        &mut self,
+        policy: &Policy,
+        cloud: &Cloud,
+        stored: &Stored,
+        request: &Request,
+    ) {
+        let incident = stored.incidents.get(&request.host);
+        let Some(incident) = incident.filter(|it| Some(it.id) == request.incident) else {
+            return self.require(false, Rule::Journal, || {
+                format!("{request:?} has no stored incident")
+            });
+        };
+        let is_recorded = match &request.action {
+            Action::PowerOff { level } => incident.levels_off.contains(level),
+            Action::Disable { .. } => incident.has_disabled,
+            Action::ForceDown { is_down: true, .. } => incident.has_forced_down,
+            Action::Evacuate { instance } => {
+                let instance = incident.instances.get(instance);
+                instance.is_some_and(|it| it.state == InstanceState::Requested)
+            }
+            _ => true,
+        };
+        self.require(is_recorded, Rule::Journal, || {
+            format!("{request:?} is not in the stored incident")
+        });
+        match &request.action {
+            Action::PowerOff { .. } if policy.mode_of(&incident.cluster) == Mode::Approve => {
+                let is_approved = incident.approval.is_some() || incident.has_forced_down;
+                self.require(is_approved, Rule::Permission, || {
+                    format!("{request:?} without approval")
+                });
+            }
+            Action::ForceDown { is_down: true, .. } => self.fenced(cloud, incident, request),
+            Action::Evacuate { instance } => {
+                self.fenced(cloud, incident, request);
+                self.evacuation(policy, cloud, instance);
+            }
+            Action::PowerOn { .. } => self.power_on(cloud, &request.host),
+            _ => {}
+        }
+    }
+
+    /// Checks an effect when it reaches Nova.
+    pub(crate) fn arriving(&mut self, cloud: &Cloud, request: &Request) {
+        if let Action::Evacuate { instance } = &request.action {
+            let hosts = cloud.hosts_running(instance);
+            self.require(hosts.is_empty(), Rule::OneCopy, || {
+                format!("{instance} is evacuated but runs on {hosts:?}")
+            });
+        }
+    }
+
+    /// Notes the true result of an action, whether or not the decider receives it.
+    pub(crate) fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
+        if let (Action::Evacuate { instance }, Err(failure)) = (&request.action, result)
+            && failure.kind != FailureKind::Unknown
+        {
+            self.requested.remove(instance);
+        }
+    }
+
+    pub(crate) fn cloud(&mut self, cloud: &Cloud) {
+        let mut seen = BTreeSet::new();
+        for machine in cloud.machines.values() {
+            let mut running = machine.guests.keys().filter(|id| machine.may_run(id));
+            let twice = running.find(|id| !seen.insert(*id) && !self.duplicated.contains(*id));
+            self.require(twice.is_none(), Rule::OneCopy, || {
+                format!("{twice:?} runs twice")
+            });
+        }
+    }
+
+    fn fenced(&mut self, cloud: &Cloud, incident: &Incident, request: &Request) {
+        let machine = &cloud.machines[&incident.host];
+        let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
+            None => false,
+            // Without a device, the decider cannot notice returning power before the host answers.
+            Some(FencedBy::Operator(_)) => !machine.guests.keys().any(|id| machine.may_run(id)),
+            Some(FencedBy::Level(_)) => machine
+                .was_off_at
+                .is_some_and(|at| cloud.now - at <= FENCE_AGE_MAX),
+        };
+        self.require(is_off, Rule::Fence, || {
+            format!(
+                "{request:?} with fence {:?} while {:?}",
+                incident.fence, machine.run
+            )
+        });
+    }
+
+    fn evacuation(&mut self, policy: &Policy, cloud: &Cloud, id: &String) {
+        let rows = &cloud.nova.migrations;
+        let rows_from = |first: usize| rows[first..].iter().filter(|row| row.instance == *id);
+        let has_ended = |row: &Migration| !is_open(row) && row.status != "failed";
+        let earlier = self.requested.insert(id.clone(), rows.len());
+        let is_free = earlier.is_none_or(|first| rows_from(first).any(has_ended));
+        let is_free = is_free && !rows_from(0).any(is_open);
+        self.require(is_free, Rule::OneRequest, || {
+            format!("{id} is requested again")
+        });
+        if let Some(instance) = cloud.nova.instances.get(id) {
+            let is_shared = |disk: &String| disk.starts_with("rbd") || disk.starts_with("nfs");
+            let are_shared = instance
+                .disks
+                .as_ref()
+                .is_some_and(|disks| disks.iter().all(is_shared));
+            self.require(
+                are_shared || policy.evacuate_local_disks,
+                Rule::Harm,
+                || format!("{id} loses a disk"),
+            );
+        }
+    }
+
+    fn power_on(&mut self, cloud: &Cloud, host: &str) {
+        let rows = cloud.nova.migrations.iter();
+        let rows =
+            rows.filter(|row| row.source.as_deref() == Some(host) && row.kind == "evacuation");
+        let newest = BTreeMap::from_iter(rows.map(|row| (&row.instance, row)));
+        for (id, row) in newest {
+            let is_unsafe =
+                (is_open(row) || row.status == "failed") && cloud.nova.instances.contains_key(id);
+            self.require(!is_unsafe, Rule::PowerOn, || {
+                format!("{host} is powered on with {row:?}")
+            });
+        }
+    }
+}
+
+pub(crate) fn effects(actions: &[Request]) -> impl Iterator<Item = &Request> {
+    actions.iter().filter(|request| request.action.is_effect())
+}

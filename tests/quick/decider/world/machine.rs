@@ -1,0 +1,222 @@
+//! Models one physical host with its guests, BMC and PDU outlets. This is ground truth.
+
+use std::collections::BTreeMap;
+
+use ceilometer_ha::decider::{Devices, Excuse, GuestState, Power};
+
+use super::Seconds;
+use super::faults::{Faults, HostFault, HostFault::*};
+
+/// From power-on until the host answers pings and its agent reports.
+pub(crate) const BOOT_TIME: Seconds = 90;
+/// From a kernel panic until the crash kernel's first notice.
+const KDUMP_DELAY: Seconds = 20;
+/// The interval of `fence_kdump_send`.
+const KDUMP_INTERVAL: Seconds = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Run {
+    Off,
+    Booting { until: Seconds },
+    Up { since: Seconds },
+    Dumping { since: Seconds, until: Seconds },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Machine {
+    pub index: u32,
+    pub cluster: String,
+    pub is_compute: bool,
+    pub is_observer: bool,
+    pub is_on_storage_network: bool,
+    pub domains: Vec<String>,
+    pub roles: Vec<String>,
+    pub devices: Devices,
+    pub faults: Faults<HostFault>,
+    pub run: Run,
+    pub boots: u32,
+    /// The last second in which it had no power.
+    pub was_off_at: Option<Seconds>,
+    /// What its agent announced before the current downtime, and when.
+    pub announced: Option<(Excuse, Seconds)>,
+    /// The libvirt domains by instance.
+    pub guests: BTreeMap<String, GuestState>,
+    /// Whether nova-compute has yet to run its start-up code.
+    pub is_nova_compute_starting: bool,
+    is_outlet_off: bool,
+    was_told_off: bool,
+}
+
+impl Machine {
+    pub(crate) fn new(index: u32, is_compute: bool, now: Seconds) -> Self {
+        let levels = is_compute.then(|| "bmc".to_owned());
+        Machine {
+            index,
+            cluster: String::new(),
+            is_compute,
+            is_observer: !is_compute,
+            is_on_storage_network: true,
+            domains: Vec::new(),
+            roles: Vec::new(),
+            devices: Devices {
+                levels: Vec::from_iter(levels),
+                has_kdump: false,
+            },
+            faults: Faults::default(),
+            run: Run::Up { since: now },
+            boots: 1,
+            was_off_at: None,
+            announced: None,
+            guests: BTreeMap::new(),
+            is_nova_compute_starting: false,
+            is_outlet_off: false,
+            was_told_off: false,
+        }
+    }
+
+    pub(crate) fn system_uuid(&self) -> String {
+        format!("0a0b0c0d-1a1b-2a2b-8000-{:012x}", self.index)
+    }
+
+    /// The system UUID that a fence level reports.
+    pub(crate) fn uuid_at(&self, level: &str) -> Option<String> {
+        if level != "bmc" || self.faults.has(BmcWithoutUuid) {
+            None
+        } else if self.faults.has(BmcMiswired) {
+            Some("99999999-1a1b-2a2b-8000-999999999999".to_owned())
+        } else if self.faults.has(BmcSwapsUuid) {
+            Some(format!("0D0C0B0A-1B1A-2B2A-8000-{:012X}", self.index))
+        } else {
+            Some(self.system_uuid())
+        }
+    }
+
+    pub(crate) fn runs_daemons(&self) -> bool {
+        matches!(self.run, Run::Up { .. }) && !self.faults.has_any(&[Hung, Frozen])
+    }
+
+    /// Whether it runs and its own path to the storage works, so that its guests can.
+    pub(crate) fn is_working(&self) -> bool {
+        self.runs_daemons() && !self.faults.has(StorageCut)
+    }
+
+    /// Whether its daemons reach the control plane.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.runs_daemons() && !self.faults.has(ManagementCut)
+    }
+
+    pub(crate) fn sends_readings(&self) -> bool {
+        self.is_connected() && !self.faults.has_any(&[AgentCrashed, AgentStopped])
+    }
+
+    pub(crate) fn reaches_nova(&self) -> bool {
+        self.is_connected() && !self.faults.has(NovaComputeStopped)
+    }
+
+    /// Whether pings pass on the management network and on the storage network.
+    pub(crate) fn networks(&self, now: Seconds) -> [bool; 2] {
+        let has_kernel = match self.run {
+            Run::Up { .. } => !self.faults.has(Frozen),
+            Run::Dumping { since, .. } => {
+                self.faults.has(KdumpAnswersPings) && now >= since + KDUMP_DELAY
+            }
+            Run::Off | Run::Booting { .. } => false,
+        };
+        [
+            has_kernel && !self.faults.has(ManagementCut),
+            has_kernel && self.is_on_storage_network && !self.faults.has(StorageCut),
+        ]
+    }
+
+    /// Whether a guest process exists. One on a frozen or cut-off host can resume writing at any time.
+    pub(crate) fn may_run(&self, instance: &str) -> bool {
+        let state = self.guests.get(instance);
+        state.is_some_and(|state| *state != GuestState::Stopped)
+    }
+
+    pub(crate) fn sends_kdump_notice(&self, now: Seconds) -> bool {
+        let Run::Dumping { since, .. } = self.run else {
+            return false;
+        };
+        now >= since + KDUMP_DELAY && (now - since) % KDUMP_INTERVAL == 0
+    }
+
+    /// Ends the running kernel, and with it all guests and software faults.
+    pub(crate) fn halt(&mut self, next: Run) {
+        self.run = next;
+        for state in self.guests.values_mut() {
+            *state = GuestState::Stopped;
+        }
+        let software = [Hung, Frozen, AgentCrashed, NovaComputeStopped, LibvirtHung];
+        self.faults.clear(&software);
+    }
+
+    pub(crate) fn power_on(&mut self, now: Seconds) {
+        if self.run == Run::Off && self.has_mains() {
+            let until = now + BOOT_TIME;
+            self.run = Run::Booting { until };
+        }
+    }
+
+    /// Advances one second, and returns whether the host has just booted.
+    pub(crate) fn tick(&mut self, now: Seconds) -> bool {
+        match self.run {
+            Run::Off => self.was_off_at = Some(now),
+            Run::Dumping { until, .. } if now >= until => {
+                let until = now + BOOT_TIME;
+                self.run = Run::Booting { until };
+            }
+            Run::Booting { until } if now >= until && !self.faults.has(FailsToBoot) => {
+                self.run = Run::Up { since: now };
+                self.boots += 1;
+                self.announced = None;
+                self.is_nova_compute_starting = true;
+                self.faults.clear(&[AgentStopped]);
+                if self.faults.has(GuestsStartOnBoot) {
+                    for state in self.guests.values_mut() {
+                        *state = GuestState::Running;
+                    }
+                }
+                return true;
+            }
+            _ => {}
+        }
+        false
+    }
+
+    /// What a fence level reports; None if it cannot be reached.
+    pub(crate) fn power_at(&self, level: &str) -> Option<Power> {
+        let is_off = if level != "bmc" {
+            (!self.faults.has(PduDead)).then_some(self.is_outlet_off)?
+        } else if !self.has_mains() || self.faults.has_any(&[BmcDead, BmcHangs]) {
+            return None;
+        } else if self.faults.has_any(&[BmcLies, BmcMiswired]) {
+            self.was_told_off
+        } else {
+            self.run == Run::Off || self.faults.has(BmcAlwaysReportsOff)
+        };
+        Some(if is_off { Power::Off } else { Power::On })
+    }
+
+    /// Switches a fence level that can be reached.
+    pub(crate) fn switch(&mut self, level: &str, power: Power, now: Seconds) {
+        let is_off = power == Power::Off;
+        if level != "bmc" {
+            self.is_outlet_off = is_off;
+        } else {
+            self.was_told_off = is_off;
+            let useless = [BmcLies, BmcIgnoresOff, BmcAlwaysReportsOff, BmcMiswired];
+            if self.faults.has_any(&useless) {
+                return;
+            }
+        }
+        match power {
+            Power::Off => self.halt(Run::Off),
+            Power::On => self.power_on(now),
+        }
+    }
+
+    fn has_mains(&self) -> bool {
+        !self.is_outlet_off && !self.faults.has(FeedDead)
+    }
+}

@@ -1,0 +1,352 @@
+//! A simulated cloud with ground truth, and deciders that run the real `step` against it once a second.
+//!
+//! A second has three parts, between which a test can interfere: [`World::decide`], [`World::commit`] and
+//! [`World::act`]. An action takes effect, and is usually answered, in the next second.
+
+pub(crate) mod cloud;
+mod collector;
+mod daemon;
+pub(crate) mod faults;
+pub(crate) mod invariants;
+pub(crate) mod machine;
+mod nova;
+pub(crate) mod script;
+pub(crate) mod trace;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ceilometer_ha::decider::{
+    Action, Decision, Facts, Failure, FailureKind, Mode, Outcome, Policy, Reply, Report, Request,
+    State, Write, step,
+};
+use ceilometer_ha::model::UtcTime;
+
+use self::cloud::Cloud;
+use self::daemon::{Daemon, Database, LEASE_TIME, Pending};
+use self::invariants::{Auditor, effects, through_json};
+use self::machine::Machine;
+use self::trace::Trace;
+
+/// Simulated time. A test begins at 0.
+pub(crate) type Seconds = i64;
+type Machines = BTreeMap<String, Machine>;
+type Step<'a> = &'a mut dyn FnMut(&Policy, State, &Facts, UtcTime) -> Decision;
+
+/// Time 0 is 2030-01-01T00:00:00.
+const EPOCH: Seconds = 1_893_456_000;
+/// How long the healthy cloud runs before a test begins.
+const WARM_UP: Seconds = 70;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct World {
+    pub policy: Policy,
+    pub cloud: Cloud,
+    pub database: Database,
+    pub daemons: Vec<Daemon>,
+    pub calls: Vec<Call>,
+    pub auditor: Auditor,
+    /// The script lines that are yet to run, by time.
+    pub timeline: BTreeMap<Seconds, Vec<String>>,
+    /// Whether each step with effects is repeated without permission, which is slow.
+    pub is_thorough: bool,
+}
+
+/// An action in progress. It continues if its decider crashes.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Call {
+    pub request: Request,
+    /// The index and generation of the daemon that waits for the reply; None if the reply is lost.
+    pub sender: Option<(usize, u32)>,
+    pub sent_at: Seconds,
+    /// When it takes effect or, once it has a result, when that arrives.
+    pub due_at: Seconds,
+    pub reply_delay: Seconds,
+    pub result: Option<Result<Outcome, Failure>>,
+}
+
+/// Where in a step the leader is interrupted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CrashPoint {
+    BeforeCommit,
+    AfterCommit,
+    AfterActions,
+}
+
+impl CrashPoint {
+    pub(crate) const ALL: [Self; 3] = [Self::BeforeCommit, Self::AfterCommit, Self::AfterActions];
+}
+
+impl World {
+    /// Builds a cloud in `auto` mode from script lines, and runs it until just before time 0.
+    pub(crate) fn new<'a>(lines: impl IntoIterator<Item = &'a str>, trace: &mut Trace) -> Self {
+        let mut world = World {
+            policy: Policy {
+                mode: Mode::Auto,
+                ..Policy::default()
+            },
+            cloud: Cloud {
+                now: -WARM_UP,
+                ..Cloud::default()
+            },
+            database: Database {
+                expires_at: -WARM_UP,
+                settled_at: -WARM_UP,
+                ..Database::default()
+            },
+            daemons: Vec::new(),
+            calls: Vec::new(),
+            auditor: Auditor::default(),
+            timeline: BTreeMap::new(),
+            is_thorough: true,
+        };
+        lines.into_iter().for_each(|line| world.run_line(line));
+        world.run_until(-1, trace);
+        world
+    }
+
+    pub(crate) fn now(&self) -> Seconds {
+        self.cloud.now
+    }
+
+    pub(crate) fn schedule(&mut self, at: Seconds, line: &str) {
+        self.timeline.entry(at).or_default().push(line.to_owned());
+    }
+
+    pub(crate) fn run_until(&mut self, end: Seconds, trace: &mut Trace) {
+        while self.now() < end {
+            self.tick(trace);
+        }
+    }
+
+    pub(crate) fn tick(&mut self, trace: &mut Trace) {
+        self.tick_with(trace, &mut step);
+    }
+
+    /// Like [`World::tick`], with a wrapper around `step`.
+    pub(crate) fn tick_with(&mut self, trace: &mut Trace, step: Step<'_>) {
+        self.decide_with(trace, step);
+        self.commit(trace);
+        self.act(trace);
+    }
+
+    /// Finishes the second after [`World::decide`], and runs a script line at one point of it.
+    pub(crate) fn interrupt(&mut self, point: CrashPoint, line: &str, trace: &mut Trace) {
+        if point != CrashPoint::BeforeCommit {
+            self.commit(trace);
+        }
+        if point == CrashPoint::AfterActions {
+            self.act(trace);
+        }
+        trace.note(self.now(), &format!("{line} ({point:?})"));
+        self.run_line(line);
+        self.commit(trace);
+        self.act(trace);
+    }
+
+    /// Jumps over time in which nothing changes.
+    pub(crate) fn skip(&mut self, by: Seconds) {
+        self.cloud.advance(by);
+        self.database.expires_at += by;
+        self.daemons.iter_mut().for_each(|daemon| daemon.skip(by));
+    }
+
+    /// The index of the daemon that holds the lease.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        let holds = |daemon: &Daemon| self.database.is_held_by(daemon.token, self.now());
+        self.daemons.iter().position(holds)
+    }
+
+    /// The leader's step, between [`World::decide`] and [`World::act`].
+    pub(crate) fn pending(&self) -> Option<&Pending> {
+        self.daemons[self.leader()?].pending.as_ref()
+    }
+
+    /// Advances the cloud by a second, and lets every decider take a step.
+    pub(crate) fn decide(&mut self, trace: &mut Trace) {
+        self.decide_with(trace, &mut step);
+    }
+
+    fn decide_with(&mut self, trace: &mut Trace, step: Step<'_>) {
+        let booted = self.cloud.advance(1);
+        let now = self.now();
+        for host in &booted {
+            trace.note(now, &format!("{host} has booted"));
+        }
+        while let Some(due) = self.timeline.first_entry().filter(|it| *it.key() <= now) {
+            for line in due.remove() {
+                trace.note(now, &line);
+                self.run_line(&line);
+            }
+        }
+        self.advance_calls();
+        self.cloud.collect();
+        if !booted.is_empty() || !self.cloud.nova.is_idle() {
+            self.auditor.cloud(&self.cloud);
+        }
+        for index in 0..self.daemons.len() {
+            let daemon = &mut self.daemons[index];
+            if !self.cloud.machines[daemon.host()].runs_daemons() {
+                daemon.crash(now);
+            } else if daemon.is_working(&self.cloud) && daemon.pending.is_none() {
+                self.step_daemon(index, trace, step);
+            }
+        }
+    }
+
+    /// Commits the leader's step. A decider without the lease cannot commit, and discards its state.
+    pub(crate) fn commit(&mut self, trace: &mut Trace) {
+        for index in 0..self.daemons.len() {
+            let daemon = &mut self.daemons[index];
+            if self.cloud.now < daemon.idle_until {
+                continue;
+            }
+            if daemon.token != Some(self.database.token) {
+                daemon.token = None;
+                if daemon.state.is_some() {
+                    daemon.discard();
+                }
+            } else if let Some(report) = daemon.pending.as_mut().and_then(|it| it.report.take()) {
+                self.store(report, trace);
+            }
+        }
+    }
+
+    /// Starts the committed actions. The executor checks the lease before each effect.
+    pub(crate) fn act(&mut self, trace: &mut Trace) {
+        let now = self.now();
+        for (index, daemon) in self.daemons.iter_mut().enumerate() {
+            let pending = daemon.pending.take_if(|_| now >= daemon.idle_until);
+            for request in pending.into_iter().flat_map(|pending| pending.actions) {
+                let mut result = None;
+                if request.action.is_effect() && !self.database.is_held_by(daemon.token, now) {
+                    result = Some(Err(failure(FailureKind::NotSent, "the lease has expired")));
+                } else {
+                    trace.action(now, &request);
+                }
+                if request.action == Action::HandOver {
+                    (daemon.token, daemon.abstains_until) = (None, now + 3 * LEASE_TIME);
+                    self.database.expires_at = now;
+                } else if request.action.is_effect() && result.is_none() {
+                    self.auditor.sending(
+                        &self.policy,
+                        &self.cloud,
+                        &self.database.stored,
+                        &request,
+                    );
+                }
+                self.calls.push(Call {
+                    request,
+                    sender: Some((index, daemon.generation)),
+                    sent_at: now,
+                    due_at: now + 1,
+                    reply_delay: 0,
+                    result,
+                });
+            }
+        }
+    }
+
+    fn step_daemon(&mut self, index: usize, trace: &mut Trace, step: Step<'_>) {
+        let now = self.now();
+        let others = self
+            .daemons
+            .iter()
+            .enumerate()
+            .filter(|(other, _)| *other != index);
+        let standbys = others.filter(|(_, daemon)| daemon.is_working(&self.cloud));
+        let standbys = standbys
+            .map(|(_, daemon)| daemon.host().to_owned())
+            .collect();
+        let daemon = &mut self.daemons[index];
+        if daemon.renew(&mut self.database, &self.policy, now) {
+            trace.note(
+                now,
+                &format!("the decider on {} takes the lease", daemon.host()),
+            );
+        }
+        daemon.read(&self.cloud, &self.database, standbys);
+        if daemon.token.is_none() {
+            return;
+        }
+        let clock = utc(now + self.cloud.collector.clock_offset);
+        let restore = || State::restore(through_json(&self.database.stored));
+        let state = daemon.state.take().unwrap_or_else(restore);
+        let before = self.is_thorough.then(|| state.clone());
+        let mut decision = step(&self.policy, state, &daemon.facts, clock);
+        self.auditor.step(
+            &self.policy,
+            &daemon.facts,
+            clock,
+            &decision.actions,
+            &decision.report,
+        );
+        if let (Some(state), Some(_)) = (before, effects(&decision.actions).next()) {
+            self.auditor
+                .without_permission(&self.policy, &state, &daemon.facts, clock);
+        }
+        daemon.facts.replies.clear();
+        daemon.relied_on = std::mem::take(&mut decision.report.relied_on);
+        daemon.state = Some(decision.state);
+        daemon.pending = Some(Pending {
+            actions: decision.actions,
+            report: Some(decision.report),
+        });
+    }
+
+    fn store(&mut self, report: Report, trace: &mut Trace) {
+        let (now, database) = (self.cloud.now, &mut self.database);
+        for event in &report.events {
+            trace.event(now, event);
+        }
+        for write in report.writes {
+            if let Write::Incident(incident) = &write {
+                trace.incident(now, database.stored.incidents.get(&incident.host), incident);
+            }
+            database.stored.apply(write);
+        }
+        for answer in &report.answers {
+            trace.answer(now, answer);
+            database.commands.retain(|command| command.id != answer.id);
+        }
+    }
+
+    fn advance_calls(&mut self) {
+        let now = self.now();
+        for mut call in std::mem::take(&mut self.calls) {
+            if call.result.is_none() && call.due_at <= now {
+                self.auditor.arriving(&self.cloud, &call.request);
+                if let Some((result, delay)) =
+                    self.cloud
+                        .perform(&self.policy, &call.request, now - call.sent_at)
+                {
+                    self.auditor.performed(&call.request, &result);
+                    (call.result, call.due_at) = (Some(result), now + delay + call.reply_delay);
+                }
+            }
+            let Some(result) = call.result.take_if(|_| call.due_at <= now) else {
+                self.calls.push(call);
+                continue;
+            };
+            if let Some((index, generation)) = call.sender
+                && self.daemons[index].generation == generation
+            {
+                let id = call.request.id;
+                self.daemons[index].facts.replies.push(Reply { id, result });
+            }
+        }
+    }
+}
+
+pub(crate) fn utc(time: Seconds) -> UtcTime {
+    UtcTime::from_unix_micros((EPOCH + time) * 1_000_000)
+}
+
+pub(crate) fn seconds(duration: Duration) -> Seconds {
+    duration.as_secs().try_into().unwrap()
+}
+
+fn failure(kind: FailureKind, message: impl Into<String>) -> Failure {
+    let message = message.into();
+    Failure { kind, message }
+}

@@ -1,0 +1,334 @@
+//! Models Nova's services, instances and evacuations as the tests against a real Nova observe them.
+
+use std::collections::BTreeMap;
+
+use ceilometer_ha::decider::{
+    Failure, FailureKind, GuestState, Inventory, Migration, Server, Service,
+};
+
+use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
+use super::machine::{Machine, Run};
+use super::{Machines, Seconds, failure, utc};
+
+const REPORT_INTERVAL: Seconds = 10;
+const SERVICE_DOWN_TIME: Seconds = 60;
+/// From boot until nova-compute starts, and until it has synchronised the guests' power states.
+const COMPUTE_START: Seconds = 5;
+const POWER_SYNC: Seconds = 15;
+/// From scheduling an evacuation until the guest runs.
+const SPAWN_TIME: Seconds = 4;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Nova {
+    pub services: BTreeMap<String, ComputeService>,
+    pub instances: BTreeMap<String, Instance>,
+    pub migrations: Vec<Migration>,
+    /// The evacuations in progress, by index in `migrations`, with the time of their last change.
+    moving: Vec<(usize, Seconds)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct ComputeService {
+    /// Why it is disabled; None if it is enabled.
+    pub disabled: Option<String>,
+    pub is_forced_down: bool,
+    pub reported_at: Seconds,
+    /// Changes through the API move it too.
+    pub updated_at: Seconds,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Instance {
+    pub server: Server,
+    pub disks: Option<Vec<String>>,
+    pub faults: Faults<InstanceFault>,
+}
+
+impl ComputeService {
+    pub(crate) fn is_up(&self, now: Seconds) -> bool {
+        !self.is_forced_down && now - self.reported_at <= SERVICE_DOWN_TIME
+    }
+
+    pub(crate) fn listed(&self, host: &str, now: Seconds) -> Service {
+        Service {
+            id: host.to_owned(),
+            host: host.to_owned(),
+            is_enabled: self.disabled.is_none(),
+            disabled_reason: self.disabled.clone(),
+            is_forced_down: self.is_forced_down,
+            is_up: self.is_up(now),
+            updated_at: Some(utc(self.updated_at)),
+        }
+    }
+}
+
+impl Instance {
+    pub(crate) fn host(&self) -> &str {
+        self.server.host.as_deref().unwrap_or_default()
+    }
+}
+
+/// Whether Nova is still working on a migration.
+pub(crate) fn is_open(migration: &Migration) -> bool {
+    !["done", "completed", "error", "failed"].contains(&migration.status.as_str())
+}
+
+fn is_from(migration: &Migration, host: &str) -> bool {
+    migration.source.as_deref() == Some(host)
+}
+
+impl Nova {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.moving.is_empty()
+    }
+
+    /// Advances from `before` to `now`.
+    pub(crate) fn tick(&mut self, machines: &mut Machines, before: Seconds, now: Seconds) {
+        let mut restarted = Vec::new();
+        let computes = machines.iter_mut().filter(|(_, it)| it.is_compute);
+        for ((host, machine), service) in computes.zip(self.services.values_mut()) {
+            let Run::Up { since } = machine.run else {
+                continue;
+            };
+            if !machine.reaches_nova() {
+                continue;
+            }
+            if machine.is_nova_compute_starting {
+                if now >= since + COMPUTE_START {
+                    (service.reported_at, service.updated_at) = (now, now);
+                    restarted.push((host.clone(), now >= since + POWER_SYNC));
+                }
+                continue;
+            }
+            let due = now - (now + Seconds::from(machine.index) * 3).rem_euclid(REPORT_INTERVAL);
+            if due > before {
+                (service.reported_at, service.updated_at) = (due, due);
+            }
+        }
+        for (host, is_synchronising) in restarted {
+            let machine = machines.get_mut(&host).unwrap();
+            self.start_compute(&host, machine);
+            if is_synchronising {
+                self.synchronise(&host, machine);
+            }
+        }
+        for (index, since) in std::mem::take(&mut self.moving) {
+            let status = self.migrations[index].status.clone();
+            if self.advance(index, now - since, machines, now) {
+                let is_same = self.migrations[index].status == status;
+                self.moving.push((index, if is_same { since } else { now }));
+            }
+        }
+    }
+
+    /// A starting nova-compute destroys the guests that it believes were evacuated, even if they are still moving.
+    fn start_compute(&mut self, host: &str, machine: &mut Machine) {
+        for migration in self.migrations.iter_mut().filter(|it| is_from(it, host)) {
+            if ["accepted", "pre-migrating", "done"].contains(&migration.status.as_str()) {
+                migration.status = "completed".to_owned();
+                machine.guests.remove(&migration.instance);
+            }
+        }
+    }
+
+    fn synchronise(&mut self, host: &str, machine: &mut Machine) {
+        machine.is_nova_compute_starting = false;
+        for (id, instance) in &mut self.instances {
+            let is_idle =
+                instance.server.vm_state == "active" && instance.server.task_state.is_none();
+            if instance.host() == host && is_idle && !machine.may_run(id) {
+                instance.server.vm_state = "stopped".to_owned();
+            }
+        }
+    }
+
+    /// Takes an evacuation's next step if it is due, and returns whether more follow.
+    fn advance(
+        &mut self,
+        index: usize,
+        age: Seconds,
+        machines: &mut Machines,
+        now: Seconds,
+    ) -> bool {
+        let target = self.schedule(&self.migrations[index], machines, now);
+        let migration = &mut self.migrations[index];
+        let Some(Instance { server, faults, .. }) = self.instances.get_mut(&migration.instance)
+        else {
+            migration.status = "error".to_owned();
+            return false;
+        };
+        let mut end_in_error = |migration: &mut Migration, status: &str| {
+            migration.status = status.to_owned();
+            (server.vm_state, server.task_state) = ("error".to_owned(), None);
+            false
+        };
+        let Some(destination) = migration.destination.clone() else {
+            if faults.has(InstanceFault::Unrecognised) {
+                migration.status = "teleporting".to_owned();
+            } else if !faults.has(InstanceFault::Stalls) {
+                if target.is_none() {
+                    return end_in_error(migration, "error");
+                }
+                (migration.status, migration.destination) = ("pre-migrating".to_owned(), target);
+            }
+            return true;
+        };
+        // The row is `done` a moment before the instance's host changes.
+        if migration.status == "done" {
+            (server.host, server.task_state) = (Some(destination), None);
+            if server.vm_state == "error" {
+                server.vm_state = "active".to_owned();
+            }
+            return false;
+        }
+        let machine = machines.get_mut(&destination).unwrap();
+        if !matches!(machine.run, Run::Up { .. }) {
+            return end_in_error(migration, "failed");
+        }
+        if age < SPAWN_TIME || !machine.reaches_nova() || machine.faults.has(HostFault::StorageCut)
+        {
+            return true;
+        }
+        if faults.has(InstanceFault::Fails) {
+            machine
+                .guests
+                .insert(migration.instance.clone(), GuestState::Running);
+            return end_in_error(migration, "failed");
+        }
+        let state = match (
+            server.vm_state.as_str(),
+            faults.has(InstanceFault::TargetIoError),
+        ) {
+            ("stopped", _) => GuestState::Stopped,
+            (_, true) => GuestState::IoError,
+            (_, false) => GuestState::Running,
+        };
+        machine.guests.insert(migration.instance.clone(), state);
+        migration.status = "done".to_owned();
+        true
+    }
+
+    /// The least loaded host of the cluster that Nova believes to be usable. It may have failed a moment ago.
+    fn schedule(&self, migration: &Migration, machines: &Machines, now: Seconds) -> Option<String> {
+        let cluster = &machines[migration.source.as_ref()?].cluster;
+        let usable = self.services.iter().filter(|(host, service)| {
+            let machine = &machines[*host];
+            let has_room = machine.cluster == *cluster && !machine.faults.has(HostFault::Full);
+            service.is_up(now) && service.disabled.is_none() && has_room
+        });
+        let hosts = usable.map(|(host, _)| host);
+        hosts
+            .min_by_key(|host| machines[*host].guests.len())
+            .cloned()
+    }
+
+    pub(crate) fn inventory(
+        &self,
+        host: &str,
+        further: &[String],
+        traced: &[String],
+        faults: &Faults<CloudFault>,
+    ) -> Inventory {
+        let is_listed = |instance: &Instance| {
+            let is_hidden = faults.has(CloudFault::NovaListsNothing)
+                || instance.faults.has(InstanceFault::Unlisted);
+            !is_hidden && (instance.host() == host || faults.has(CloudFault::NovaIgnoresHostFilter))
+        };
+        let mut servers = Vec::new();
+        for (id, instance) in &self.instances {
+            if is_listed(instance) || further.contains(id) {
+                let mut server = instance.server.clone();
+                server
+                    .evacuation_started_at
+                    .take_if(|_| !traced.contains(id));
+                servers.push(server);
+            }
+        }
+        let involves =
+            |it: &&Migration| is_from(it, host) || it.destination.as_deref() == Some(host);
+        let migrations = self.migrations.iter().filter(involves).cloned().collect();
+        Inventory {
+            servers,
+            migrations,
+        }
+    }
+
+    /// Adds a row to `os-migrations`.
+    pub(crate) fn add_migration(&mut self, instance: &str, kind: &str, status: &str) {
+        self.migrations.push(Migration {
+            id: self.migrations.len() as u64 + 1,
+            instance: instance.to_owned(),
+            kind: kind.to_owned(),
+            status: status.to_owned(),
+            source: self.instances[instance].server.host.clone(),
+            destination: None,
+        });
+    }
+
+    /// Starts an evacuation. Like Nova, it accepts a second one while the first is running.
+    pub(crate) fn evacuate(&mut self, id: &str, now: Seconds) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        let (host, state) = (instance.host(), &instance.server.vm_state);
+        if !["active", "stopped", "error"].contains(&state.as_str()) {
+            return Err(refused(format!(
+                "409 Cannot 'evacuate' instance {id} while it is in vm_state {state}"
+            )));
+        }
+        if self.services[host].is_up(now) {
+            return Err(refused(format!(
+                "400 Compute service of {host} is still in use"
+            )));
+        }
+        instance.server.task_state = Some("rebuilding".to_owned());
+        instance.server.evacuation_started_at = Some(utc(now));
+        self.moving.push((self.migrations.len(), now));
+        self.add_migration(id, "evacuation", "accepted");
+        Ok(())
+    }
+
+    pub(crate) fn force_down(
+        &mut self,
+        host: &str,
+        is_down: bool,
+        now: Seconds,
+    ) -> Result<(), Failure> {
+        let is_done = |it: &Migration| is_from(it, host) && it.status == "done";
+        if !is_down && self.migrations.iter().any(is_done) {
+            return Err(refused(
+                "400 `done` evacuation migration records remain".to_owned(),
+            ));
+        }
+        let service = self.services.get_mut(host).unwrap();
+        (service.is_forced_down, service.updated_at) = (is_down, now);
+        Ok(())
+    }
+
+    pub(crate) fn set_disabled(&mut self, host: &str, reason: Option<String>, now: Seconds) {
+        let service = self.services.get_mut(host).unwrap();
+        (service.disabled, service.updated_at) = (reason, now);
+    }
+
+    pub(crate) fn start(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        let state = &instance.server.vm_state;
+        if state != "stopped" || instance.server.task_state.is_some() {
+            return Err(refused(format!(
+                "409 Cannot 'start' instance {id} while it is in vm_state {state}"
+            )));
+        }
+        let machine = machines.get_mut(instance.host()).unwrap();
+        if machine.reaches_nova() {
+            machine.guests.insert(id.to_owned(), GuestState::Running);
+            instance.server.vm_state = "active".to_owned();
+        }
+        Ok(())
+    }
+}
+
+fn refused(message: String) -> Failure {
+    failure(FailureKind::Refused, message)
+}
+
+fn not_found(id: &str) -> Failure {
+    refused(format!("404 Instance {id} could not be found"))
+}

@@ -1,0 +1,286 @@
+//! Runs the lines that describe a cloud and change it. `tests/fixtures/scenarios/README.md` lists them.
+
+use ceilometer_ha::decider::{Command, Excuse, GuestState, Order, Server};
+use serde_json::{Value, json};
+
+use super::daemon::Daemon;
+use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
+use super::machine::{BOOT_TIME, Machine, Run};
+use super::nova::{ComputeService, Instance};
+use super::{Seconds, World, utc};
+
+const STANDARD_CLOUD: [&str; 4] = [
+    "c1,c2 controller",
+    "n1,n2,n3,n4,n5,n6 compute",
+    "vm1,vm2 on n1",
+    "c1 decider",
+];
+
+impl World {
+    /// Runs `SUBJECTS VERB ARGUMENTS`, or `SUBJECTS FAULT` followed by nothing, `ends` or `for SECONDS`.
+    pub(crate) fn run_line(&mut self, line: &str) {
+        let words = Vec::from_iter(line.split_whitespace());
+        match words[..] {
+            ["standard"] => STANDARD_CLOUD.iter().for_each(|line| self.run_line(line)),
+            [subjects, fault, "for", duration] => {
+                self.run_line(&format!("{subjects} {fault}"));
+                self.schedule(
+                    self.now() + time(duration),
+                    &format!("{subjects} {fault} ends"),
+                );
+            }
+            ["policy", name, value] => self.set_policy(name, value),
+            ["operator", ..] => self.command(&words[1..]),
+            ["cloud", "clock-jumps", by] => self.cloud.collector.clock_offset += time(by),
+            ["cloud", ..] => {
+                let (fault, is_active) = fault(&words[1..], CloudFault::parse);
+                self.cloud.faults.set(fault, is_active);
+            }
+            ["decider", verb, duration] => self.change_leader(verb, time(duration)),
+            [subjects, ..] => {
+                for subject in subjects.split(',') {
+                    match subject.starts_with("vm") {
+                        true => self.change_instance(subject, &words[1..]),
+                        false => self.change_host(subject, &words[1..]),
+                    }
+                }
+            }
+            [] => panic!("empty script line"),
+        }
+    }
+
+    fn set_policy(&mut self, name: &str, value: &str) {
+        let mut policy = serde_json::to_value(&self.policy).unwrap();
+        let duration = value
+            .strip_suffix('s')
+            .and_then(|it| it.parse::<u64>().ok());
+        let value = match duration {
+            Some(secs) => json!({ "secs": secs, "nanos": 0 }),
+            None => serde_json::from_str(value).unwrap_or_else(|_| Value::from(value)),
+        };
+        *policy
+            .get_mut(name)
+            .unwrap_or_else(|| panic!("no setting {name}")) = value;
+        self.policy = serde_json::from_value(policy).unwrap();
+    }
+
+    fn command(&mut self, words: &[&str]) {
+        let clock = self.now() + self.cloud.collector.clock_offset;
+        let id = |text: &str| text.parse::<u64>().unwrap();
+        let approve = |ids: &str, duration| Order::Approve {
+            incidents: ids.split(',').map(id).collect(),
+            until: utc(clock + duration),
+        };
+        let order = match *words {
+            ["explain", host] => Order::Explain {
+                host: host.to_owned(),
+            },
+            ["approve", ids] => approve(ids, 3600),
+            ["approve", ids, "for", duration] => approve(ids, time(duration)),
+            ["confirm-off", incident] => Order::ConfirmOff {
+                incident: id(incident),
+            },
+            ["recover", incident] => Order::Recover {
+                incident: id(incident),
+            },
+            ["abandon", incident] => Order::Abandon {
+                incident: id(incident),
+            },
+            ["confirm-identity", host] => Order::ConfirmIdentity {
+                host: host.to_owned(),
+            },
+            _ => panic!("unknown command {words:?}"),
+        };
+        self.database.last_command += 1;
+        self.database.commands.push(Command {
+            id: self.database.last_command,
+            by: "ana@c1".to_owned(),
+            reason: "ticket 7".to_owned(),
+            order,
+        });
+    }
+
+    fn change_leader(&mut self, verb: &str, duration: Seconds) {
+        let until = self.now() + duration;
+        let Some(leader) = self.leader() else { return };
+        match verb {
+            "crashes" => self.daemons[leader].crash(until),
+            "stalls" => self.daemons[leader].idle_until = until,
+            _ => panic!("unknown change of the decider: {verb}"),
+        }
+    }
+
+    fn change_host(&mut self, host: &str, words: &[&str]) {
+        let (now, nova) = (self.now(), &mut self.cloud.nova);
+        match *words {
+            [kind @ ("compute" | "controller")] => {
+                let index = self.cloud.machines.len().try_into().unwrap();
+                let machine = Machine::new(index, kind == "compute", now);
+                if machine.is_compute {
+                    let service = ComputeService {
+                        reported_at: now,
+                        updated_at: now,
+                        ..ComputeService::default()
+                    };
+                    nova.services.insert(host.to_owned(), service);
+                }
+                self.cloud.machines.insert(host.to_owned(), machine);
+            }
+            ["decider"] => self.daemons.push(Daemon::new(host, now)),
+            ["admin-disables"] => nova.set_disabled(host, Some("disk swap".to_owned()), now),
+            ["admin-enables"] => nova.set_disabled(host, None, now),
+            ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
+            ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
+            ["isolated", ref rest @ ..] => {
+                for fault in ["management-cut", "storage-cut"] {
+                    self.change_host(host, &[&[fault], rest].concat());
+                }
+            }
+            _ => {
+                let machine = self.cloud.machines.get_mut(host);
+                change_machine(
+                    machine.unwrap_or_else(|| panic!("no host {host}")),
+                    words,
+                    now,
+                );
+            }
+        }
+    }
+
+    fn change_instance(&mut self, id: &str, words: &[&str]) {
+        let (machines, nova) = (&mut self.cloud.machines, &mut self.cloud.nova);
+        let mut set_guest = |host: &str, state| {
+            machines
+                .get_mut(host)
+                .unwrap()
+                .guests
+                .insert(id.to_owned(), state)
+        };
+        if let ["on", host] = *words {
+            set_guest(host, GuestState::Running);
+            nova.instances.insert(id.to_owned(), new_instance(id, host));
+            return;
+        }
+        let instance = nova
+            .instances
+            .get_mut(id)
+            .unwrap_or_else(|| panic!("no instance {id}"));
+        match *words {
+            ["disks", "unknown"] => instance.disks = None,
+            ["disks", disks] => instance.disks = Some(list(disks)),
+            ["metadata", key, value] => drop(
+                instance
+                    .server
+                    .metadata
+                    .insert(key.to_owned(), value.to_owned()),
+            ),
+            ["task", task] => {
+                instance.server.task_state = (task != "none").then(|| task.to_owned());
+            }
+            ["vm-state", state] => instance.server.vm_state = state.to_owned(),
+            ["guest", state] => drop(set_guest(
+                instance.host(),
+                serde_json::from_value(state.into()).unwrap(),
+            )),
+            ["copy-on", host, state] => {
+                set_guest(host, serde_json::from_value(state.into()).unwrap());
+                self.auditor.duplicated.insert(id.to_owned());
+            }
+            ["copy-on", host, "is", "destroyed"] => {
+                machines.get_mut(host).unwrap().guests.remove(id);
+            }
+            ["migration", kind, status] => nova.add_migration(id, kind, status),
+            ["migration-becomes", status] => {
+                let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
+                newest.unwrap().status = status.to_owned();
+            }
+            ["admin-evacuates"] => nova.evacuate(id, self.cloud.now).unwrap(),
+            ["deleted"] => {
+                nova.instances.remove(id);
+                machines
+                    .values_mut()
+                    .for_each(|machine| _ = machine.guests.remove(id));
+            }
+            _ => {
+                let (fault, is_active) = fault(words, InstanceFault::parse);
+                instance.faults.set(fault, is_active);
+            }
+        }
+    }
+}
+
+fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
+    let boot = |duration: Seconds| Run::Booting {
+        until: now + duration,
+    };
+    match *words {
+        ["observer"] => machine.is_observer = true,
+        ["no-storage-network"] => machine.is_on_storage_network = false,
+        ["cluster", name] => machine.cluster = name.to_owned(),
+        ["domains", domains] => machine.domains = list(domains),
+        ["roles", roles] => machine.roles = list(roles),
+        ["levels", "none"] => machine.devices.levels.clear(),
+        ["levels", levels] => machine.devices.levels = list(levels),
+        ["kdump"] => machine.devices.has_kdump = true,
+        ["power-loss"] => machine.halt(Run::Off),
+        ["power-on"] => machine.power_on(now),
+        ["resets"] => machine.halt(boot(BOOT_TIME)),
+        ["resets", duration] => machine.halt(boot(time(duration))),
+        ["reboots", duration] => {
+            machine.announced = Some((Excuse::Reboot, now));
+            machine.halt(boot(time(duration)));
+        }
+        ["shuts-down"] => {
+            let is_empty = !machine.guests.keys().any(|id| machine.may_run(id));
+            machine.announced = is_empty.then_some((Excuse::Poweroff, now));
+            machine.halt(Run::Off);
+        }
+        ["panics", duration] => machine.halt(Run::Dumping {
+            since: now,
+            until: now + time(duration),
+        }),
+        ["nova-compute-restarts"] => machine.is_nova_compute_starting = true,
+        _ => {
+            let (fault, is_active) = fault(words, HostFault::parse);
+            machine.faults.set(fault, is_active);
+            match (fault, is_active) {
+                (HostFault::FeedDead, true) => machine.halt(Run::Off),
+                (HostFault::FeedDead, false) => machine.power_on(now),
+                _ => {}
+            }
+        }
+    }
+}
+
+fn new_instance(id: &str, host: &str) -> Instance {
+    Instance {
+        server: Server {
+            id: id.to_owned(),
+            name: id.replace("vm", "web"),
+            host: Some(host.to_owned()),
+            vm_state: "active".to_owned(),
+            ..Server::default()
+        },
+        disks: Some(list("rbd:vms")),
+        faults: Faults::default(),
+    }
+}
+
+/// A fault, and whether it begins.
+fn fault<F>(words: &[&str], parse: fn(&str) -> Option<F>) -> (F, bool) {
+    let parsed = match words {
+        [name] => parse(name).zip(Some(true)),
+        [name, "ends"] => parse(name).zip(Some(false)),
+        _ => None,
+    };
+    parsed.unwrap_or_else(|| panic!("unknown change {words:?}"))
+}
+
+fn list(text: &str) -> Vec<String> {
+    text.split(',').map(str::to_owned).collect()
+}
+
+pub(crate) fn time(text: &str) -> Seconds {
+    text.parse()
+        .unwrap_or_else(|_| panic!("{text:?} is not a number of seconds"))
+}

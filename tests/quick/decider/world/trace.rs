@@ -1,0 +1,180 @@
+//! Records a run as a log for people, and as short facts that do not depend on the wording of messages.
+
+use ceilometer_ha::decider::{
+    Action, Answer, Assessment, Event, EventKind, Incident, Opener, Request, Response,
+};
+
+use super::Seconds;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Trace {
+    pub log: Vec<(Seconds, String)>,
+    /// Such as `n1 power_off bmc`; `tests/fixtures/scenarios/README.md` lists them.
+    pub facts: Vec<(Seconds, String)>,
+}
+
+impl Trace {
+    /// Logs something that the simulation did.
+    pub(crate) fn note(&mut self, now: Seconds, text: &str) {
+        self.log.push((now, format!("* {text}")));
+    }
+
+    pub(crate) fn fact(&mut self, now: Seconds, fact: String) {
+        self.facts.push((now, fact));
+    }
+
+    /// The times of the facts that start with these words.
+    pub(crate) fn times(&self, words: &str) -> Vec<Seconds> {
+        let matching = self
+            .facts
+            .iter()
+            .filter(|(_, fact)| starts_with_words(fact, words));
+        matching.map(|(at, _)| *at).collect()
+    }
+
+    /// The log from time 0 on.
+    pub(crate) fn text(&self) -> String {
+        let lines = self.log.iter().filter(|(at, _)| *at >= 0);
+        lines
+            .map(|(at, line)| format!("{at:>5} {line}\n"))
+            .collect()
+    }
+
+    pub(crate) fn event(&mut self, now: Seconds, event: &Event) {
+        let Event {
+            host,
+            kind,
+            message,
+            ..
+        } = event;
+        let incident = event
+            .incident
+            .map(|id| format!(" #{id}"))
+            .unwrap_or_default();
+        let line = format!("{host}{incident} {kind}: {message}");
+        self.log.push((now, line.trim_start().to_owned()));
+        self.fact(now, format!("{host} event {kind}"));
+        match (kind, &event.basis) {
+            (EventKind::Verdict | EventKind::Opened, Some(basis)) => {
+                self.verdict(now, host, &basis.assessment);
+            }
+            (EventKind::Held | EventKind::NeedsOperator | EventKind::WouldFence, Some(basis)) => {
+                self.closed_gates(now, host, &basis.assessment);
+            }
+            _ => {}
+        }
+    }
+
+    /// Records how a stored incident changed.
+    pub(crate) fn incident(&mut self, now: Seconds, old: Option<&Incident>, new: &Incident) {
+        let host = &new.host;
+        let old = old.filter(|old| old.id == new.id);
+        if old.is_none() {
+            self.fact(now, format!("{host} opened {}", new.verdict));
+        }
+        if old.is_none_or(|old| old.phase != new.phase) {
+            self.fact(now, format!("{host} phase {}", new.phase));
+        }
+        if new.fence.is_some() && old.is_none_or(|old| old.fence.is_none()) {
+            self.fact(now, format!("{host} fenced"));
+        }
+        for need in &new.needs {
+            if old.is_none_or(|old| old.needs.iter().all(|known| known.code != need.code)) {
+                self.fact(now, format!("{host} needs {}", need.code));
+            }
+        }
+        for (id, instance) in &new.instances {
+            let known = old.and_then(|old| old.instances.get(id));
+            if known.is_none_or(|known| known.state != instance.state) {
+                self.fact(now, format!("{id} is {}", instance.state));
+            }
+        }
+        if let Some(closure) = &new.closed {
+            self.fact(now, format!("{host} closed {}", closure.ending));
+        }
+    }
+
+    pub(crate) fn answer(&mut self, now: Seconds, answer: &Answer) {
+        let (word, text) = match &answer.response {
+            Response::Done(text) => ("done", text),
+            Response::Refused(text) => ("refused", text),
+            Response::Explanation(report) => {
+                return self.explanation(now, &report.host, &report.assessment);
+            }
+        };
+        self.log.push((now, format!("> {word}: {text}")));
+        self.fact(now, format!("command {word}"));
+    }
+
+    /// Records an action that the executor started.
+    pub(crate) fn action(&mut self, now: Seconds, request: &Request) {
+        let (host, name) = (&request.host, request.action.name());
+        let fact = match &request.action {
+            Action::PowerOff { level } | Action::PowerOn { level } => {
+                format!("{host} {name} {level}")
+            }
+            Action::ForceDown { is_down: false, .. } => format!("{host} clear_forced_down"),
+            Action::Evacuate { instance } | Action::Start { instance } => {
+                format!("{instance} {name}")
+            }
+            Action::HandOver => format!("decider {name}"),
+            Action::ListServices | Action::Survey { .. } | Action::PowerStatus { .. } => return,
+            _ => format!("{host} {name}"),
+        };
+        self.fact(now, fact);
+    }
+
+    fn verdict(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
+        self.fact(now, format!("{host} verdict {}", assessment.verdict));
+        self.fact(now, format!("{host} row {}", assessment.row));
+    }
+
+    fn closed_gates(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
+        for gate in assessment.gates.iter().filter(|gate| !gate.is_open) {
+            let opener = gate.opened_by.map_or("", Opener::as_str);
+            self.fact(now, format!("{host} gate {} {opener}", gate.gate));
+        }
+    }
+
+    fn explanation(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
+        let Assessment {
+            mode,
+            row,
+            verdict,
+            evidence,
+            grace,
+            gates,
+            missing,
+        } = assessment;
+        let mut lines = vec![format!("{host} ({mode}): {verdict}, row {row}: {evidence}")];
+        if let Some(grace) = grace {
+            let (left, all) = (grace.remaining_seconds, grace.seconds);
+            lines.push(format!(
+                "  grace period: {left} of {all} s left {}",
+                grace.detail
+            ));
+        }
+        for gate in gates {
+            lines.push(match gate.is_open {
+                true => format!("  {} open: {}", gate.gate, gate.detail),
+                false => format!("  {} closed: {}; {}", gate.gate, gate.detail, gate.remedy),
+            });
+        }
+        lines.extend(missing.iter().map(|fact| format!("  missing: {fact}")));
+        let lines = lines
+            .iter()
+            .map(|line| (now, format!("> {}", line.trim_end())));
+        self.log.extend(lines);
+        self.fact(now, "command explained".to_owned());
+        if !missing.is_empty() {
+            self.fact(now, format!("{host} lacks-facts"));
+        }
+        self.verdict(now, host, assessment);
+        self.closed_gates(now, host, assessment);
+    }
+}
+
+pub(crate) fn starts_with_words(fact: &str, words: &str) -> bool {
+    let rest = fact.strip_prefix(words);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+}
