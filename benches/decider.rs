@@ -1,0 +1,182 @@
+//! Times the decider's `step` over 10,000 hosts, and simulates 10,000 host-years of outages and failures.
+//!
+//! `cargo bench --bench decider -- step` or `-- years` runs one part. `SEED` and `HOST_YEARS` change the simulation.
+
+// A benchmark reads a clock, and its simulated cloud fails as a test does.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+#[path = "../tests/quick/decider/fleet/mod.rs"]
+mod fleet;
+#[allow(dead_code)] // Scenarios and crash tests use the rest.
+#[path = "../tests/quick/decider/world/mod.rs"]
+mod world;
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use ceilometer_ha::decider::{HostRecord, Outcome, step};
+use nix::time::{ClockId, clock_gettime};
+
+use self::fleet::{Mix, simulate};
+use self::world::trace::Trace;
+use self::world::{World, utc};
+
+const HOSTS: usize = 10_000;
+const STEP_LIMIT_MS: f64 = 10.0;
+/// How many simulated seconds each situation is timed for.
+const SECONDS: usize = 90;
+
+fn main() -> ExitCode {
+    let parts = Vec::from_iter(
+        std::env::args()
+            .skip(1)
+            .filter(|word| !word.starts_with('-')),
+    );
+    let is_wanted = |part: &str| parts.is_empty() || parts.iter().any(|word| word == part);
+    let is_fast = !is_wanted("step") || time_steps();
+    let is_sound = !is_wanted("years") || simulate_years();
+    ExitCode::from(u8::from(!(is_fast && is_sound)))
+}
+
+/// Returns whether the median step of every situation is within the limit.
+fn time_steps() -> bool {
+    let hosts = |count: usize| {
+        Vec::from_iter((0..count).map(|index| host(index * (HOSTS / count)))).join(",")
+    };
+    let situations = [
+        ("healthy", None),
+        ("10 hosts dead", Some(format!("{} frozen", hosts(10)))),
+        (
+            "10 hosts lose storage",
+            Some(format!("{} storage-cut", hosts(10))),
+        ),
+        (
+            "1,000 hosts cut off",
+            Some(format!("{} isolated", hosts(1000))),
+        ),
+        (
+            "all hosts lose storage",
+            Some("cloud storage-down".to_owned()),
+        ),
+    ];
+    let healthy = large_cloud();
+    println!("step over {HOSTS} hosts, CPU time in ms (limit {STEP_LIMIT_MS})");
+    println!(
+        "{:<24} {:>8} {:>14} {:>8}",
+        "", "median", "with a listing", "maximum"
+    );
+    let mut is_fast = true;
+    for (name, change) in situations {
+        let mut world = healthy.clone();
+        change.inspect(|line| world.run_line(line));
+        let times = Vec::from_iter((0..SECONDS).map(|_| timed_tick(&mut world)));
+        let all = sorted(times.iter().map(|(ms, _)| *ms));
+        let listed = sorted(
+            times
+                .iter()
+                .filter(|(_, has_listing)| *has_listing)
+                .map(|(ms, _)| *ms),
+        );
+        let (median, listed) = (all[all.len() / 2], listed[listed.len() / 2]);
+        println!(
+            "{name:<24} {median:>8.2} {listed:>14.2} {:>8.2}",
+            all[all.len() - 1]
+        );
+        assert!(
+            world.auditor.violations.is_empty(),
+            "{:?}",
+            world.auditor.violations
+        );
+        is_fast &= median <= STEP_LIMIT_MS;
+    }
+    is_fast
+}
+
+fn host(index: usize) -> String {
+    format!("compute-{index:05}.example.org")
+}
+
+/// A cloud whose fence devices have all been verified, with 20 instances on every thousandth host.
+fn large_cloud() -> World {
+    let mut lines = vec!["c1,c2 controller".to_owned(), "c1 decider".to_owned()];
+    for index in 0..HOSTS {
+        lines.push(format!("{} compute", host(index)));
+        lines.push(format!("{} domains rack=r{}", host(index), index / 20));
+        let instances = 0..if index % 1000 == 0 { 20 } else { 0 };
+        lines.extend(instances.map(|number| format!("vm-{index}-{number} on {}", host(index))));
+    }
+    let mut trace = Trace::default();
+    let mut world = World::new(lines.iter().map(String::as_str), &mut trace);
+    world.is_thorough = false;
+    verify_all(&mut world);
+    world.run_until(30, &mut trace);
+    world
+}
+
+/// Copies the first host's device check to all hosts, spread over the last hour. Real checks would take most of it.
+fn verify_all(world: &mut World) {
+    let World {
+        cloud,
+        database,
+        daemons,
+        ..
+    } = world;
+    let record = serde_json::to_string(&database.stored.hosts[&host(0)]).unwrap();
+    let uuid = |index| cloud.machines[&host(index)].system_uuid();
+    for index in 0..HOSTS {
+        let mut record: HostRecord =
+            serde_json::from_str(&record.replace(&uuid(0), &uuid(index))).unwrap();
+        record.checked_at = Some(utc(0).before(3600.0 * (1.0 - index as f64 / HOSTS as f64)));
+        database.stored.hosts.insert(host(index), record);
+    }
+    daemons[0].discard();
+}
+
+/// Advances the world, and returns how long its step took and whether that received a service listing.
+fn timed_tick(world: &mut World) -> (f64, bool) {
+    let mut measured = (0.0, false);
+    world.tick_with(&mut Trace::default(), &mut |policy, state, facts, now| {
+        let mut results = facts.replies.iter().map(|reply| &reply.result);
+        let has_listing = results.any(|result| matches!(result, Ok(Outcome::Services(_))));
+        let start = cpu_time();
+        let decision = step(policy, state, facts, now);
+        measured = ((cpu_time() - start).as_secs_f64() * 1e3, has_listing);
+        decision
+    });
+    measured
+}
+
+/// A step never waits, so its CPU time is its duration without the effect of other programs.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
+        .unwrap()
+        .into()
+}
+
+fn sorted(times: impl Iterator<Item = f64>) -> Vec<f64> {
+    let mut times = Vec::from_iter(times);
+    times.sort_by(f64::total_cmp);
+    times
+}
+
+/// Returns whether the simulations found no problem. The hostile one runs a tenth of the time.
+fn simulate_years() -> bool {
+    let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
+    let years = std::env::var("HOST_YEARS").map_or(10_000.0, |text| {
+        text.parse().expect("HOST_YEARS is a number")
+    });
+    let mut is_sound = true;
+    for (mix, years) in [(Mix::ORDINARY, years), (Mix::HOSTILE, years / 10.0)] {
+        let start = Instant::now();
+        let tally = simulate(seed, mix, years);
+        println!("{tally}took {:.0?}\n", start.elapsed());
+        is_sound &= tally.problems.is_empty();
+    }
+    is_sound
+}
