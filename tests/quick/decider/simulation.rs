@@ -9,6 +9,12 @@ fn ordinary_years_fence_no_healthy_host() {
 }
 
 #[test]
+fn hostile_years_leave_no_failure_unattended() {
+    let tally = run(Mix::HOSTILE, 3.0);
+    assert!(!tally.recovered.is_empty());
+}
+
+#[test]
 fn a_seed_reproduces_its_run() {
     let run = || simulate(7, Mix::HOSTILE, 0.2).to_string();
     assert_eq!(run(), run());

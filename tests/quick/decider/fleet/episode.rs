@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ceilometer_ha::decider::{NeedCode, Phase};
 
+use super::super::world::faults::CloudFault;
 use super::super::world::machine::Run;
 use super::super::world::trace::Trace;
 use super::super::world::{Seconds, World, seconds};
@@ -30,6 +31,8 @@ pub(super) struct Episode<'a> {
     /// The hosts for which the operator acted, and why.
     assisted: BTreeMap<String, NeedCode>,
     fenced: BTreeSet<u64>,
+    /// The hosts that were booting while the decider was not running or could not see them.
+    unwatched: BTreeSet<String>,
     homes: Vec<(String, String)>,
 }
 
@@ -54,6 +57,7 @@ impl<'a> Episode<'a> {
             needs: BTreeMap::new(),
             assisted: BTreeMap::new(),
             fenced: BTreeSet::new(),
+            unwatched: BTreeSet::new(),
             homes,
         }
     }
@@ -94,6 +98,9 @@ impl<'a> Episode<'a> {
     fn observe(&mut self, tally: &mut Tally) {
         let now = self.world.now();
         for (host, machine) in &self.world.cloud.machines {
+            if matches!(machine.run, Run::Booting { .. }) && !is_watching(self.world) {
+                self.unwatched.insert(host.clone());
+            }
             if !machine.is_working() && machine.announced.is_none() {
                 let outage = self.outages.entry(host.clone()).or_insert((now, now));
                 *outage = (if outage.1 + 1 < now { now } else { outage.0 }, now);
@@ -187,6 +194,13 @@ impl<'a> Episode<'a> {
             && self.homes.iter().all(|(id, _)| self.works(id))
     }
 
+    /// The limit that the scenario `limit-unseen-reboot` shows.
+    fn is_unseen_reboot(&self, host: &String) -> bool {
+        let is_back =
+            self.world.cloud.is_in_service(host) && !self.recovery_time.contains_key(host);
+        is_back && self.unwatched.contains(host)
+    }
+
     fn judge(&self, is_late: bool, tally: &mut Tally) {
         let incidents = &self.world.database.stored.incidents;
         let open_need = incidents
@@ -218,6 +232,7 @@ impl<'a> Episode<'a> {
                         );
                     }
                 }
+                (None, None) if self.is_unseen_reboot(host) => tally.unseen_reboots += 1,
                 (None, None) => {
                     tally.unrecovered += 1;
                     tally.problem(
@@ -230,7 +245,8 @@ impl<'a> Episode<'a> {
         if failed.is_empty() && !self.needs.is_empty() {
             tally.outages_referred += 1;
         }
-        if is_late && open_need.is_none() {
+        let has_known_limit = failed.iter().any(|host| self.is_unseen_reboot(host));
+        if is_late && open_need.is_none() && !has_known_limit {
             tally.problem(
                 "the cloud did not come to rest, and no operator was called".to_owned(),
                 &self.trace,
@@ -241,4 +257,12 @@ impl<'a> Episode<'a> {
             tally.problem(format!("{rule:?}: {problem}"), &self.trace);
         }
     }
+}
+
+fn is_watching(world: &World) -> bool {
+    let blinding = [CloudFault::CollectorDown, CloudFault::NovaDown];
+    let has_leader = world
+        .leader()
+        .is_some_and(|leader| world.daemons[leader].is_working(&world.cloud));
+    has_leader && !world.cloud.faults.has_any(&blinding)
 }

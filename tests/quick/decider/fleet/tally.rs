@@ -26,7 +26,9 @@ pub(crate) struct Tally {
     pub recovered: BTreeMap<&'static str, Vec<Seconds>>,
     /// By kind of failure, reason, and whether `approve` or `confirm-off` was enough.
     pub referred: BTreeMap<(&'static str, NeedCode, bool), u64>,
-    /// Failed hosts whose instances stayed down without a call for an operator.
+    /// Hosts that crashed and returned while the decider could not see them. Their guests stay down without an alert.
+    pub unseen_reboots: u64,
+    /// All other failed hosts whose instances stayed down without a call for an operator.
     pub unrecovered: u64,
     /// Bursts without a real failure in which an operator was called.
     pub outages_referred: u64,
@@ -90,7 +92,12 @@ impl fmt::Display for Tally {
         writeln!(f, "other results:")?;
         writeln!(
             f,
-            "{:>9} failed hosts were neither recovered nor referred",
+            "{:>9} hosts rebooted while the decider could not see them, and their guests stayed down",
+            self.unseen_reboots
+        )?;
+        writeln!(
+            f,
+            "{:>9} other failed hosts were neither recovered nor referred",
             self.unrecovered
         )?;
         writeln!(
