@@ -5,6 +5,9 @@
 mod broker;
 mod collector;
 mod database;
+mod decider;
+mod fence_checks;
+mod fence_file;
 mod keys;
 
 use tokio::runtime::Handle;
@@ -13,7 +16,7 @@ use super::examine::{Group, examine};
 use super::ntp::check_ntp;
 use super::{Check, Subject};
 use crate::clock;
-use crate::config::{Purpose, SetOption, Settings};
+use crate::config::{Draft, Purpose, SetOption, Settings};
 use crate::program::{ConfigArgs, DaemonError, Format, check_config, signals};
 
 /// All that is looked at, side by side. What a group finds is shown in the order of the checks.
@@ -22,6 +25,8 @@ const GROUPS: &[Group<Controller>] = &[
     (Check::Collector, collector::check),
     (Check::Broker, broker::check),
     (Check::Secret, keys::check),
+    (Check::Host, decider::check),
+    (Check::Host, fence_file::check),
     (Check::Clock, |_| vec![check_ntp()]),
 ];
 
@@ -29,6 +34,7 @@ const GROUPS: &[Group<Controller>] = &[
 struct Controller {
     settings: Settings,
     options: Vec<SetOption>,
+    texts: Draft,
     runtime: Handle,
 }
 
@@ -43,6 +49,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let controller = Controller {
         settings: loaded.settings,
         options: loaded.options,
+        texts: loaded.texts,
         runtime: runtime.handle().clone(),
     };
     let subject = (Subject::Controller, host.as_str());

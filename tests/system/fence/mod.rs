@@ -1,1 +1,53 @@
-//! Real fence agents against simulated BMCs.
+//! The devices file, and fencing with the real agents against simulated BMCs.
+
+mod agents;
+mod bmcs;
+mod doctor;
+mod file;
+mod kdump;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ceilometer_ha::fence::{DevicesFile, Fencer, LoadError};
+use tempfile::TempDir;
+
+use crate::support::LIMIT;
+use crate::support::fence_devices::{write_private, write_script};
+
+/// A directory with a devices file.
+struct Site(TempDir);
+
+impl Site {
+    fn new() -> Self {
+        Site(tempfile::tempdir().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn load(&self, text: &str) -> Result<DevicesFile, LoadError> {
+        write_private(&self.path("fence_devices.yaml"), text);
+        DevicesFile::load(&self.path("fence_devices.yaml"))
+    }
+
+    /// A fencer for the host `n` with these levels, and their IDs.
+    fn fencer_within(&self, timeout: Duration, levels: &str) -> (Fencer, Vec<String>) {
+        let file = self.load(&format!("hosts: {{n: {{levels: [{levels}]}}}}"));
+        let fencer = Fencer::new(&file.unwrap(), ["n"], timeout);
+        let ids = fencer.devices()["n"].levels.clone();
+        (fencer, ids)
+    }
+
+    fn fencer(&self, levels: &str) -> (Fencer, Vec<String>) {
+        self.fencer_within(LIMIT, levels)
+    }
+
+    /// Writes a shell script that runs in this directory, and returns its path.
+    fn script(&self, name: &str, body: &str) -> String {
+        let text = format!("#!/bin/sh\ncd {}\n{body}\n", self.0.path().display());
+        write_script(&self.path(name), &text);
+        self.path(name).display().to_string()
+    }
+}

@@ -1,0 +1,172 @@
+//! Checks the deciders: the lease, the stop file and open incidents.
+//!
+//! [`Check`] is a released enum, so these findings belong to `host` and differ by subject. An installation without a
+//! decider gets none.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::{Controller, fence_checks};
+use crate::clock;
+use crate::config::DeciderSettings;
+use crate::decider::{HostRecord, Incident};
+use crate::doctor::{Check, Finding, some_of};
+use crate::log::Chain;
+use crate::status::text::counted;
+use crate::storage::journal::{IncidentFilter, Journal, JournalError, RunningDecider};
+
+/// How many hosts or incidents a line names.
+const NAMED: usize = 5;
+
+/// What the deciders have stored.
+
+struct Stored {
+    deciders: Vec<RunningDecider>,
+    incidents: Vec<Incident>,
+    hosts: BTreeMap<String, HostRecord>,
+}
+
+pub(super) fn check(controller: &Controller) -> Vec<Finding> {
+    let settings = DeciderSettings::from_draft(&controller.texts);
+    let has_devices = settings
+        .fence_devices_file
+        .as_deref()
+        .is_some_and(Path::exists);
+    let is_configured = settings.may_act() || has_devices;
+    let stored = match controller.runtime.block_on(read(controller)) {
+        Ok(stored) => stored,
+        // The database and schema checks report the cause.
+        Err(JournalError::NotMigrated | JournalError::Store(_)) if !is_configured => {
+            return Vec::new();
+        }
+        Err(error) => {
+            let advice = "resolve the database and schema findings first";
+            return vec![
+                Check::Host
+                    .about("decider")
+                    .unseen(Chain(&error).to_string(), advice),
+            ];
+        }
+    };
+    let is_running = !stored.deciders.is_empty();
+    if !is_running && !is_configured && stored.incidents.is_empty() {
+        return Vec::new();
+    }
+    let mut findings = vec![
+        lease(&stored.deciders, settings.may_act()),
+        incidents(&stored.incidents, is_running),
+    ];
+    findings.extend(stop_file(&stored.deciders, &settings.stop_file));
+    if is_running {
+        findings.extend(fence_checks::findings(
+            &stored.hosts,
+            has_devices,
+            clock::utc(),
+        ));
+    }
+    findings
+}
+
+async fn read(controller: &Controller) -> Result<Stored, JournalError> {
+    let journal = Journal::new(&controller.settings.database.connection)?;
+    let open = IncidentFilter {
+        host: None,
+        closed_since: clock::utc(),
+        closed_max: 0,
+    };
+    let stored = async {
+        Ok(Stored {
+            deciders: journal.deciders().await?,
+            incidents: journal.incidents(open).await?,
+            hosts: journal.host_records().await?,
+        })
+    };
+    let stored = stored.await;
+    journal.close().await;
+    stored
+}
+
+fn lease(deciders: &[RunningDecider], may_act: bool) -> Finding {
+    let about = Check::Host.about("decider");
+    let advice = "start compute-ha-decider on a controller, and read its log";
+    match deciders.iter().find(|decider| decider.is_leader) {
+        Some(leader) => {
+            let standbys = counted(deciders.len() - 1, "standby");
+            let mode = leader
+                .status
+                .as_ref()
+                .map(|status| format!(" in {} mode", status.mode));
+            let (host, mode) = (&leader.host, mode.unwrap_or_default());
+            about.pass(format!("{host} holds the lease{mode}, with {standbys}"))
+        }
+        None if !deciders.is_empty() => about.warn(
+            format!(
+                "{} running, but none holds the lease",
+                counted(deciders.len(), "decider")
+            ),
+            "a takeover lasts some seconds; if this persists, read the deciders' logs",
+        ),
+        None if may_act => about.fail(
+            "no decider is running, so failed hosts are not fenced",
+            advice,
+        ),
+        None => about.warn("no decider is running", advice),
+    }
+}
+
+/// Each decider has its own stop file, and publishes whether it exists.
+fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Finding> {
+    let stopped = deciders.iter().filter(|decider| {
+        decider
+            .status
+            .as_ref()
+            .is_some_and(|status| status.is_stopped)
+    });
+    let hosts: Vec<_> = stopped.map(|decider| decider.host.clone()).collect();
+    let found = match hosts.is_empty() {
+        false => format!(
+            "the decider on {} is stopped and changes nothing",
+            some_of(&hosts, NAMED)
+        ),
+        true if local.symlink_metadata().is_ok() => format!("{} exists", local.display()),
+        true => return None,
+    };
+    let advice = "to resume, remove `[decider] stop_file` there, and let the decider's user search its directory";
+    Some(Check::Host.about("stop file").warn(found, advice))
+}
+
+fn incidents(open: &[Incident], is_running: bool) -> Finding {
+    let about = Check::Host.about("incidents");
+    let (mut hosts, mut described) = (Vec::new(), Vec::new());
+    for incident in open.iter().filter(|incident| !incident.needs.is_empty()) {
+        let needs: Vec<_> = incident
+            .needs
+            .iter()
+            .map(|need| need.code.as_str())
+            .collect();
+        described.push(format!(
+            "{} on {} ({})",
+            incident.id,
+            incident.host,
+            needs.join(", ")
+        ));
+        hosts.push(incident.host.clone());
+    }
+    if hosts.is_empty() {
+        return about.pass(format!(
+            "{}; none needs an operator",
+            counted(open.len(), "open incident")
+        ));
+    }
+    let found = format!(
+        "an operator is needed for incident {}",
+        some_of(&described, NAMED)
+    );
+    let advice = "run `compute-ha incidents`, which shows what to do";
+    let finding = match is_running {
+        true => about.fail(found, advice),
+        // They may be left from a decider that was removed.
+        false => about.warn(found, advice),
+    };
+    finding.of_hosts(&hosts)
+}

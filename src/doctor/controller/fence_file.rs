@@ -1,0 +1,113 @@
+//! Checks the fence devices file against the installed agents and the known hosts. It contacts no device.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use super::Controller;
+use crate::config::DeciderSettings;
+use crate::doctor::{Check, Finding, some_of};
+use crate::fence::{DevicesFile, Fencer, LoadError};
+use crate::status::FleetStatus;
+use crate::status::text::counted;
+use crate::storage::Database;
+
+/// How many hosts a line names.
+const NAMED: usize = 5;
+
+const SUBJECT: &str = "fence devices file";
+
+pub(super) fn check(controller: &Controller) -> Vec<Finding> {
+    let settings = DeciderSettings::from_draft(&controller.texts);
+    let Some(path) = &settings.fence_devices_file else {
+        return Vec::new();
+    };
+    let (about, shown) = (Check::Host.about(SUBJECT), path.display());
+    let advice = "correct the file (docs/guide/fence-devices.md); until then the decider cannot start or reload";
+    match DevicesFile::load(path) {
+        Ok(file) => {
+            let hosts = counted(file.host_names().count(), "host");
+            let mut findings =
+                vec![about.pass(format!("{shown} is valid and private, and lists {hosts}"))];
+            findings.extend(controller.runtime.block_on(agents(&file)));
+            // The database check reports why it cannot be read.
+            let fleet = controller.runtime.block_on(fleet(controller));
+            findings.extend(fleet.iter().flat_map(|fleet| coverage(&file, fleet)));
+            findings
+        }
+        Err(LoadError::Invalid { problems, .. }) => {
+            let found = problems.iter().map(|problem| format!("{shown}: {problem}"));
+            found.map(|found| about.fail(found, advice)).collect()
+        }
+        Err(LoadError::Unreadable { source, .. }) => {
+            let found = format!("cannot read {shown}: {source}");
+            let is_set = controller
+                .texts
+                .is_set(&DeciderSettings::fence_devices_file);
+            Vec::from_iter(match source.kind() {
+                ErrorKind::PermissionDenied => Some(about.unseen(found, "run doctor as root to check this file")),
+                // The configuration may be shared with controllers that run no decider.
+                ErrorKind::NotFound | ErrorKind::NotADirectory => (is_set || settings.may_act())
+                    .then(|| about.warn(found, "a decider on this host needs it to fence (docs/guide/fence-devices.md)")),
+                _ => Some(about.fail(found, advice)),
+            })
+        }
+    }
+}
+
+async fn agents(file: &DevicesFile) -> Vec<Finding> {
+    let about = Check::Host.about("fence agents");
+    let problems = file.installation_problems().await;
+    if problems.is_empty() {
+        return vec![about.pass("all are installed and know their options")];
+    }
+    let advice = "install the missing program, or correct the name in the fence devices file";
+    problems
+        .iter()
+        .map(|problem| about.fail(problem, advice))
+        .collect()
+}
+
+async fn fleet(controller: &Controller) -> Option<FleetStatus> {
+    let connection = &controller.settings.database.connection;
+    let database = Database::open_read_only(connection).await.ok()?;
+    let status = database.status().await;
+    database.close().await;
+    status.ok()
+}
+
+/// Finds compute nodes without an entry, and entries without a host.
+fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Finding> {
+    let nodes = fleet.hosts.iter().filter(|host| host.heartbeat.is_some());
+    let nodes: Vec<_> = nodes.map(|host| host.host.as_str()).collect();
+    let observers = fleet.observers.iter().filter(|observer| !observer.is_host);
+    let agents = observers
+        .map(|observer| observer.observer.as_str())
+        .chain(nodes.iter().copied());
+    let fencer = Fencer::new(file, agents, Duration::ZERO);
+    let devices = fencer.devices();
+    let bare = nodes
+        .into_iter()
+        .filter(|node| !devices.contains_key(*node));
+    let findings = [
+        (
+            bare.collect(),
+            "no entry for",
+            "add the hosts; without devices, each fence needs `compute-ha confirm-off`",
+        ),
+        (
+            fencer.unmatched(),
+            "no single agent matches",
+            "use the names that `compute-ha status` shows, or remove the entries",
+        ),
+    ];
+    let findings = findings.into_iter().filter(|(names, ..)| !names.is_empty());
+    let findings = findings.map(|(names, found, advice)| {
+        let names: Vec<_> = names.into_iter().map(str::to_owned).collect();
+        let found = format!("{found} {}", some_of(&names, NAMED));
+        Check::Host
+            .about(SUBJECT)
+            .warn(found, advice)
+            .of_hosts(&names)
+    });
+    findings.collect()
+}

@@ -1,0 +1,216 @@
+//! `compute-ha doctor` on the devices file and on what deciders have stored.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use ceilometer_ha::clock;
+use ceilometer_ha::decider::{Mode, Report, Write};
+use ceilometer_ha::model::Secret;
+use ceilometer_ha::storage::journal::{DeciderStatus, Journal};
+use serde_json::{from_value, json};
+
+use crate::support::fence_devices::write_private;
+use crate::support::program;
+use crate::support::site::Site;
+use crate::support::told::Told;
+
+const FILE: (&str, &str) = ("host", "fence devices file");
+const DECIDER: (&str, &str) = ("host", "decider");
+
+fn doctor(config: &Path, mode: &str) -> Told {
+    // Without these capabilities, root is subject to file modes like any other user.
+    let mut command = Command::new("setpriv");
+    command
+        .arg("--bounding-set=-dac_override,-dac_read_search")
+        .arg("--inh-caps=-all")
+        .arg(program("compute-ha"))
+        .env("OS_DECIDER__MODE", mode);
+    Told::by(command.args(["doctor", "--config-file"]).arg(config))
+}
+
+#[test]
+fn the_devices_file_is_checked_against_agents_and_hosts() {
+    let site = Site::new();
+    let (_collector, _agent) = (site.collector(), site.agent());
+    site.wait_for_agent(0);
+    site.wait_for_host("node-1", "a heartbeat", |host| !host["heartbeat"].is_null());
+    let config = site.collector_config("");
+    let report = doctor(&config, "observe").json;
+    let subjects = report["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| &it["subject"]);
+    assert!(
+        !subjects
+            .clone()
+            .any(|subject| subject == FILE.1 || subject == DECIDER.1),
+        "{report:#}"
+    );
+    let told = doctor(&config, "auto");
+    told.expect(
+        DECIDER,
+        "fail",
+        "no decider is running",
+        "compute-ha-decider",
+    );
+    told.expect(FILE, "warn", "No such file", "needs it to fence");
+
+    fs::create_dir(site.path("decider")).unwrap();
+    let path = site.path("decider/fence_devices.yaml");
+    write_private(&path, "hosts:\n a: {levels: []}\n b: {levels: [{ip: x}]}");
+    let told = doctor(&config, "observe");
+    told.expect(
+        FILE,
+        "fail",
+        "line 2: host a: levels must be",
+        "cannot start",
+    );
+    told.expect(FILE, "fail", "line 3: host b: a device needs agent", "");
+
+    write_private(&path, "hosts: {node-2: {levels: [{agent: fence_absent}]}}");
+    let told = doctor(&config, "observe");
+    told.expect(
+        ("host", "fence agents"),
+        "fail",
+        "fence_absent: not installed",
+        "install",
+    );
+    told.expect(FILE, "warn", "no entry for node-1", "confirm-off");
+    told.expect(
+        FILE,
+        "warn",
+        "no single agent matches node-2",
+        "compute-ha status",
+    );
+
+    write_private(
+        &path,
+        "hosts: {NODE-1.example: {levels: [{agent: fence_ipmilan, ip: bmc}]}}",
+    );
+    fs::write(site.path("decider/stop"), "").unwrap();
+    let told = doctor(&config, "observe");
+    told.expect(FILE, "pass", "lists 1 host", "");
+    told.expect(("host", "fence agents"), "pass", "", "");
+    told.expect(DECIDER, "warn", "no decider is running", "");
+    told.expect(
+        ("host", "stop file"),
+        "warn",
+        "decider/stop exists",
+        "to resume",
+    );
+    assert!(
+        !told.json.to_string().contains("no entry"),
+        "{:#}",
+        told.json
+    );
+
+    std::os::unix::fs::chown(&path, Some(12345), None).unwrap();
+    doctor(&config, "observe").expect(FILE, "warn", "could not be checked", "as root");
+}
+
+#[tokio::test]
+async fn the_lease_incidents_and_stored_checks_are_reported() {
+    let site = Site::new();
+    let _collector = site.collector();
+    let config = site.collector_config("");
+    let url = Secret::new(format!("sqlite:///{}", site.database().display()));
+    let journal = Journal::new(&url).unwrap();
+    let status = DeciderStatus {
+        mode: Mode::Auto,
+        cluster_modes: [].into(),
+        is_stopped: true,
+        missing: Vec::new(),
+    };
+    fs::create_dir(site.path("decider")).unwrap();
+    write_private(&site.path("decider/fence_devices.yaml"), "hosts:");
+    journal.announce("ctl-1", &status).await.unwrap();
+    let told = doctor(&config, "observe");
+    told.expect(DECIDER, "warn", "none holds the lease", "takeover");
+    told.expect(("host", "incidents"), "pass", "0 open incidents", "");
+    told.expect(
+        ("host", "fence devices"),
+        "warn",
+        "none was checked",
+        "reload",
+    );
+
+    let (now, bmc, pdu) = (clock::utc(), "bmc #000001", "pdu #000002");
+    let host = |name: &str, age: f64, verified: &[&str], problem: Option<bool>| {
+        let mut record = json!({"checked_at": now.before(age), "checked": [bmc, pdu, "a-uuid"]});
+        for level in verified {
+            record["verified"][level] = json!({"at": now});
+        }
+        if let Some(is_wrong) = problem {
+            record["device_problems"][bmc] = json!({"message": "why", "is_wrong_device": is_wrong});
+        }
+        Write::Host(name.to_owned(), from_value(record).unwrap())
+    };
+    let incident = json!({
+        "id": 7, "host": "down", "cluster": "", "verdict": "failed_dead", "failed_at": now, "opened_at": now,
+        "phase": "failed", "phase_since": now, "has_disabled": false, "has_forced_down": false,
+        "needs": [{"code": "approval", "message": "approve"}], "running": [], "levels_off": [], "instances": {},
+    });
+    let report = Report {
+        writes: vec![
+            host("good", 60.0, &[bmc, pdu], None),
+            host("fallback", 60.0, &[bmc, pdu], Some(false)),
+            host("unprotected", 60.0, &[bmc], Some(false)),
+            host("wrong", 60.0, &[pdu], Some(true)),
+            host("old", 20_000.0, &[], Some(true)),
+            Write::Incident(from_value(incident).unwrap()),
+        ],
+        ..Report::default()
+    };
+    let tenure = journal
+        .acquire("ctl-1", Duration::from_secs(60))
+        .await
+        .unwrap();
+    journal
+        .commit(tenure.unwrap().lease.token, &report)
+        .await
+        .unwrap();
+    journal.announce("ctl-1", &status).await.unwrap();
+    let told = doctor(&config, "observe");
+    told.expect(
+        DECIDER,
+        "pass",
+        "ctl-1 holds the lease in auto mode, with 0 standbys",
+        "",
+    );
+    told.expect(
+        ("host", "stop file"),
+        "warn",
+        "the decider on ctl-1 is stopped",
+        "",
+    );
+    told.expect(
+        ("host", "incidents"),
+        "fail",
+        "incident 7 on down (approval)",
+        "compute-ha incidents",
+    );
+    let (devices, identity) = (("host", "fence devices"), ("identity", "fence devices"));
+    told.expect(devices, "warn", "fallback: bmc #000001: why", "credentials");
+    told.expect(
+        devices,
+        "fail",
+        "unprotected: bmc #000001: why",
+        "credentials",
+    );
+    assert!(!told.json.to_string().contains("old: bmc"));
+    told.expect(identity, "fail", "wrong: bmc #000001: why", "correct");
+    let unverified = told.expect(identity, "warn", "unverified levels", "confirm-identity");
+    assert_eq!(
+        unverified["hosts"]["named"],
+        json!(["unprotected", "wrong"])
+    );
+
+    // What a removed decider leaves behind is no failure.
+    journal.retire().await.unwrap();
+    let told = doctor(&config, "observe");
+    told.expect(("host", "incidents"), "warn", "incident 7", "");
+    assert!(!told.with("fail").contains(&"identity"));
+}
