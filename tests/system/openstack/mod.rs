@@ -1,1 +1,32 @@
-//! The OpenStack client against real Keystone and Nova.
+//! The Nova client: its configuration file, its handling of faults, and its contract with a real Nova.
+
+mod clouds;
+mod contract;
+mod faults;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use ceilometer_ha::decider::{Failure, FailureKind};
+use ceilometer_ha::openstack::Nova;
+
+use crate::support::openstack::write_private;
+
+/// An ID that no instance or service has.
+const UNUSED_ID: &str = "00000000-0000-4000-8000-000000000000";
+
+fn client(clouds_yaml: &str, timeout: Duration) -> Nova {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("clouds.yaml");
+    write_private(&path, clouds_yaml);
+    Nova::from_clouds_yaml(&path, None, timeout).unwrap()
+}
+
+#[track_caller]
+fn assert_fails<T: Debug>(result: Result<T, Failure>, kind: FailureKind, text: &str) {
+    let failure = result.unwrap_err();
+    assert!(
+        failure.kind == kind && failure.message.contains(text),
+        "expected {kind:?} with {text:?}, found {failure:?}"
+    );
+}

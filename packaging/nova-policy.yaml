@@ -1,0 +1,30 @@
+# Nova policy for the role "evacuator": what `compute-ha decide` needs, and nothing else.
+# Merge it into the policy file of every nova-api (usually /etc/nova/policy.yaml).
+#
+# It requires [oslo_policy] enforce_new_defaults = true, the default since 2023.1. With the legacy defaults, or with
+# rules of your own that use rule:admin_api or is_admin:True, the role gains administrator rights.
+
+# Nova finds another project's instance only in an admin context. It evaluates this rule once to set is_admin, and
+# again wherever a default rule refers to it. "not is_admin:True" lets the role pass only the first time.
+"context_is_admin": "role:admin or (role:evacuator and not is_admin:True)"
+
+# List, disable, enable and force down compute services.
+"os_compute_api:os-services:list": "role:admin or role:evacuator"
+"os_compute_api:os-services:update": "role:admin or role:evacuator"
+
+# Find the instances of a host, in all projects.
+"os_compute_api:servers:detail": "rule:project_reader_or_admin or role:evacuator"
+"os_compute_api:servers:detail:get_all_tenants": "role:admin or role:evacuator"
+"os_compute_api:servers:allow_all_filters": "role:admin or role:evacuator"
+"os_compute_api:servers:show": "rule:project_reader_or_admin or role:evacuator"
+"os_compute_api:os-extended-server-attributes": "role:admin or role:evacuator"
+
+# Evacuate instances, and start those of a host that rebooted itself.
+"os_compute_api:os-evacuate": "role:admin or role:evacuator"
+"os_compute_api:servers:start": "rule:project_member_or_admin or role:evacuator"
+
+# Follow evacuations, and find one whose response was lost.
+"os_compute_api:os-migrations:index": "rule:project_manager_or_admin or role:evacuator"
+"os_compute_api:os-migrations:index:all_projects": "role:admin or role:evacuator"
+"os_compute_api:os-migrations:index:host": "role:admin or role:evacuator"
+"os_compute_api:os-instance-actions:list": "rule:project_reader_or_admin or role:evacuator"
