@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ceilometer_ha::clock;
 use ceilometer_ha::model::UtcTime;
+use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -38,6 +39,8 @@ pub struct Cloud {
     pub reporting_network: u8,
     /// Further configuration for every daemon.
     pub options: String,
+    /// The machines whose libvirt has domains, with the file that lists them.
+    hypervisors: BTreeMap<String, String>,
     folder: TempDir,
 }
 
@@ -62,6 +65,7 @@ impl Cloud {
             daemons: BTreeMap::new(),
             reporting_network: 2,
             options: String::new(),
+            hypervisors: BTreeMap::new(),
             folder: tempfile::tempdir().unwrap(),
         };
         let switch = cloud.namespace("switch");
@@ -123,6 +127,13 @@ impl Cloud {
     pub fn spawn(&mut self, machine: &str, daemon: &'static str) {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace(machine)]);
+        let identity = self.path(&format!("{machine}-identity"));
+        if identity.exists() {
+            // `ip netns exec` has made a private mount namespace.
+            let line = "mount --bind \"$RUNTIME_DIRECTORY/boot_id\" /proc/sys/kernel/random/boot_id; exec \"$@\"";
+            command.env("RUNTIME_DIRECTORY", identity);
+            command.args(["sh", "-ec", line, "sh"]);
+        }
         command.arg(program(daemon));
         command.arg("--config-file").arg(self.config(machine));
         let log = self.path(&format!("{machine}-{daemon}.log"));
@@ -131,6 +142,27 @@ impl Cloud {
             process.wait_for_log("listening for UDP");
         }
         self.daemons.insert((machine.to_owned(), daemon), process);
+    }
+
+    /// Gives the daemons that start on a machine from now on this system UUID and a new boot ID.
+    pub fn boot(&self, machine: &str, system_uuid: &str) {
+        let identity = self.path(&format!("{machine}-identity"));
+        fs::create_dir_all(&identity).unwrap();
+        fs::write(identity.join("system_uuid"), system_uuid).unwrap();
+        let boot_id = fs::read("/proc/sys/kernel/random/uuid").unwrap();
+        fs::write(identity.join("boot_id"), boot_id).unwrap();
+    }
+
+    /// Replaces a machine's libvirt domains. The test driver reads its file only when a client connects, so a running
+    /// agent is reloaded with a new URI.
+    pub fn set_domains(&mut self, machine: &str, xml: &str) {
+        let name = format!("{machine}-{}.xml", clock::wall().as_nanos());
+        fs::write(self.path(&name), format!("<node>{xml}</node>")).unwrap();
+        self.hypervisors.insert(machine.to_owned(), name);
+        if let Some(agent) = self.daemons.get(&(machine.to_owned(), AGENT)) {
+            self.config(machine);
+            agent.signal(Signal::SIGHUP);
+        }
     }
 
     /// Hands over a running daemon.
@@ -219,9 +251,11 @@ impl Cloud {
         let address = |name| format!("10.79.{}.{}", self.reporting_network, self.machines[name]);
         let collectors = Vec::from_iter(self.controllers.iter().map(address)).join(", ");
         let (folder, options) = (self.folder.path().display(), &self.options);
+        let hypervisor = self.hypervisors.get(machine);
+        let hypervisor = hypervisor.map_or("hypervisor.xml", String::as_str);
         let text = format!(
             "[DEFAULT]\nhost = {machine}\nstate_path = {folder}/{machine}\npolling_namespaces = {namespaces}\n\
-             [compute]\nstorage_server_address = 10.79.1.250\nlibvirt_uri = test://{folder}/hypervisor.xml\n\
+             [compute]\nstorage_server_address = 10.79.1.250\nlibvirt_uri = test://{folder}/{hypervisor}\n\
              [database]\nconnection = sqlite:///{folder}/ha.sqlite\n\
              [publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\ncollectors = {collectors}\n{options}\n"
         );

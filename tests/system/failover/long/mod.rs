@@ -1,0 +1,203 @@
+//! Failovers with further faults. Each takes one to three minutes.
+
+mod times;
+
+use serde_json::{Value as Json, json};
+
+use super::region::{Region, STEP_LIMIT, Setup};
+use crate::support::fence_devices::{Behaviour, Protocol};
+use crate::support::wait_within;
+
+fn with_options(options: &'static str) -> Setup {
+    Setup {
+        options,
+        ..Setup::default()
+    }
+}
+
+#[track_caller]
+fn assert_nothing_was_released(region: &Region, node: &str) {
+    assert!(region.evacuations().is_empty());
+    assert_eq!(region.lab.service(node)["forced_down"], false);
+}
+
+#[test]
+fn a_host_without_storage_is_fenced_through_redfish_and_evacuated() {
+    let region = Region::start(Setup {
+        protocol: Protocol::Redfish,
+        ..Setup::default()
+    });
+    region.cut_storage("node-1");
+    let incident = region.wait_for_state("node-1", "evacuated");
+    assert_eq!(incident["verdict"], "failed_storage");
+    assert_eq!(region.bmcs["node-1"].off_commands(), 1);
+    region.assert_evacuated("node-1", &region.instances);
+    region.assert_untouched("node-2");
+}
+
+#[test]
+fn a_dead_but_powered_host_is_fenced_and_a_stopped_instance_stays_stopped() {
+    let region = Region::start(Setup::default());
+    let stopped = &region.instances[1];
+    stop(&region, stopped);
+    region.crash("node-1");
+    let incident = region.wait_for_state("node-1", "evacuated");
+    assert_eq!(incident["verdict"], "failed_dead");
+    assert_eq!(region.bmcs["node-1"].off_commands(), 1);
+    region.assert_evacuated("node-1", &region.instances[..1]);
+    assert_eq!(region.lab.migrations(stopped), ["done"]);
+    assert_eq!(region.lab.server(stopped)["status"], "SHUTOFF");
+}
+
+#[test]
+fn a_bmc_that_only_claims_to_be_off_releases_no_instance() {
+    let region = Region::start(Setup::default());
+    region.bmcs["node-1"].behave(Behaviour::FakesOff);
+    region.cut_storage("node-1");
+    region.wait_for_state("node-1", "fence_failed");
+    assert_eq!(region.bmcs["node-1"].off_commands(), 1);
+    assert_nothing_was_released(&region, "node-1");
+    assert_eq!(region.assert_runs_once(&region.instances[0]), "node-1");
+}
+
+#[test]
+fn a_host_whose_bmc_hangs_is_evacuated_after_confirm_off() {
+    let region = Region::start(with_options("fence_timeout = 10"));
+    region.bmcs["node-1"].behave(Behaviour::Hangs);
+    region.lose_power("node-1");
+    let id = region.wait_for_state("node-1", "fence_failed")["id"].to_string();
+    assert_nothing_was_released(&region, "node-1");
+    region.compute_ha(&["confirm-off", &id, "--reason", "pulled the plug"]);
+    region.wait_for_state("node-1", "evacuated");
+    region.assert_evacuated("node-1", &region.instances);
+}
+
+#[test]
+fn an_instance_without_a_valid_host_is_evacuated_once_there_is_room() {
+    let region = Region::start(Setup::default());
+    let lab = &region.lab;
+    let flavor = json!({"id": "huge", "name": "huge", "ram": 500_000, "vcpus": 1, "disk": 1});
+    lab.nova("POST /flavors", &json!({"flavor": flavor}));
+    let [homeless, blocker, _] = lab.create_servers("huge", ["node-1", "node-2", "node-3"]);
+    region.wait_until_reported(&homeless);
+    region.lose_power("node-1");
+    let id = region.wait_for_state("node-1", "no_capacity")["id"].to_string();
+    assert_eq!(lab.migrations(&homeless), ["error"]);
+
+    lab.nova(&format!("DELETE /servers/{blocker}"), &Json::Null);
+    wait_within(STEP_LIMIT, "the deletion", || {
+        let line = format!("GET /servers/{blocker}");
+        let (status, server) = lab.request("admin", "nova", &line, &Json::Null);
+        (status == 404).then_some(()).ok_or(server.to_string())
+    });
+    region.compute_ha(&["approve", &id]);
+    region.wait_for_state("node-1", "evacuated");
+    assert_eq!(lab.migrations(&homeless), ["done", "error"]);
+    assert_eq!(region.assert_runs_once(&homeless), "node-2");
+    region.assert_evacuated("node-1", &region.instances);
+}
+
+#[test]
+fn an_evacuation_whose_response_is_lost_is_not_repeated() {
+    let region = Region::start(Setup {
+        drops_responses: true,
+        ..Setup::default()
+    });
+    region.lose_power("node-1");
+    region.wait_for_state("node-1", "evacuated");
+    region.assert_evacuated("node-1", &region.instances);
+    assert!(region.journal(0.0).contains("no complete response"));
+}
+
+#[test]
+fn a_standby_finishes_the_evacuation_of_a_killed_leader() {
+    let mut region = Region::start(Setup {
+        deciders: 2,
+        ..with_options("parallel_evacuations = 1\nfence_timeout = 15\napi_timeout = 15")
+    });
+    region.lose_power("node-1");
+    region.wait_for_evacuation();
+    region.kill_leader();
+    assert_eq!(region.evacuations().len(), 1);
+    region.wait_for_state("node-1", "evacuated");
+    region.assert_evacuated("node-1", &region.instances);
+}
+
+#[test]
+fn a_mass_outage_waits_for_one_approval() {
+    let region = Region::start(Setup::default());
+    let on_second = region.lab.create_servers("small", ["node-2"]);
+    region.wait_until_reported(&on_second[0]);
+    region.wait_until_protected("node-2");
+    let failed = ["node-1", "node-2"];
+    for node in failed {
+        region.crash(node);
+    }
+    for node in failed {
+        let incident = region.wait_for_state(node, "approval");
+        assert!(incident["needs"].to_string().contains("mass_failure"));
+    }
+    for node in failed {
+        assert_eq!(region.bmcs[node].off_commands(), 0);
+        assert_nothing_was_released(&region, node);
+    }
+    region.compute_ha(&["approve", "--all"]);
+    for (node, instances) in failed.into_iter().zip([&region.instances[..], &on_second]) {
+        region.wait_for_state(node, "evacuated");
+        region.assert_evacuated(node, instances);
+    }
+    region.assert_untouched("node-3");
+}
+
+#[test]
+fn recover_returns_an_evacuated_host_to_service() {
+    let region = Region::start(Setup::default());
+    region.lose_power("node-1");
+    let id = region.wait_for_state("node-1", "evacuated")["id"].to_string();
+    assert_eq!(region.bmcs["node-1"].on_commands(), 0);
+    region.compute_ha(&["recover", &id]);
+    region.wait_for_state("node-1", "recovered");
+    region.assert_in_service("node-1");
+    assert_eq!(region.lab.guests("node-1"), json!({}));
+    for id in &region.instances {
+        assert_eq!(region.lab.migrations(id), ["completed"]);
+        assert_ne!(region.assert_runs_once(id), "node-1");
+    }
+    region.lab.create_servers("small", ["node-1"]);
+}
+
+#[test]
+fn a_host_that_reboots_itself_gets_its_running_guests_started() {
+    let region = Region::start(Setup {
+        // Nova notices stopped guests every ten minutes by default.
+        nova_options: "sync_power_state_interval = 5\nperiodic_fuzzy_delay = 1",
+        ..with_options("grace_period = 600")
+    });
+    let [running, stopped] = &region.instances;
+    stop(&region, stopped);
+    region.crash("node-1");
+    wait_within(STEP_LIMIT, "the service to be disabled", || {
+        let service = region.lab.service("node-1");
+        (service["status"] == "disabled")
+            .then_some(())
+            .ok_or(service.to_string())
+    });
+    region.hardware.machines().boot("node-1");
+    region.wait_for_state("node-1", "cancelled");
+    region
+        .lab
+        .wait_for_server(running, "to start", |it| it["status"] == "ACTIVE");
+    assert_eq!(region.assert_runs_once(running), "node-1");
+    assert_eq!(region.lab.server(stopped)["status"], "SHUTOFF");
+    region.assert_untouched("node-1");
+    assert_nothing_was_released(&region, "node-1");
+}
+
+fn stop(region: &Region, id: &str) {
+    let line = format!("POST /servers/{id}/action");
+    region.lab.nova(&line, &json!({"os-stop": null}));
+    region
+        .lab
+        .wait_for_server(id, "to stop", |it| it["status"] == "SHUTOFF");
+    region.wait_until_reported(id);
+}

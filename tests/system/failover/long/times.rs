@@ -1,0 +1,108 @@
+//! Measures the time from a failure to the first evacuation request, with the decider's and Nova's default periods.
+//!
+//! The tests print the times and assert only that the failover was correct.
+
+use std::fs;
+use std::thread;
+use std::time::Duration;
+
+use crate::failover::region::{Region, STEP_LIMIT, Setup};
+use crate::support::{wait_within, wall_clock};
+
+/// How many clouds run at once. Each takes about 1 GB of memory and mostly waits.
+const PARALLEL_RUNS: usize = 5;
+
+/// Spreads ten failures over Nova's report interval of 10 s, and over the agents' period of 1 s.
+const PHASE_STEP: Duration = Duration::from_millis(1090);
+
+#[test]
+fn power_loss() {
+    measure(10, Setup::default(), |region| region.lose_power("node-1"));
+}
+
+#[test]
+fn storage_cut() {
+    measure(10, Setup::default(), |region| region.cut_storage("node-1"));
+}
+
+#[test]
+fn dead_but_powered() {
+    measure(10, Setup::default(), |region| region.crash("node-1"));
+}
+
+#[test]
+fn dead_but_powered_with_one_observer() {
+    let setup = Setup {
+        controllers: 1,
+        ..Setup::default()
+    };
+    measure(2, setup, |region| region.crash("node-1"));
+}
+
+#[test]
+fn power_loss_while_the_leader_dies() {
+    let setup = Setup {
+        deciders: 2,
+        ..Setup::default()
+    };
+    measure(2, setup, |region| {
+        region.kill_leader();
+        region.lose_power("node-1");
+    });
+}
+
+fn measure(runs: u32, setup: Setup, fail: fn(&mut Region)) {
+    let setup = Setup {
+        has_default_times: true,
+        ..setup
+    };
+    let phases = Vec::from_iter((0..runs).map(|run| PHASE_STEP * (run * 10 / runs)));
+    let mut results = Vec::new();
+    for phases in phases.chunks(PARALLEL_RUNS) {
+        // Starting and stopping clouds takes much CPU time, so neither overlaps with a measurement.
+        let mut regions = in_parallel(phases, |_| Region::start(setup));
+        let runs = regions.iter_mut().zip(phases);
+        let batch = in_parallel(runs, |(region, phase)| run(region, *phase, fail));
+        results.extend(batch);
+        let load = fs::read_to_string("/proc/loadavg").unwrap();
+        println!("load average: {}", load.split(' ').next().unwrap());
+    }
+    let times = Vec::from_iter(results.iter().map(|(seconds, _)| format!("{seconds:.1}")));
+    let worst = results.iter().max_by(|a, b| a.0.total_cmp(&b.0));
+    let (worst, journal) = worst.unwrap();
+    println!(
+        "seconds to the first evacuation request: {}",
+        times.join(", ")
+    );
+    println!("worst: {worst:.1}\n{journal}");
+}
+
+/// Fails `node-1` this long after one of its reports to Nova. Returns the seconds to the request, and the journal.
+fn run(region: &mut Region, phase: Duration, fail: fn(&mut Region)) -> (f64, String) {
+    let reported_at = || region.lab.service("node-1")["updated_at"].take();
+    let before = reported_at();
+    wait_within(STEP_LIMIT, "a report to Nova", || {
+        (reported_at() != before)
+            .then_some(())
+            .ok_or_else(String::new)
+    });
+    #[allow(clippy::disallowed_methods)] // the delay is the input of the measurement
+    thread::sleep(phase);
+    let failed_at = wall_clock();
+    fail(region);
+    let seconds = region.wait_for_evacuation().at - failed_at;
+    region.wait_for_state("node-1", "evacuated");
+    region.assert_evacuated("node-1", &region.instances);
+    (seconds, region.journal(failed_at))
+}
+
+fn in_parallel<I: Send, O: Send>(
+    inputs: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> O + Sync,
+) -> Vec<O> {
+    thread::scope(|scope| {
+        let spawn = |input| scope.spawn(|| work(input));
+        let threads = Vec::from_iter(inputs.into_iter().map(spawn));
+        threads.into_iter().map(|it| it.join().unwrap()).collect()
+    })
+}
