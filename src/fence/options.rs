@@ -32,7 +32,7 @@ const REFUSED: [(&str, &str); 7] = [
 ];
 
 /// An option holds a secret if its name contains one of these.
-const SECRET_WORDS: [&str; 8] = [
+const SECRET_WORDS: [&str; 7] = [
     "pass",
     "secret",
     "token",
@@ -40,7 +40,6 @@ const SECRET_WORDS: [&str; 8] = [
     "community",
     "credential",
     "hexadecimal_kg",
-    "session_url",
 ];
 
 /// Options that affect how a device is reached, but not which one.
