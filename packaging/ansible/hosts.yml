@@ -5,7 +5,9 @@ controllers:
     controller-1:
   vars:
     # Add ceilometer-polling-ha for a controller that is also a compute node.
-    ceilometer_ha_programs: [ceilometer-collector-ha, compute-ha]
+    ceilometer_ha_programs: [ceilometer-collector-ha, compute-ha, compute-ha-decider]
+    # The decider only observes until it has these files and [decider] mode is set.
+    # ceilometer_ha_decider_files: [clouds.yaml, fence_devices.yaml]
 
 computes:
   hosts:

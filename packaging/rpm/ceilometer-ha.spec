@@ -101,6 +101,19 @@ Requires:       %{name}-common = %{version}-%{release}
 Shows the storage connectivity of each compute node in a terminal or a browser,
 queries history, diagnoses controllers, and manages host keys.
 
+%package -n compute-ha-decider
+Summary:        Compute-node high availability: fencing and evacuation
+BuildArch:      noarch
+Requires:       compute-ha = %{version}-%{release}
+Requires(pre):  systemd %{name}-common
+Provides:       user(compute-ha-decider) group(compute-ha-decider)
+Recommends:     fence-agents-ipmilan fence-agents-redfish ipmitool
+
+%description -n compute-ha-decider
+Runs "compute-ha decide" on a controller, as a user of its own. The decider
+powers off a failed compute node and has Nova evacuate its instances. Until it
+is configured to act, it only records what it would have done.
+
 %install
 cd "%{_sourcedir}"
 root="%{buildroot}"
@@ -112,6 +125,10 @@ install -D -m 755 -t "$root/usr/lib/ocf/resource.d/%{name}" ocf/*
 install -D -m 644 -t "$root%{unitdir}" systemd/*.service
 install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" observer/ha_observer.conf
 install -D -m 644 -t "$root%{unitdir}/ceilometer-polling-ha.service.d" observer/10-observer.conf
+install -d "$root%{_sysconfdir}/ceilometer/decider"
+install -D -m 644 compute-ha-decider.sysusers "$root/usr/lib/sysusers.d/compute-ha-decider.conf"
+install -D -m 644 -t "$root%{unitdir}/ceilometer-collector-ha.service.d" decider/10-decider.conf
+install -D -m 644 -t "$root%{_datadir}/doc/compute-ha-decider/examples" fence_devices.yaml nova-policy.yaml
 install -D -m 644 -t "$root%{_mandir}/man5" manuals/*.5
 install -D -m 644 -t "$root%{_mandir}/man8" manuals/*.8
 gzip -9nr "$root%{_mandir}"
@@ -172,6 +189,20 @@ fi
 %postun -n compute-ha
 %service_postun compute-ha
 
+%pre -n compute-ha-decider
+systemd-sysusers --replace=/usr/lib/sysusers.d/compute-ha-decider.conf - <<'END'
+%(cat "%{_sourcedir}/compute-ha-decider.sysusers")
+END
+
+%post -n compute-ha-decider
+%service_post compute-ha-decider
+
+%preun -n compute-ha-decider
+%service_preun compute-ha-decider
+
+%postun -n compute-ha-decider
+%service_postun compute-ha-decider
+
 %files common
 %config(noreplace) %attr(0640, root, ceilometer-ha) %{_sysconfdir}/ceilometer/ceilometer_ha.conf
 %config(noreplace) %{_sysconfdir}/ceilometer/pipeline_ha.yaml
@@ -195,6 +226,14 @@ fi
 
 %files -n compute-ha
 %program_files compute-ha
+%exclude %{unitdir}/compute-ha-decider.service
+
+%files -n compute-ha-decider
+%dir %attr(0750, root, compute-ha-decider) %{_sysconfdir}/ceilometer/decider
+/usr/lib/sysusers.d/compute-ha-decider.conf
+%{unitdir}/compute-ha-decider.service
+%{unitdir}/ceilometer-collector-ha.service.d
+%doc %{_datadir}/doc/compute-ha-decider
 
 %changelog
 * Fri Dec 25 2026 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.1.0-2

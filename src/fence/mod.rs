@@ -19,4 +19,5 @@ mod yaml;
 
 pub use self::fencer::Fencer;
 pub use self::file::DevicesFile;
+pub(crate) use self::private::DECIDER;
 pub use self::problem::{LoadError, Problem};

@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::unistd::{Group, Uid, User};
 
 /// The user and group of the packaged decider.
-const DECIDER: &str = "compute-ha-decider";
+pub(crate) const DECIDER: &str = "compute-ha-decider";
 
 /// The largest file that is read; 10,000 hosts need about 2 MB.
 const BYTES_MAX: u64 = 16 << 20;

@@ -105,7 +105,7 @@ impl Drop for Podman {
 fn images_are_built_and_a_node_is_watched_without_root() {
     let lab = Lab::new();
     let podman = Podman::new(lab.path("podman"));
-    for target in ["agent", "collector", "commands"] {
+    for target in ["agent", "collector", "commands", "decider"] {
         podman.build(target);
     }
     let collector = lab.collector_config();
@@ -145,6 +145,13 @@ fn images_are_built_and_a_node_is_watched_without_root() {
             )),
         }
     });
+    let plan = run(podman
+        .run(&lab, "ctl", &[], "decider")
+        .arg("--check-config"));
+    assert!(plan.contains("decider in observe mode"), "{plan}");
+    run(podman
+        .run(&lab, "ctl", &["--entrypoint=fence_ipmilan"], "decider")
+        .arg("--version"));
     let running = podman
         .command(None)
         .args(["ps", "--quiet"])

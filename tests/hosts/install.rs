@@ -16,6 +16,7 @@ const COLLECTOR: &str = "ceilometer-collector-ha";
 const COMMON: &str = "ceilometer-ha-common";
 const OBSERVER: &str = "ceilometer-ha-observer";
 const COMMANDS: &str = "compute-ha";
+const DECIDER: &str = "compute-ha-decider";
 const CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";
 const DATABASE: &str = "/var/lib/ceilometer-ha/ceilometer_ha.sqlite";
 const RESOURCE_AGENTS: &str = "/usr/lib/ocf/resource.d/ceilometer-ha";
@@ -247,7 +248,7 @@ fn serves_another_cloud(host: &Host) {
     let config = "/etc/ceilometer/north.conf";
     let state = "/var/lib/ceilometer-ha/north";
     host.run(&format!(
-        "printf '[DEFAULT]\\nstate_path = {state}\\n[collector]\\nudp_port = 4954\\nhttp_listen = 127.0.0.1:9182\\n\
+        "printf '[DEFAULT]\\nstate_path = {state}\\n[collector]\\nudp_port = 4954\\nhttp_listen = 127.0.0.1:9281\\n\
          [publisher]\\ntelemetry_secret = {SECRET}\\n' >{config}; \
          systemctl start {COLLECTOR}@north; \
          compute-ha send-sample --config-file {config} --publisher udp://127.0.0.1:4954"
@@ -275,13 +276,18 @@ fn is_ours(path: &str) -> bool {
 
 /// What the unit promises, as systemd and the kernel see it.
 #[track_caller]
-fn assert_runs_as_meant(host: &Host, unit: &str, exposure: f64) {
+pub(crate) fn assert_runs_as_meant(host: &Host, unit: &str, exposure: f64) {
     host.run(&format!("systemd-analyze verify --man=no {unit}.service"));
     let threshold = exposure * 10.0;
     host.run(&format!(
         "systemd-analyze security --no-pager --threshold={threshold} {unit}.service"
     ));
-    assert_eq!(host.property(unit, "User"), "ceilometer-ha");
+    let user = if unit == DECIDER {
+        DECIDER
+    } else {
+        "ceilometer-ha"
+    };
+    assert_eq!(host.property(unit, "User"), user);
     // systemd adds the slice, and what every service needs to be started at all.
     for dependency in ["Requisite", "BindsTo", "PartOf"] {
         assert_eq!(host.property(unit, dependency), "", "{dependency}");
@@ -450,6 +456,15 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
     let pipeline = fs::read_to_string(deployment.node.file("/etc/ceilometer/pipeline_ha.yaml"));
     assert!(pipeline.unwrap().ends_with(OF_THIS_FLEET));
     assert_eq!(deployment.epoch(), Some(first));
+    let devices = "/etc/ceilometer/decider/fence_devices.yaml";
+    let owner = deployment
+        .controller
+        .run(&format!("stat --format='%U:%G %a' {devices}"));
+    assert_eq!(owner, "root:compute-ha-decider 640\n");
+    assert!(!deployment.node.file(devices).exists());
+    deployment.controller.run(&format!(
+        "systemctl is-active {DECIDER}; command -v fence_ipmilan"
+    ));
 
     // A collector that doesn't receive isn't ready, and the node stays as it is.
     let mut deaf = options();
@@ -469,6 +484,7 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
         .unwrap();
     for (host, unit) in [
         (&deployment.controller, COLLECTOR),
+        (&deployment.controller, DECIDER),
         (&deployment.controller, AGENT),
         (&deployment.node, AGENT),
     ] {
@@ -507,6 +523,7 @@ impl<'a> Ansible<'a> {
             .arg(lab.path("ansible")));
         let pipeline = include_str!("../../pipeline_ha.yaml").to_owned() + OF_THIS_FLEET;
         fs::write(lab.path("ansible/pipeline_ha.yaml"), pipeline).unwrap();
+        fs::write(lab.path("ansible/fence_devices.yaml"), "hosts: {}\n").unwrap();
         let key = lab.path("key");
         run(Command::new("ssh-keygen")
             .args(["-q", "-t", "ed25519", "-N", "", "-f"])
@@ -542,6 +559,7 @@ impl<'a> Ansible<'a> {
             "ceilometer_ha_packages": packages,
             "ceilometer_ha_options": options(),
             "ceilometer_ha_pipeline": folder.join("pipeline_ha.yaml"),
+            "ceilometer_ha_decider_files": [folder.join("fence_devices.yaml")],
         });
         let mut command = lab.command("ctl", Path::new("ansible-playbook"));
         command

@@ -10,6 +10,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod decider;
 mod images;
 mod install;
 mod pacemaker;

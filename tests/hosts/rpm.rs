@@ -16,6 +16,7 @@ const PROGRAMS: [&str; 3] = [
     "ceilometer-polling-ha",
     "compute-ha",
 ];
+const DECIDER: &str = "compute-ha-decider";
 const CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";
 
 fn package(name: &str) -> PathBuf {
@@ -62,6 +63,14 @@ fn packages_have_the_expected_files_and_dependencies() {
         "/etc/ceilometer/ha_observer.conf -rw-r--r-- root:root cn
          /usr/lib/systemd/system/ceilometer-polling-ha.service.d/10-observer.conf -rw-r--r-- root:root",
     );
+    assert_files(
+        DECIDER,
+        "/etc/ceilometer/decider drwxr-x--- root:compute-ha-decider
+         /usr/lib/systemd/system/compute-ha-decider.service -rw-r--r-- root:root
+         /usr/share/doc/compute-ha-decider/examples/fence_devices.yaml -rw-r--r-- root:root d
+         /usr/share/doc/compute-ha-decider/examples/nova-policy.yaml -rw-r--r-- root:root d",
+    );
+    assert!(!query("compute-ha", "--list").contains("compute-ha-decider.service"));
     let version = query(COMMON, "--qf=%{VERSION}-%{RELEASE}");
     for program in PROGRAMS {
         let files = format!(
@@ -103,14 +112,19 @@ fn installed_services_store_readings_and_removal_keeps_the_database() {
         command
     };
     run(rpm("--install")
-        .arg(package(COMMON))
+        .args([COMMON, DECIDER].map(package))
         .args(PROGRAMS.map(package)));
     assert_eq!(
         host.run(&format!("stat --format=%G {CONFIG}")),
         "ceilometer-ha\n"
     );
 
-    let units = PROGRAMS.join(" ");
+    assert_eq!(
+        host.run("stat --format=%G /etc/ceilometer/decider"),
+        "compute-ha-decider\n"
+    );
+
+    let units = format!("{} {DECIDER}", PROGRAMS.join(" "));
     host.run(&format!(
         "systemctl daemon-reload; systemctl enable --now {units}"
     ));
@@ -122,7 +136,7 @@ fn installed_services_store_readings_and_removal_keeps_the_database() {
     });
 
     host.run(&format!("systemctl stop {units}"));
-    run(rpm("--erase").arg(COMMON).args(PROGRAMS));
+    run(rpm("--erase").args([COMMON, DECIDER]).args(PROGRAMS));
     let left = host.run("find /usr /etc/systemd -name '*ceilometer*' -o -name '*compute-ha*'");
     assert_eq!(left, "");
     assert!(

@@ -86,7 +86,11 @@ fn jobs_for_upstart_are_made_of_what_it_documents() {
 
 #[test]
 fn no_unit_waits_for_what_the_pipeline_must_outlive() {
-    for program in ["ceilometer-polling-ha", "ceilometer-collector-ha"] {
+    for program in [
+        "ceilometer-polling-ha",
+        "ceilometer-collector-ha",
+        "compute-ha-decider",
+    ] {
         let text = read(&format!("packaging/systemd/{program}.service"));
         for line in text.lines() {
             let option = line.split('=').next().unwrap_or_default();
@@ -107,6 +111,33 @@ fn no_unit_waits_for_what_the_pipeline_must_outlive() {
 }
 
 #[test]
+fn the_decider_has_its_own_user_and_the_dashboards_sandbox() {
+    let decider = read("packaging/systemd/compute-ha-decider.service");
+    let dashboard = read("packaging/systemd/compute-ha.service");
+    assert!(decider.contains("\nUser=compute-ha-decider\n"));
+    let sandbox = dashboard
+        .lines()
+        .skip_while(|line| *line != "CapabilityBoundingSet=");
+    let relaxed = sandbox.filter(|line| !decider.lines().any(|other| other == *line));
+    assert_eq!(
+        Vec::from_iter(relaxed),
+        [
+            "RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX",
+            "MemoryDenyWriteExecute=yes"
+        ]
+    );
+    // No other user may join the group that reads the credentials.
+    for package in ["ceilometer-ha-common", "compute-ha-decider"] {
+        let users = read(&format!("packaging/debian/{package}.sysusers"));
+        let mut memberships = users.lines().filter(|line| line.starts_with("m "));
+        assert!(
+            memberships.all(|line| !line.ends_with(" compute-ha-decider")),
+            "{users}"
+        );
+    }
+}
+
+#[test]
 fn the_packages_have_the_version_of_the_program() {
     let changelog = read("packaging/debian/changelog");
     let version = format!("ceilometer-ha ({}-", env!("CARGO_PKG_VERSION"));
@@ -119,6 +150,7 @@ fn resource_agents_ask_each_daemon_where_it_answers_by_default() {
         ("ceilometer-polling-ha", "agent"),
         ("ceilometer-collector-ha", "collector"),
         ("compute-ha", "dashboard"),
+        ("compute-ha-decider", "decider"),
     ] {
         let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/ocf");
         let output = Command::new(agent.join(daemon)).arg("meta-data").output();

@@ -1,12 +1,16 @@
 //! Checks the fence devices file against the installed agents and the known hosts. It contacts no device.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::Duration;
+
+use nix::unistd::User;
 
 use super::Controller;
 use crate::config::DeciderSettings;
 use crate::doctor::{Check, Finding, some_of};
-use crate::fence::{DevicesFile, Fencer, LoadError};
+use crate::fence::{DECIDER, DevicesFile, Fencer, LoadError};
 use crate::status::FleetStatus;
 use crate::status::text::counted;
 use crate::storage::Database;
@@ -28,6 +32,10 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
             let hosts = counted(file.host_names().count(), "host");
             let mut findings =
                 vec![about.pass(format!("{shown} is valid and private, and lists {hosts}"))];
+            findings.extend(
+                path.parent()
+                    .and_then(|directory| access(directory, &settings.stop_file)),
+            );
             findings.extend(controller.runtime.block_on(agents(&file)));
             // The database check reports why it cannot be read.
             let fleet = controller.runtime.block_on(fleet(controller));
@@ -52,6 +60,32 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
             })
         }
     }
+}
+
+/// Finds files in the packaged decider's directory that root can read but the decider cannot.
+fn access(directory: &Path, stop_file: &Path) -> Option<Finding> {
+    let user = User::from_name(DECIDER).ok()??;
+    let (uid, gid) = (user.uid.as_raw(), user.gid.as_raw());
+    if directory.metadata().ok()?.gid() != gid {
+        return None;
+    }
+    let is_hidden = |path: &Path| {
+        path.metadata().is_ok_and(|file| {
+            let readable = if file.gid() == gid { 0o040 } else { 0o004 };
+            file.uid() != uid && file.mode() & readable == 0
+        })
+    };
+    let paths = directory
+        .read_dir()
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path());
+    let hidden = paths.filter(|path| path != stop_file && is_hidden(path));
+    let mut hidden: Vec<_> = hidden.map(|path| path.display().to_string()).collect();
+    hidden.sort();
+    let found = format!("the user {DECIDER} cannot read {}", some_of(&hidden, NAMED));
+    let advice = format!("if the decider needs them, set the group {DECIDER} and mode 0640");
+    (!hidden.is_empty()).then(|| Check::Host.about(SUBJECT).warn(found, advice))
 }
 
 async fn agents(file: &DevicesFile) -> Vec<Finding> {

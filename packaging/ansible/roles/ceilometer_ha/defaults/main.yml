@@ -14,6 +14,13 @@ ceilometer_ha_options: {}
 # Optional pipeline_ha.yaml that replaces the packaged one.
 # ceilometer_ha_pipeline: "{{ inventory_dir }}/pipeline_ha.yaml"
 
+# Files to copy into /etc/ceilometer/decider on hosts with compute-ha-decider: clouds.yaml, fence_devices.yaml and
+# password files. They may be encrypted with ansible-vault.
+ceilometer_ha_decider_files: []
+
+# Packages installed together with those files. Add snmp or openssh-client for fence agents that need them.
+ceilometer_ha_fence_packages: [fence-agents, ipmitool]
+
 # Secret that signs readings. Generated once into a file next to the inventory; you can supply it from a vault instead.
 ceilometer_ha_secret: "{{ lookup('ansible.builtin.password', inventory_dir ~ '/telemetry_secret', length=48, chars=['hexdigits']) }}"
 

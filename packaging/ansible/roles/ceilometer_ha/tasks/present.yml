@@ -50,6 +50,24 @@
   register: ceilometer_ha_piped
   when: ceilometer_ha_pipeline is defined and 'ceilometer-polling-ha' in ceilometer_ha_units
 
+- name: Install the fence agents
+  ansible.builtin.apt:
+    name: "{{ ceilometer_ha_fence_packages }}"
+    install_recommends: false
+  when: "'compute-ha-decider' in ceilometer_ha_units and ceilometer_ha_decider_files | length > 0"
+
+- name: Write the decider's credentials
+  ansible.builtin.copy:
+    src: "{{ item }}"
+    dest: /etc/ceilometer/decider/{{ item | basename }}
+    owner: root
+    group: compute-ha-decider
+    mode: "0640"
+  diff: false
+  loop: "{{ ceilometer_ha_decider_files }}"
+  register: ceilometer_ha_credentials
+  when: "'compute-ha-decider' in ceilometer_ha_units"
+
 - name: Create or migrate the database schema
   ansible.builtin.command: runuser --user=ceilometer-ha -- ceilometer-collector-ha dbsync
   register: ceilometer_ha_tables
@@ -60,7 +78,9 @@
   ansible.builtin.systemd:
     name: "{{ item }}"
     enabled: true
-    state: "{{ (ceilometer_ha_configured.changed or ceilometer_ha_piped.changed) | ternary('restarted', 'started') }}"
+    state: "{{ (ceilometer_ha_configured.changed or ceilometer_ha_piped.changed or has_new_credentials) | ternary('restarted', 'started') }}"
+  vars:
+    has_new_credentials: "{{ item == 'compute-ha-decider' and ceilometer_ha_credentials is changed }}"
   loop: "{{ ceilometer_ha_units }}"
 
 - name: Check that the collector is ready

@@ -13,8 +13,8 @@ ceilometer_ha_units: >-
 
 # The observer package keeps the agent from reporting as a compute node before its configuration is written.
 ceilometer_ha_package_names: >-
-  {{ ['ceilometer-ha-common'] + ceilometer_ha_units
-     + (['ceilometer-ha-observer'] if ceilometer_ha_is_observer and not ceilometer_ha_has_own_agent else []) }}
+  {{ (['ceilometer-ha-common'] + ceilometer_ha_units + (['compute-ha'] if 'compute-ha-decider' in ceilometer_ha_units else [])
+      + (['ceilometer-ha-observer'] if ceilometer_ha_is_observer and not ceilometer_ha_has_own_agent else [])) | unique }}
 
 # An observer's polling_namespaces.
 ceilometer_ha_namespaces: >-
