@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::cloud::{Guest, Inventory, Service};
+use super::cloud::{Crash, Guest, Inventory, Service};
 use super::codes::codes;
 
 /// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
@@ -44,6 +44,15 @@ pub enum Action {
     },
     /// Waits up to [`KDUMP_WAIT`](super::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
     AwaitKdump,
+    /// Lists the guests that crashed within [`CRASH_AGE_MAX`](super::CRASH_AGE_MAX) and are still down:
+    /// [`Outcome::Crashes`].
+    ListCrashes,
+    /// Sends requests that Nova authorizes and then rejects, and fails if one is forbidden: [`Outcome::Rights`].
+    CheckRights {
+        nova_host: String,
+        /// An active instance on that host, without which the rights to instances cannot be checked.
+        instance: Option<String>,
+    },
     /// Switches off every device of a level.
     PowerOff {
         level: String,
@@ -72,6 +81,10 @@ pub enum Action {
     Start {
         instance: String,
     },
+    /// Hard-reboots an instance.
+    Reboot {
+        instance: String,
+    },
     /// Releases the lease so that a standby takes it.
     HandOver,
 }
@@ -85,6 +98,8 @@ impl Action {
             | Action::CheckDevices
             | Action::PowerStatus { .. }
             | Action::AwaitKdump
+            | Action::ListCrashes
+            | Action::CheckRights { .. }
             | Action::HandOver => false,
             Action::PowerOff { .. }
             | Action::PowerOn { .. }
@@ -92,7 +107,8 @@ impl Action {
             | Action::Enable { .. }
             | Action::ForceDown { .. }
             | Action::Evacuate { .. }
-            | Action::Start { .. } => true,
+            | Action::Start { .. }
+            | Action::Reboot { .. } => true,
         }
     }
 
@@ -111,6 +127,9 @@ impl Action {
             Action::ForceDown { .. } => "force_down",
             Action::Evacuate { .. } => "evacuate",
             Action::Start { .. } => "start",
+            Action::Reboot { .. } => "reboot",
+            Action::ListCrashes => "list_crashes",
+            Action::CheckRights { .. } => "check_rights",
             Action::HandOver => "hand_over",
         }
     }
@@ -135,6 +154,9 @@ pub enum Outcome {
     Power(Power),
     /// Whether a notice arrived.
     Kdump(bool),
+    Crashes(Vec<Crash>),
+    /// What was found to be allowed, as verbs.
+    Rights(Vec<String>),
 }
 
 /// Why an action failed.

@@ -76,6 +76,9 @@ pub struct IncidentView {
     pub has_forced_down: bool,
     /// A previous leader handled it, and its last request may still be running.
     pub is_unsettled: bool,
+    /// The fence level that a drill tests.
+    #[serde(default)]
+    pub drill_level: Option<String>,
 }
 
 impl Case {
@@ -109,10 +112,22 @@ impl Case {
         }
     }
 
-    /// The fence levels that are verified, in order.
+    /// The fence levels that may be used, in order: that of a drill, and those that are verified.
     pub(super) fn levels(&self) -> impl Iterator<Item = &String> {
-        let levels = self.devices.levels.iter();
-        levels.filter(|level| self.record.is_verified(level, &self.host))
+        let drilled = self
+            .incident
+            .as_ref()
+            .and_then(|one| one.drill_level.as_ref());
+        let levels = self
+            .devices
+            .levels
+            .iter()
+            .filter(move |level| Some(*level) != drilled);
+        let verified = levels.filter(|level| self.record.is_verified(level, &self.host));
+        drilled
+            .filter(|level| !self.record.is_wrong(level))
+            .into_iter()
+            .chain(verified)
     }
 
     /// Since when each observer has found the host unreachable, earliest first.

@@ -105,6 +105,15 @@ pub struct Guest {
     pub disks: Option<Vec<String>>,
 }
 
+/// A guest that libvirt reports as crashed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Crash {
+    pub instance: String,
+    /// The agent's name.
+    pub host: String,
+    pub at: UtcTime,
+}
+
 codes! {
     /// A domain's state.
     GuestState {

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::report::HostReport;
+use super::report::{HostReport, Prospect};
 use crate::model::UtcTime;
 
 /// An operator's command. The step that receives it answers it, except that `Explain` may wait a few seconds for Nova.
@@ -46,6 +46,46 @@ pub enum Order {
     ConfirmIdentity {
         host: String,
     },
+    Drill(DrillOrder),
+}
+
+/// A rehearsal of a failover.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DrillOrder {
+    pub host: String,
+    /// The names or UUIDs of all instances on the host.
+    pub instances: Vec<String>,
+    /// The fence level to use, from 1.
+    pub level: usize,
+    /// Whether to stop after the checks.
+    pub is_dry_run: bool,
+}
+
+/// The checks before a drill.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillReport {
+    /// The agent's name.
+    pub host: String,
+    /// The ID of the fence level.
+    pub level: Option<String>,
+    pub checks: Vec<DrillCheck>,
+    pub instances: Vec<Prospect>,
+    /// The drill's incident, if it has begun.
+    pub incident: Option<u64>,
+}
+
+/// One of those checks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillCheck {
+    pub name: String,
+    pub is_ok: bool,
+    pub detail: String,
+}
+
+impl DrillReport {
+    pub fn has_passed(&self) -> bool {
+        self.checks.iter().all(|check| check.is_ok)
+    }
 }
 
 /// The answer to a [`Command`].
@@ -64,4 +104,7 @@ pub enum Response {
     /// It changed nothing, for this reason.
     Refused(String),
     Explanation(Box<HostReport>),
+    /// The checks of a drill are running. The same command, sent again, collects their result.
+    Pending,
+    Drill(Box<DrillReport>),
 }

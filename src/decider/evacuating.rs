@@ -290,6 +290,9 @@ fn summary(incident: &Incident) -> String {
             text += &format!(", {} {label}", count(state));
         }
     }
+    if incident.drill.is_some() {
+        return text;
+    }
     format!(
         "{text}; the host stays off until `compute-ha recover {}`",
         incident.id

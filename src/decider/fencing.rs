@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::actions::{Action, Power};
 use super::case::EVIDENCE_AGE_MAX;
+use super::drill;
 use super::facts::Heartbeat;
 use super::failed::{SERVICE_RETRY, disable_service};
 use super::gates::FLAPPING_PERIOD;
@@ -91,6 +92,13 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
             }
         },
     };
+    if incident.drill.is_some() && incident.fenced_at.is_none() && turn.case.host.is_alive() {
+        return drill::abort(
+            turn,
+            incident,
+            format!("{level} did not power the host off: {failure}"),
+        );
+    }
     turn.watch.attempts.remove(&off);
     turn.watch.round.off_at = None;
     turn.watch.round.failed.push((level, failure));
@@ -148,13 +156,20 @@ fn distrust_if_lying(turn: &mut Turn<'_>, level: &str) {
 /// Records that the host is off.
 pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy) {
     let (timer, at) = (turn.timer, turn.timer.now);
-    if incident.fenced_at.is_none() {
+    if let (Some(drill), FencedBy::Level(level)) = (&incident.drill, &by)
+        && !turn.case.record.is_verified(level, &turn.case.host)
+    {
+        let case = &mut turn.case;
+        case.record.verify(level, &case.host, Some(&drill.by), at);
+        turn.log(EventKind::Device, format!("{level} verified by the drill"));
+    }
+    if incident.fenced_at.is_none() && incident.drill.is_none() {
         let was_off = incident.verdict == Verdict::FailedPoweredOff;
         let fences = &mut turn.case.record.fences;
         fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));
         fences.push(PastFence { at, was_off });
-        incident.fenced_at = Some(at);
     }
+    incident.fenced_at.get_or_insert(at);
     let why = match &by {
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")

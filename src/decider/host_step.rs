@@ -1,4 +1,4 @@
-//! Runs one step for one host: builds its case, applies commands, and advances its incident.
+//! Runs one step for one host: applies commands and advances its incident.
 //!
 //! Pure: no I/O and no clock.
 
@@ -6,35 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::actions::Request;
-use super::case::{Case, IncidentView, NovaView};
-use super::census::Census;
+use super::case::Case;
 use super::commands::{Command, Order, Response};
-use super::eligibility::Tenancy;
-use super::facts::{Decider, Facts, Heartbeat, Host, Storage};
-use super::policy::Policy;
+use super::context::Context;
 use super::records::{Incident, Phase, Verdict, Write};
 use super::report::{Basis, Event, EventKind, HostReport, PREVIEWS_MAX, Preview, Report};
 use super::state::State;
-use super::timer::{Timer, seconds};
+use super::timer::seconds;
 use super::turn::{Pace, Turn};
-use super::watch::Watch;
-use super::{incident, observing, orders, verdict};
+use super::{crashes, drill, incident, observing, orders, verdict};
 
 /// How long `explain` waits for the host's instances to be listed.
 const EXPLAIN_WAIT: Duration = seconds(3);
-
-/// A bound on the wait for a previous leader, beyond twice the longest effect, in case the clock was set back.
-const SETTLE_SLACK: Duration = seconds(60);
-
-/// What all hosts of a step share.
-pub(super) struct Context<'a> {
-    pub(super) policy: &'a Policy,
-    pub(super) facts: &'a Facts,
-    /// The decider, with only those standbys that run on another, healthy host.
-    pub(super) decider: Decider,
-    pub(super) census: Census<'a>,
-    pub(super) timer: Timer,
-}
 
 /// What the hosts of a step produce.
 pub(super) struct Output {
@@ -52,7 +35,8 @@ pub(super) fn run(
 ) {
     let before = state.stored.incidents.remove(name);
     let mut incident = before.clone();
-    let (watch, case) = prepare(context, state, name, incident.as_ref());
+    let crashes = Vec::from_iter(state.new_crashes().filter(|one| one.host == name).cloned());
+    let (watch, case) = context.prepare(state, name, incident.as_ref());
     let mut turn = Turn {
         finding: verdict::find(&case),
         case,
@@ -66,69 +50,89 @@ pub(super) fn run(
         listing_interval: output.listing_interval,
     };
     observing::note_verdict(&mut turn, incident.as_ref());
+    let last_incident = &mut state.stored.fleet.last_incident;
     if incident.is_none() {
-        incident = incident::open(&mut turn, state.stored.fleet.last_incident + 1);
-        state.stored.fleet.last_incident += u64::from(incident.is_some());
+        incident = incident::open(&mut turn, *last_incident + 1);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
-        output
-            .responses
-            .push((command.id, obey(&mut turn, incident.as_mut(), command)));
+        let response = obey(&mut turn, (&mut incident, *last_incident + 1), command);
+        output.responses.push((command.id, response));
     }
-    let is_unsettled = turn
-        .case
-        .incident
-        .as_ref()
-        .is_some_and(|view| view.is_unsettled);
-    turn.case.incident = incident
-        .as_ref()
-        .map(|incident| view(incident, is_unsettled));
+    *last_incident += u64::from(before.is_none() && incident.is_some());
+    turn.case.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
+    let has_crashes =
+        !crashes.is_empty() && incident.is_none() && turn.finding.verdict == Verdict::Healthy;
+    if has_crashes {
+        crashes::handle(&mut turn, &crashes);
+    }
     explain(
         &mut turn,
         incident.as_ref(),
         commands,
         &mut output.responses,
     );
-    if output.report.previews.len() < PREVIEWS_MAX {
-        output.report.previews.extend(
-            incident
-                .as_ref()
-                .and_then(|incident| preview(&turn, incident)),
-        );
-    }
+    let is_watched = summarize(
+        &mut turn,
+        incident.as_ref(),
+        has_crashes,
+        &mut output.report,
+    );
 
     let Turn {
         case,
-        finding,
         watch,
         events,
         listing_interval,
         ..
     } = turn;
     output.listing_interval = listing_interval;
-    let report = &mut output.report;
-    let is_open = incident.as_ref().is_some_and(|one| one.closed.is_none());
-    if is_open || finding.verdict != Verdict::Healthy {
-        report.verdicts.push((name.to_owned(), finding.verdict));
-        let witnesses = case
-            .peers
-            .witnesses
-            .iter()
-            .map(|witness| witness.host.clone());
-        report.relied_on.extend(witnesses.chain([name.to_owned()]));
-    }
-    let is_needed =
-        is_open || finding.verdict != Verdict::Healthy || watch.explaining_since.is_some();
-    let is_forgotten = !is_open && !context.facts.hosts.contains_key(name);
-    if watch.explaining_since.is_some() {
-        report.relied_on.insert(name.to_owned());
-    }
-    if is_needed && !is_forgotten && (is_open || incident.is_none()) {
+    let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
+    if is_watched && is_known {
         state.watches.insert(name.to_owned(), watch);
     }
-    store(state, report, &case, (before, incident.as_ref()));
-    journal(report, case, incident.map(|incident| incident.id), events);
+    store(
+        state,
+        &mut output.report,
+        &case,
+        (before, incident.as_ref()),
+    );
+    journal(&mut output.report, case, incident.map(|one| one.id), events);
+}
+
+/// Adds the host to the report, and returns whether the next step needs its watch.
+fn summarize(
+    turn: &mut Turn<'_>,
+    incident: Option<&Incident>,
+    has_crashes: bool,
+    report: &mut Report,
+) -> bool {
+    let (name, verdict, timer) = (&turn.case.name, turn.finding.verdict, turn.timer);
+    let is_open = incident.is_some_and(|one| one.closed.is_none());
+    let is_troubled = is_open || verdict != Verdict::Healthy;
+    if is_troubled {
+        report.verdicts.push((name.clone(), verdict));
+    }
+    turn.watch
+        .drill_since
+        .take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
+    let is_waiting = has_crashes
+        || turn
+            .watch
+            .explaining_since
+            .or(turn.watch.drill_since)
+            .is_some();
+    if is_troubled || is_waiting {
+        let witnesses = turn.case.peers.witnesses.iter().map(|one| &one.host);
+        report.relied_on.extend(witnesses.chain([name]).cloned());
+    }
+    if report.previews.len() < PREVIEWS_MAX {
+        report
+            .previews
+            .extend(incident.and_then(|one| preview(turn, one)));
+    }
+    // A closed incident takes its watch with it.
+    (is_troubled || is_waiting) && (is_open || incident.is_none())
 }
 
 fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
@@ -174,9 +178,16 @@ fn is_explain(command: &Command) -> bool {
     matches!(command.order, Order::Explain { .. })
 }
 
-fn obey(turn: &mut Turn<'_>, incident: Option<&mut Incident>, command: &Command) -> Response {
+fn obey(
+    turn: &mut Turn<'_>,
+    (incident, next_id): (&mut Option<Incident>, u64),
+    command: &Command,
+) -> Response {
+    if let Order::Drill(order) = &command.order {
+        return drill::order(turn, (command, order), (incident, next_id));
+    }
     let position = turn.events.len();
-    match orders::apply(turn, incident, command) {
+    match orders::apply(turn, incident.as_mut(), command) {
         Ok(done) => {
             let reason = if command.reason.is_empty() {
                 String::new()
@@ -215,120 +226,6 @@ fn explain(
             incident: incident.cloned(),
         };
         responses.push((command.id, Response::Explanation(Box::new(report))));
-    }
-}
-
-fn prepare(
-    context: &Context<'_>,
-    state: &mut State,
-    name: &str,
-    incident: Option<&Incident>,
-) -> (Watch, Case) {
-    let Context {
-        policy,
-        facts,
-        timer,
-        ..
-    } = *context;
-    let host = facts
-        .hosts
-        .get(name)
-        .cloned()
-        .unwrap_or_else(|| forgotten(incident, timer));
-    let watch = state.watches.remove(name);
-    let mut watch = watch.unwrap_or_else(|| Watch::new(timer.now, host.boot_id.clone()));
-    watch.observe(&host, timer.now);
-    let devices = facts.devices.get(name).cloned().unwrap_or_default();
-    let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
-    let history = state.services.by_host.get(name);
-    let survey = history.zip(watch.survey());
-    let tenancy =
-        survey.and_then(|(history, survey)| Tenancy::new(name, &history.service.host, survey));
-    let survey_error = watch
-        .survey
-        .as_ref()
-        .and_then(|survey| survey.result.as_ref().err());
-    let level = devices
-        .levels
-        .iter()
-        .find(|level| record.is_verified(level, &host));
-    let power = level.and_then(|level| watch.power.get(level));
-    let silent_since = match host.heartbeat {
-        Heartbeat::Silent { since } => Some(since),
-        _ => None,
-    };
-    let power = power.filter(|reading| silent_since.is_some_and(|since| reading.sent_at >= since));
-    let case = Case {
-        at: timer.now,
-        policy: policy.clone(),
-        decider: context.decider.clone(),
-        name: name.to_owned(),
-        peers: context.census.peers(name, &host),
-        nova: NovaView {
-            listing: state.services.listing,
-            error: state
-                .nova_error()
-                .map(str::to_owned)
-                .or(survey_error.map(ToString::to_string)),
-            history: history.cloned(),
-            other_report: state.services.other_report(name),
-            targets: state.services.targets(name),
-        },
-        power: power.and_then(|reading| reading.result.clone().ok()),
-        answered_at: watch.answered_at,
-        stakes: tenancy.map(|tenancy| tenancy.stakes(policy)),
-        kdump: watch.kdump_wait(&devices, incident),
-        auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
-        incident: incident.map(|incident| view(incident, is_unsettled(context, state, incident))),
-        host,
-        devices,
-        record,
-    };
-    (watch, case)
-}
-
-/// Every effect is journalled under an incident first, so a previous leader can only be acting on one that it left.
-fn is_unsettled(context: &Context<'_>, state: &State, incident: &Incident) -> bool {
-    let timer = context.timer;
-    let limit = 2 * context.policy.longest_effect() + SETTLE_SLACK;
-    incident.id <= state.inherited
-        && context
-            .decider
-            .lease
-            .is_some_and(|lease| timer.now < lease.settled_at)
-        && timer.held(state.started_at.unwrap_or(timer.now)) < limit
-}
-
-fn view(incident: &Incident, is_unsettled: bool) -> IncidentView {
-    IncidentView {
-        id: incident.id,
-        failed_at: incident.failed_at,
-        approval: incident.approval.clone(),
-        has_forced_down: incident.has_forced_down,
-        is_unsettled,
-    }
-}
-
-/// Stands in for a host that `compute-ha forget` has removed.
-fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
-    Host {
-        read_at: timer.now,
-        cluster: incident
-            .map(|incident| incident.cluster.clone())
-            .unwrap_or_default(),
-        is_compute: true,
-        domains: Vec::new(),
-        roles: Vec::new(),
-        heartbeat: Heartbeat::Unusable {
-            reason: "forgotten".to_owned(),
-        },
-        excuse: None,
-        is_agent_stopped: false,
-        boot_id: None,
-        system_uuid: None,
-        storage: Storage::Unknown,
-        gateways: Vec::new(),
-        probes: Vec::new(),
     }
 }
 

@@ -26,47 +26,27 @@ use super::records::{Incident, NeedCode, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
-use super::{evacuating, failed, fencing, grace, recovering};
+use super::{drill, evacuating, failed, fencing, grace, recovering};
 
 /// Opens an incident if the host has failed, or has rebooted unannounced and left guests stopped.
 pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
-    let (case, now) = (&turn.case, turn.timer.now);
-    let running = turn.watch.running.clone().unwrap_or_default();
+    let case = &turn.case;
     let has_crashed = turn.finding.verdict == Verdict::Healthy
         && turn.has_rebooted(turn.watch.boot_id.as_ref())
-        && !running.is_empty();
+        && turn
+            .watch
+            .running
+            .as_ref()
+            .is_some_and(|running| !running.is_empty());
     if case.record.is_abandoned || !(turn.finding.verdict.is_failure() || has_crashed) {
         return None;
     }
-    let incident = Incident {
-        id,
-        host: case.name.clone(),
-        cluster: case.host.cluster.clone(),
-        verdict: if has_crashed {
-            Verdict::FailedDead
-        } else {
-            turn.finding.verdict
-        },
-        failed_at: case.trouble_since().unwrap_or(turn.watch.since).min(now),
-        opened_at: now,
-        phase: Phase::Failed,
-        phase_since: now,
-        needs: Vec::new(),
-        approval: None,
-        boot_id: turn.watch.boot_id.clone(),
-        running,
-        has_disabled: false,
-        has_forced_down: false,
-        would_fence_at: None,
-        returned_at: None,
-        fenced_at: None,
-        kdump_at: None,
-        levels_off: Vec::new(),
-        fence: None,
-        migration_floor: None,
-        instances: BTreeMap::new(),
-        closed: None,
+    let verdict = if has_crashed {
+        Verdict::FailedDead
+    } else {
+        turn.finding.verdict
     };
+    let incident = turn.new_incident(id, verdict);
     let message = match has_crashed {
         true => "the host rebooted without notice while guests were running".to_owned(),
         false => format!("{}: {}", incident.verdict, turn.finding.evidence),
@@ -113,7 +93,19 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         );
     }
     match incident.phase {
-        Phase::Failed => failed::advance(turn, incident),
+        Phase::Failed => match incident
+            .drill
+            .clone()
+            .filter(|_| !turn.finding.verdict.is_failure())
+        {
+            Some(drill) => drill::prepare(turn, incident, &drill),
+            None => {
+                // A real failure takes over from a drill.
+                incident.drill = None;
+                turn.case.refresh(Some(incident));
+                failed::advance(turn, incident);
+            }
+        },
         Phase::Fencing => {
             evacuating::take_answers(turn, incident);
             fencing::advance(turn, incident);
@@ -148,7 +140,13 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
         .policy
         .auto_recover_after
         .is_some_and(|after| waited >= after);
-    if is_due && turn.may_act() && turn.case.host.excuse.is_none() {
+    if incident.drill.is_some() {
+        turn.enter(
+            incident,
+            Phase::Recovering,
+            "the drill brings the host back",
+        );
+    } else if is_due && turn.may_act() && turn.case.host.excuse.is_none() {
         turn.enter(incident, Phase::Recovering, "automatic recovery is due");
     }
 }
@@ -157,18 +155,47 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn fail_again(turn: &mut Turn<'_>, incident: &mut Incident) {
     incident.boot_id.clone_from(&turn.case.host.boot_id);
     incident.instances.clear();
+    incident.drill = None;
     (incident.approval, incident.fenced_at) = (None, None);
     (incident.kdump_at, incident.migration_floor) = (None, None);
     turn.watch.running = None;
     turn.watch.survey = None;
     turn.case.stakes = None;
-    if let Some(view) = &mut turn.case.incident {
-        view.approval = None;
-    }
+    turn.case.refresh(Some(incident));
     turn.enter(incident, Phase::Failed, "the host has failed again");
 }
 
 impl Turn<'_> {
+    pub(super) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
+        let (case, now) = (&self.case, self.timer.now);
+        Incident {
+            id,
+            host: case.name.clone(),
+            cluster: case.host.cluster.clone(),
+            verdict,
+            failed_at: case.trouble_since().unwrap_or(self.watch.since).min(now),
+            opened_at: now,
+            phase: Phase::Failed,
+            phase_since: now,
+            needs: Vec::new(),
+            approval: None,
+            boot_id: self.watch.boot_id.clone(),
+            running: self.watch.running.clone().unwrap_or_default(),
+            has_disabled: false,
+            has_forced_down: false,
+            would_fence_at: None,
+            returned_at: None,
+            fenced_at: None,
+            kdump_at: None,
+            levels_off: Vec::new(),
+            fence: None,
+            migration_floor: None,
+            instances: BTreeMap::new(),
+            drill: None,
+            closed: None,
+        }
+    }
+
     pub(super) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
         boot_id
             .zip(self.case.host.boot_id.as_ref())

@@ -8,10 +8,11 @@
 //! | module | purpose |
 //! |---|---|
 //! | `step`, `host_step` | which hosts need attention, and what happens for each |
-//! | `case` | everything that is known about the host |
+//! | `context`, `case` | everything that is known about the host |
 //! | `verdict`, `grace`, `gates` | whether it has failed, and whether it may be fenced |
 //! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, and `recovering` |
-//! | `turn` | how a phase reads and acts; every effect passes through `Turn::act` |
+//! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
+//! | `turn` | how a phase reads and acts; every effect passes through `Turn::act_for` |
 
 mod actions;
 mod assessment;
@@ -20,6 +21,9 @@ mod census;
 mod cloud;
 mod codes;
 mod commands;
+mod context;
+mod crashes;
+mod drill;
 mod eligibility;
 mod evacuating;
 mod facts;
@@ -63,6 +67,9 @@ pub use self::report::*;
 pub use self::services::{History, Listing, ServiceReport};
 pub use self::state::State;
 pub use self::step::{Decision, step};
+
+/// How far back [`Action::ListCrashes`] looks.
+pub const CRASH_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// How long one [`Action::AwaitKdump`] listens.
 pub const KDUMP_WAIT: Duration = Duration::from_secs(60);

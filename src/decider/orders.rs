@@ -46,6 +46,7 @@ pub(super) fn hosts(
         Order::ConfirmOff { incident } | Order::Recover { incident } => {
             active(incident)?.host.clone()
         }
+        Order::Drill(drill) => compute_host(facts, &drill.host)?,
         Order::Abandon { incident } => open(incident)?.host.clone(),
     };
     Ok(vec![host])
@@ -82,7 +83,7 @@ fn is_retryable(state: InstanceState) -> bool {
     matches!(state, InstanceState::NoCapacity | InstanceState::Refused)
 }
 
-/// Applies a command other than `Explain` to the turn's host, and describes the result.
+/// Applies a command other than `Explain` and `Drill` to the turn's host, and describes the result.
 pub(super) fn apply(
     turn: &mut Turn<'_>,
     incident: Option<&mut Incident>,

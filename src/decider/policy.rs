@@ -61,6 +61,8 @@ pub struct Policy {
     pub auto_recover_after: Option<Duration>,
     /// How long a recovering host's storage must be reachable before it is enabled.
     pub recovery_probation: Duration,
+    /// How often a crashed guest may be restarted within an hour; 0 turns this off.
+    pub crash_restarts_per_hour: u32,
     /// The longest that the executor spends on one request to a fence level.
     pub fence_timeout: Duration,
     /// The longest that the executor spends on one request to OpenStack.
@@ -89,6 +91,7 @@ impl Default for Policy {
             parallel_evacuations: 8,
             auto_recover_after: None,
             recovery_probation: Duration::from_secs(300),
+            crash_restarts_per_hour: 0,
             fence_timeout: Duration::from_secs(60),
             api_timeout: Duration::from_secs(30),
         }

@@ -68,13 +68,23 @@ pub struct HostRecord {
     pub fences: Vec<PastFence>,
     /// Its incident was abandoned, so no other opens until it has been healthy.
     pub is_abandoned: bool,
+    /// The crashes of its guests that were decided on within the last hour.
+    pub crashes: Vec<PastCrash>,
+}
+
+/// One crash of a guest.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PastCrash {
+    pub instance: String,
+    pub at: UtcTime,
+    pub is_restarted: bool,
 }
 
 /// How a fence level was tied to a host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Verification {
     pub at: UtcTime,
-    /// The operator who confirmed it; None if the system UUIDs matched.
+    /// The operator who confirmed it or ran the drill; None if the system UUIDs matched.
     pub by: Option<String>,
     /// The UUID that the agent reported then. Another one voids the verification.
     pub system_uuid: Option<String>,
@@ -138,7 +148,22 @@ pub struct Incident {
     pub migration_floor: Option<u64>,
     /// The host's instances by UUID, from the fence onwards.
     pub instances: BTreeMap<String, Instance>,
+    /// Present if an operator caused the failure on purpose.
+    #[serde(default)]
+    pub drill: Option<Drill>,
     pub closed: Option<Closure>,
+}
+
+/// A rehearsal.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Drill {
+    pub by: String,
+    /// The fence level under test.
+    pub level: String,
+    /// The UUIDs of the instances that it may interrupt.
+    pub instances: BTreeSet<String>,
+    /// Why it was aborted.
+    pub failure: Option<String>,
 }
 
 impl Incident {
@@ -231,6 +256,8 @@ codes! {
         FailedDead = "failed_dead",
         Hung = "hung",
         AgentDown = "agent_down",
+        /// No row gives this: an operator opened the incident.
+        Drill = "drill",
     }
 
     /// How far an incident has come.

@@ -163,6 +163,9 @@ fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
 pub(super) fn release(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.held(incident.phase_since);
     turn.poll_services(Pace::Urgent(backoff(waited).min(seconds(10))));
+    if incident.drill.is_some() && !incident.levels_off.is_empty() {
+        return power_on(turn, incident);
+    }
     let is_restored = turn
         .fresh_service()
         .is_some_and(|service| restore_service(turn, incident, service));
@@ -248,8 +251,14 @@ fn start_guests(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let (ending, mut message) = match (incident.fenced_at, incident.returned_at) {
-        (None, Some(returned_at)) => {
+    let drill = incident.drill.as_ref().map(|drill| &drill.failure);
+    let (ending, mut message) = match (drill, incident.fenced_at, incident.returned_at) {
+        (Some(Some(why)), ..) => (Ending::Cancelled, format!("the drill failed: {why}")),
+        (Some(None), ..) => (
+            Ending::Recovered,
+            "the drill has ended, and the host is back in service".to_owned(),
+        ),
+        (None, None, Some(returned_at)) => {
             let outage = between(incident.failed_at, returned_at).as_secs();
             (
                 Ending::Cancelled,

@@ -166,6 +166,8 @@ codes! {
         /// A fence device was verified, or its check failed or passed again.
         Device = "device",
         Kdump = "kdump",
+        /// A crashed guest was not restarted.
+        Crash = "crash",
         Closed = "closed",
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::cloud::Crash;
 use super::records::Stored;
 use super::requests::Requests;
 use super::services::Services;
@@ -21,6 +22,8 @@ pub struct State {
     pub(super) requests: Requests,
     pub(super) services: Services,
     pub(super) watches: BTreeMap<String, Watch>,
+    /// When crashed guests were last listed, and the result.
+    pub(super) crashes: Option<(UtcTime, Vec<Crash>)>,
     /// When a search last found no device check due.
     pub(super) devices_idle_at: Option<UtcTime>,
 }
@@ -38,6 +41,18 @@ impl State {
     /// What the database holds once the last report is committed.
     pub fn stored(&self) -> &Stored {
         &self.stored
+    }
+
+    /// The listed crashes that have not been decided on.
+    pub(super) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
+        let crashes = self.crashes.iter().flat_map(|(_, crashes)| crashes);
+        crashes.filter(|crash| {
+            !self
+                .stored
+                .hosts
+                .get(&crash.host)
+                .is_some_and(|record| record.has_handled(crash))
+        })
     }
 
     /// Why the latest attempt to list Nova's services failed.

@@ -8,8 +8,9 @@ use std::time::Duration;
 use super::actions::{Action, LevelCheck, Outcome, Request};
 use super::census::Census;
 use super::commands::{Answer, Command, Response};
+use super::context::Context;
 use super::facts::{Decider, Facts};
-use super::host_step::{self, Context, Output};
+use super::host_step::{self, Output};
 use super::orders;
 use super::policy::{Mode, Policy};
 use super::records::Write;
@@ -25,6 +26,9 @@ const IDLE_LISTING_INTERVAL: Duration = seconds(30);
 
 /// How soon a failed listing is repeated.
 const LISTING_RETRY: Duration = seconds(5);
+
+/// How often crashed guests are listed, if they are to be restarted.
+const CRASH_LISTING_INTERVAL: Duration = seconds(2);
 
 /// The most hosts whose fence devices are checked at once; the others wait.
 const DEVICE_CHECKS_MAX: usize = 4;
@@ -73,6 +77,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         }
     }
     list_services(&mut state, facts, timer, &mut output);
+    list_crashes(policy, &mut state, facts, timer, &mut output.actions);
     check_devices(&mut state, facts, timer, &mut output.actions);
 
     let Output {
@@ -139,6 +144,14 @@ fn receive(
                     _ => None,
                 }));
         }
+        Action::ListCrashes => {
+            let crashes = match finished.result {
+                Ok(Outcome::Crashes(crashes)) => crashes,
+                _ => Vec::new(),
+            };
+            state.crashes = Some((finished.at, crashes));
+            return;
+        }
         Action::CheckDevices => return record_check(state, facts, (&request, finished), report),
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
             state.services.changed = mark;
@@ -194,6 +207,7 @@ fn agenda<'a>(
     let names = names
         .chain(state.watches.keys())
         .chain(state.stored.incidents.keys());
+    let names = names.chain(state.new_crashes().map(|crash| &crash.host));
     let mut agenda = BTreeMap::from_iter(names.map(|name| (name.clone(), Vec::new())));
     for command in &facts.commands {
         match orders::hosts(&command.order, (policy, facts, &state.stored), now) {
@@ -233,6 +247,30 @@ fn list_services(state: &mut State, facts: &Facts, timer: Timer, output: &mut Ou
         output
             .actions
             .push(state.requests.send(("", None), action, timer.now));
+    }
+}
+
+fn list_crashes(
+    policy: &Policy,
+    state: &mut State,
+    facts: &Facts,
+    timer: Timer,
+    actions: &mut Vec<Request>,
+) {
+    if policy.crash_restarts_per_hour == 0 || !facts.decider.has_nova {
+        state.crashes = None;
+        return;
+    }
+    let is_due = state
+        .crashes
+        .as_ref()
+        .is_none_or(|(at, _)| timer.age(*at) >= CRASH_LISTING_INTERVAL);
+    if is_due && state.requests.like(&Action::ListCrashes).next().is_none() {
+        actions.push(
+            state
+                .requests
+                .send(("", None), Action::ListCrashes, timer.now),
+        );
     }
 }
 

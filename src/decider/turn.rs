@@ -106,14 +106,19 @@ impl<'a> Turn<'a> {
             && self.case.inability().is_none()
     }
 
-    /// Journals and sends an effect, unless it is pending or effects are not allowed. All effects pass through here.
+    /// Journals and sends an effect, unless it is pending or effects are not allowed.
     pub(super) fn act(&mut self, incident: &Incident, action: Action, what: String) -> bool {
+        self.act_for(Some(incident.id), action, what)
+    }
+
+    /// All effects pass through here.
+    pub(super) fn act_for(&mut self, incident: Option<u64>, action: Action, what: String) -> bool {
         if !self.may_act() || self.watch.attempts.get(&action) == Some(&Attempt::Pending) {
             return false;
         }
         self.log(EventKind::Action, what);
         self.watch.attempts.insert(action.clone(), Attempt::Pending);
-        self.send(Some(incident.id), action);
+        self.send(incident, action);
         true
     }
 

@@ -43,6 +43,9 @@ pub(super) struct Watch {
     pub(super) targets: Option<usize>,
     /// Since when `explain` has waited for a survey.
     pub(super) explaining_since: Option<UtcTime>,
+    /// Since when the checks of a drill have been running.
+    pub(super) drill_since: Option<UtcTime>,
+    pub(super) rights: Option<Finished<Vec<String>>>,
 }
 
 /// An effect that was sent.
@@ -87,6 +90,8 @@ impl Watch {
             settled_survey: None,
             targets: None,
             explaining_since: None,
+            drill_since: None,
+            rights: None,
         }
     }
 
@@ -109,6 +114,12 @@ impl Watch {
             }
             Action::AwaitKdump => {
                 self.kdump = Some(finished.narrow(|outcome| Some(outcome == Outcome::Kdump(true))));
+            }
+            Action::CheckRights { .. } => {
+                self.rights = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Rights(rights) => Some(rights),
+                    _ => None,
+                }));
             }
             effect => {
                 if let Some(attempt) = self.attempts.get_mut(&effect) {

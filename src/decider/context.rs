@@ -1,0 +1,155 @@
+//! Assembles one host's case from the facts and the state.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::case::{Case, IncidentView, NovaView};
+use super::census::Census;
+use super::eligibility::Tenancy;
+use super::facts::{Decider, Facts, Heartbeat, Host, Storage};
+use super::policy::Policy;
+use super::records::Incident;
+use super::state::State;
+use super::timer::{Timer, seconds};
+use super::watch::Watch;
+
+/// A bound on the wait for a previous leader, beyond twice the longest effect, in case the clock was set back.
+const SETTLE_SLACK: Duration = seconds(60);
+
+/// What all hosts of a step share.
+pub(super) struct Context<'a> {
+    pub(super) policy: &'a Policy,
+    pub(super) facts: &'a Facts,
+    /// The decider, with only those standbys that run on another, healthy host.
+    pub(super) decider: Decider,
+    pub(super) census: Census<'a>,
+    pub(super) timer: Timer,
+}
+
+impl Context<'_> {
+    /// The host's watch, which leaves the state for its turn, and its case.
+    pub(super) fn prepare(
+        &self,
+        state: &mut State,
+        name: &str,
+        incident: Option<&Incident>,
+    ) -> (Watch, Case) {
+        let Context {
+            policy,
+            facts,
+            timer,
+            ..
+        } = *self;
+        let host = facts
+            .hosts
+            .get(name)
+            .cloned()
+            .unwrap_or_else(|| forgotten(incident, timer));
+        let watch = state.watches.remove(name);
+        let mut watch = watch.unwrap_or_else(|| Watch::new(timer.now, host.boot_id.clone()));
+        watch.observe(&host, timer.now);
+        let devices = facts.devices.get(name).cloned().unwrap_or_default();
+        let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
+        let history = state.services.by_host.get(name);
+        let survey = history.zip(watch.survey());
+        let tenancy =
+            survey.and_then(|(history, survey)| Tenancy::new(name, &history.service.host, survey));
+        let survey_error = watch
+            .survey
+            .as_ref()
+            .and_then(|survey| survey.result.as_ref().err());
+        let level = devices
+            .levels
+            .iter()
+            .find(|level| record.is_verified(level, &host));
+        let power = level.and_then(|level| watch.power.get(level));
+        let silent_since = match host.heartbeat {
+            Heartbeat::Silent { since } => Some(since),
+            _ => None,
+        };
+        let power =
+            power.filter(|reading| silent_since.is_some_and(|since| reading.sent_at >= since));
+        let case = Case {
+            at: timer.now,
+            policy: policy.clone(),
+            decider: self.decider.clone(),
+            name: name.to_owned(),
+            peers: self.census.peers(name, &host),
+            nova: NovaView {
+                listing: state.services.listing,
+                error: state
+                    .nova_error()
+                    .map(str::to_owned)
+                    .or(survey_error.map(ToString::to_string)),
+                history: history.cloned(),
+                other_report: state.services.other_report(name),
+                targets: state.services.targets(name),
+            },
+            power: power.and_then(|reading| reading.result.clone().ok()),
+            answered_at: watch.answered_at,
+            stakes: tenancy.map(|tenancy| tenancy.stakes(policy)),
+            kdump: watch.kdump_wait(&devices, incident),
+            auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
+            incident: incident.map(|incident| view(incident, is_unsettled(self, state, incident))),
+            host,
+            devices,
+            record,
+        };
+        (watch, case)
+    }
+}
+
+impl Case {
+    /// Takes in an incident that has just been opened, or changed by a command.
+    pub(super) fn refresh(&mut self, incident: Option<&Incident>) {
+        let is_unsettled = self.incident.as_ref().is_some_and(|one| one.is_unsettled);
+        self.incident = incident.map(|incident| view(incident, is_unsettled));
+    }
+}
+
+/// Every effect is journalled under an incident first, so a previous leader can only be acting on one that it left.
+fn is_unsettled(context: &Context<'_>, state: &State, incident: &Incident) -> bool {
+    let timer = context.timer;
+    let limit = 2 * context.policy.longest_effect() + SETTLE_SLACK;
+    incident.id <= state.inherited
+        && context
+            .decider
+            .lease
+            .is_some_and(|lease| timer.now < lease.settled_at)
+        && timer.held(state.started_at.unwrap_or(timer.now)) < limit
+}
+
+fn view(incident: &Incident, is_unsettled: bool) -> IncidentView {
+    IncidentView {
+        id: incident.id,
+        failed_at: incident.failed_at,
+        approval: incident.approval.clone(),
+        has_forced_down: incident.has_forced_down,
+        is_unsettled,
+        drill_level: incident.drill.as_ref().map(|drill| drill.level.clone()),
+    }
+}
+
+/// Stands in for a host that `compute-ha forget` has removed.
+fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
+    Host {
+        read_at: timer.now,
+        cluster: incident
+            .map(|incident| incident.cluster.clone())
+            .unwrap_or_default(),
+        is_compute: true,
+        domains: Vec::new(),
+        roles: Vec::new(),
+        heartbeat: Heartbeat::Unusable {
+            reason: "forgotten".to_owned(),
+        },
+        excuse: None,
+        is_agent_stopped: false,
+        boot_id: None,
+        system_uuid: None,
+        storage: Storage::Unknown,
+        gateways: Vec::new(),
+        probes: Vec::new(),
+    }
+}

@@ -1,0 +1,111 @@
+//! Restarts crashed guests in place, a limited number of times.
+//!
+//! Nova stops a crashed instance in its records after 15 s at the earliest. Only an instance that is still active there
+//! is rebooted, so one that its owner has stopped stays off.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::actions::Action;
+use super::cloud::{Crash, GuestState};
+use super::eligibility::{Exclusion, Tenancy};
+use super::instances::blocker;
+use super::policy::Mode;
+use super::records::{HostRecord, PastCrash};
+use super::report::EventKind;
+use super::timer::seconds;
+use super::turn::{Pace, Turn};
+
+/// The period of the rate limit.
+const RATE_PERIOD: Duration = seconds(3600);
+
+impl HostRecord {
+    pub(super) fn has_handled(&self, crash: &Crash) -> bool {
+        let mut past = self.crashes.iter();
+        past.any(|past| past.instance == crash.instance && past.at == crash.at)
+    }
+}
+
+/// Decides once about each new crash on a healthy host.
+pub(super) fn handle(turn: &mut Turn<'_>, crashes: &[Crash]) {
+    turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let Some(tenancy) = survey.as_ref().and_then(|one| turn.tenancy(&name, one)) else {
+        return;
+    };
+    let is_observing = turn.case.mode() == Mode::Observe;
+    if !is_observing && !turn.may_act() {
+        return;
+    }
+    let (timer, asked_at) = (
+        turn.timer,
+        turn.watch.survey.as_ref().map(|survey| survey.sent_at),
+    );
+    turn.case
+        .record
+        .crashes
+        .retain(|past| timer.is_within(past.at, RATE_PERIOD));
+    for crash in crashes.iter().filter(|crash| Some(crash.at) <= asked_at) {
+        let id = &crash.instance;
+        let label = tenancy
+            .server(id)
+            .map_or(id.clone(), |server| format!("{} ({id})", server.name));
+        let obstacle = obstacle(turn, id, tenancy);
+        match &obstacle {
+            Some(why) => turn.log(
+                EventKind::Crash,
+                format!("{label} crashed and is not restarted: {why}"),
+            ),
+            None if is_observing => turn.log(
+                EventKind::Crash,
+                format!("{label} crashed; auto mode would restart it"),
+            ),
+            None => {
+                let action = Action::Reboot {
+                    instance: id.clone(),
+                };
+                if !turn.act_for(
+                    None,
+                    action,
+                    format!("restarting the crashed guest {label}"),
+                ) {
+                    continue;
+                }
+            }
+        }
+        turn.case.record.crashes.push(PastCrash {
+            instance: id.clone(),
+            at: crash.at,
+            is_restarted: obstacle.is_none(),
+        });
+    }
+}
+
+fn obstacle(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'_>) -> Option<String> {
+    let Some(server) = tenancy.server(id) else {
+        return Some("Nova does not have it on this host".to_owned());
+    };
+    let past = turn.case.record.crashes.iter();
+    let restarts = past
+        .filter(|past| past.instance == id && past.is_restarted)
+        .count();
+    let limit = usize::try_from(turn.case.policy.crash_restarts_per_hour).unwrap_or(usize::MAX);
+    let is_down = tenancy
+        .own_guest(id)
+        .is_some_and(|guest| guest.is_current && guest.state == GuestState::Stopped);
+    if tenancy.exclusion(server, &turn.case.policy) == Some(Exclusion::OptedOut) {
+        Some("its metadata excludes it".to_owned())
+    } else if server.vm_state != "active" || server.task_state.is_some() {
+        let state = server.task_state.as_ref().unwrap_or(&server.vm_state);
+        Some(format!("it is {state} in Nova"))
+    } else if !is_down {
+        Some("it is no longer down".to_owned())
+    } else if restarts >= limit {
+        Some(format!(
+            "it was already restarted {restarts} times within an hour"
+        ))
+    } else {
+        blocker(server, tenancy)
+    }
+}
