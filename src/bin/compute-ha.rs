@@ -81,6 +81,9 @@ enum Command {
     /// State that a host's configured fence devices control that host and no other
     ConfirmIdentity(failover::ConfirmIdentityArgs),
 
+    /// Rehearse a failover: power a healthy host off, evacuate the named instances, and bring the host back
+    Drill(failover::DrillArgs),
+
     /// Remove a decommissioned host's current state; its history is kept
     Forget(forget::ForgetArgs),
 
@@ -145,6 +148,7 @@ fn main() -> ExitCode {
         Command::ConfirmOff(args) => failover::confirm_off(&config, &args),
         Command::Recover(args) => failover::recover(&config, &args),
         Command::Abandon(args) => failover::abandon(&config, &args),
+        Command::Drill(args) => failover::drill(&config, &args),
         Command::ConfirmIdentity(args) => failover::confirm_identity(&config, &args),
         Command::Forget(args) => forget::run(&config, &args),
         Command::ResetIdentity(args) => reset_identity::run(&config, &args),

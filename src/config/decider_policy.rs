@@ -33,6 +33,7 @@ impl DeciderSettings {
             parallel_evacuations: self.parallel_evacuations.into(),
             auto_recover_after: self.auto_recover_after,
             recovery_probation: self.recovery_probation,
+            crash_restarts_per_hour: self.crash_restarts_per_hour.into(),
             fence_timeout: self.fence_timeout,
             api_timeout: self.api_timeout,
         }

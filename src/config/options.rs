@@ -571,6 +571,9 @@ options! {
         auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
         /// Seconds that a recovering host must reach its storage before it is enabled.
         recovery_probation: Duration = "300", range: 1.0..=86_400.0;
+        /// How often per hour a guest is restarted in place after libvirt reports a crash; 0 never restarts one.
+        /// Needs the right to reboot instances.
+        crash_restarts_per_hour: u16 = "0", range: 0.0..=60.0;
         /// Seconds allowed for one request to a fence level. A new leader waits out the longer of this and
         /// api_timeout, so use the same values on all deciders.
         fence_timeout: Duration = "60", range: 1.0..=600.0;

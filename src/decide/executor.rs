@@ -10,7 +10,7 @@ use crate::decider::{
 use crate::fence::Fencer;
 use crate::log::Chain;
 use crate::openstack::Nova;
-use crate::storage::Database;
+use crate::storage::{Database, StoreError};
 
 /// The clients for one configuration and one set of hosts.
 pub(super) struct Executor {
@@ -76,6 +76,18 @@ impl Executor {
             }
             Action::Evacuate { instance } => self.nova()?.evacuate(instance).await.map(done),
             Action::Start { instance } => self.nova()?.start(instance).await.map(done),
+            Action::Reboot { instance } => self.nova()?.reboot(instance).await.map(done),
+            Action::CheckRights {
+                nova_host,
+                instance,
+            } => {
+                let rights = self.nova()?.check_rights(nova_host, instance.as_deref());
+                rights.await.map(Outcome::Rights)
+            }
+            Action::ListCrashes => self
+                .query(self.database.crashes())
+                .await
+                .map(Outcome::Crashes),
             // The driver ends the term.
             Action::HandOver => Ok(Outcome::Done),
         }
@@ -94,9 +106,16 @@ impl Executor {
         };
         let servers = nova.iter().flat_map(|inventory| &inventory.servers);
         let ids = Vec::from_iter(servers.map(|server| server.id.clone()));
-        let guests = self.database.guests(host, &ids);
-        let message = match tokio::time::timeout(self.setup.policy.api_timeout, guests).await {
-            Ok(Ok(guests)) => return Ok(Survey { nova, guests }),
+        let guests = self.query(self.database.guests(host, &ids)).await?;
+        Ok(Survey { nova, guests })
+    }
+
+    async fn query<T>(
+        &self,
+        query: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, Failure> {
+        let message = match tokio::time::timeout(self.setup.policy.api_timeout, query).await {
+            Ok(Ok(rows)) => return Ok(rows),
             Ok(Err(error)) => Chain(&error).to_string(),
             Err(_) => "timed out reading the instances' current state".to_owned(),
         };

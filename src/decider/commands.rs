@@ -82,6 +82,17 @@ pub struct DrillCheck {
     pub detail: String,
 }
 
+impl Response {
+    /// Whether the command changed anything.
+    pub fn has_effect(&self) -> bool {
+        match self {
+            Response::Done(_) => true,
+            Response::Drill(report) => report.incident.is_some(),
+            Response::Refused(_) | Response::Explanation(_) | Response::Pending => false,
+        }
+    }
+}
+
 impl DrillReport {
     pub fn has_passed(&self) -> bool {
         self.checks.iter().all(|check| check.is_ok)

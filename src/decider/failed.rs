@@ -137,7 +137,7 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
     for gate in assessment.closed_gates() {
         match (gate.gate, gate.opened_by) {
             (_, Some(Opener::Approval)) => {
-                approvable.push(format!("{}: {}", gate.gate, cause(gate)))
+                approvable.push(format!("{}: {}", gate.gate, cause(gate)));
             }
             (Gate::Identity, Some(Opener::Operator | Opener::Configuration)) => {
                 let message = format!(

@@ -163,6 +163,13 @@ pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         case.record.verify(level, &case.host, Some(&drill.by), at);
         turn.log(EventKind::Device, format!("{level} verified by the drill"));
     }
+    if let Some(drill) = incident
+        .drill
+        .as_mut()
+        .filter(|drill| by != FencedBy::Level(drill.level.clone()))
+    {
+        drill.failure = Some(format!("{} did not confirm the fence", drill.level));
+    }
     if incident.fenced_at.is_none() && incident.drill.is_none() {
         let was_off = incident.verdict == Verdict::FailedPoweredOff;
         let fences = &mut turn.case.record.fences;

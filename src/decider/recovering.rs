@@ -253,7 +253,11 @@ fn start_guests(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
     let drill = incident.drill.as_ref().map(|drill| &drill.failure);
     let (ending, mut message) = match (drill, incident.fenced_at, incident.returned_at) {
-        (Some(Some(why)), ..) => (Ending::Cancelled, format!("the drill failed: {why}")),
+        (Some(Some(why)), None, _) => (Ending::Cancelled, format!("the drill failed: {why}")),
+        (Some(Some(why)), ..) => (
+            Ending::Recovered,
+            format!("the host is back in service, but the drill failed: {why}"),
+        ),
         (Some(None), ..) => (
             Ending::Recovered,
             "the drill has ended, and the host is back in service".to_owned(),

@@ -11,6 +11,8 @@ mod http;
 mod nova;
 #[cfg(feature = "decider")]
 mod records;
+#[cfg(feature = "decider")]
+mod rights;
 mod tls;
 
 pub(crate) use reqwest::{Method, StatusCode};

@@ -12,6 +12,7 @@ use super::client::{Call, Client};
 use super::clouds::{self, CloudsError};
 use super::error::Error;
 use super::records::{self, RecordError};
+use super::rights;
 use crate::decider::{Failure, FailureKind, Inventory, Migration, Server, Service};
 use crate::log::Chain;
 use crate::status::text::harmless;
@@ -118,6 +119,21 @@ impl Nova {
     /// Starts a stopped instance.
     pub async fn start(&self, instance: &str) -> Result<(), Failure> {
         self.act(instance, &json!({"os-start": null})).await
+    }
+
+    /// Hard-reboots an instance.
+    pub async fn reboot(&self, instance: &str) -> Result<(), Failure> {
+        self.act(instance, &json!({"reboot": {"type": "HARD"}}))
+            .await
+    }
+
+    /// Checks the rights to change services and, given an instance that is active on `host`, to evacuate and start.
+    pub async fn check_rights(
+        &self,
+        host: &str,
+        instance: Option<&str>,
+    ) -> Result<Vec<String>, Failure> {
+        rights::check(&self.client, host, instance.map(checked).transpose()?).await
     }
 
     async fn update_service(&self, service: &str, change: &Value) -> Result<(), Failure> {

@@ -73,7 +73,8 @@ async fn current(
     let order = Order::Explain { host: host.clone() };
     let why = match leader::send(journal, &operator(settings), "", order).await? {
         Ok(Response::Explanation(report)) => return Ok((*report, Source::Leader)),
-        Ok(Response::Refused(why) | Response::Done(why)) => return Err(harmless(&why).into()),
+        Ok(Response::Refused(why)) => return Err(harmless(&why).into()),
+        Ok(_) => return Err("the decider sent an unexpected answer".into()),
         Err(why @ leader::NoAnswer::Interrupted) => return Err(why.into()),
         Err(why) => why.to_string(),
     };

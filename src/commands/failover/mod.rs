@@ -1,5 +1,6 @@
 //! The commands that inspect and direct the decider: `explain`, `incidents`, `approve` and others.
 
+mod drill;
 mod explain;
 mod incident;
 mod incidents;
@@ -7,6 +8,7 @@ mod leader;
 mod orders;
 mod page;
 
+pub use self::drill::{DrillArgs, drill};
 pub use self::explain::{ExplainArgs, explain};
 pub use self::incidents::{IncidentsArgs, incidents};
 pub use self::orders::{

@@ -190,7 +190,7 @@ async fn carry_out(
             });
         }
         Ok(Response::Refused(why)) => harmless(&why),
-        Ok(Response::Explanation(_)) => "the decider sent an unexpected answer".to_owned(),
+        Ok(_) => "the decider sent an unexpected answer".to_owned(),
         Err(why @ NoAnswer::OutcomeUnknown(_)) => {
             format!("{why}; it may have taken effect, so check compute-ha incidents")
         }
@@ -243,7 +243,7 @@ fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), Daem
 
 fn to_json(outcome: &Outcome) -> Value {
     let (ids, host, until) = match &outcome.order {
-        None => (Vec::new(), None, None),
+        None | Some(Order::Drill(_)) => (Vec::new(), None, None),
         Some(Order::Approve { incidents, until }) => (incidents.clone(), None, Some(*until)),
         Some(
             Order::ConfirmOff { incident }

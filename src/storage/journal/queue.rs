@@ -125,7 +125,7 @@ pub(super) async fn answer(
     let values = values![encode(&answer.response)?, number(answer.id), now];
     let done = session.run("failed to answer a command", text, values);
     match (done.await?.changed, &answer.response) {
-        (0, Response::Done(_)) => Err(JournalError::CommandWithdrawn(answer.id)),
+        (0, response) if response.has_effect() => Err(JournalError::CommandWithdrawn(answer.id)),
         _ => Ok(()),
     }
 }
