@@ -170,8 +170,12 @@ impl<'a> Tenancy<'a> {
 
     pub(super) fn stakes(self, policy: &Policy) -> Stakes {
         let is_recoverable = |server: &Server| self.exclusion(server, policy).is_none();
+        // An empty listing proves nothing.
+        let active = self
+            .own_guests()
+            .filter(|guest| guest.state != GuestState::Stopped);
         let mut stakes = Stakes {
-            instances: self.residents().count(),
+            instances: self.residents().count().max(active.count()),
             recoverable: self
                 .residents()
                 .filter(|server| is_recoverable(server))

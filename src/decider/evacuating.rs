@@ -12,7 +12,7 @@ use super::eligibility::Tenancy;
 use super::instances::{Change, blocker};
 use super::records::{FencedBy, Incident, Instance, InstanceState as State, Phase};
 use super::report::EventKind;
-use super::timer::{backoff, seconds};
+use super::timer::{backoff, seconds, service_retry};
 use super::turn::{Pace, Turn};
 use super::{fencing, instance_needs};
 
@@ -37,6 +37,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     {
         plan(turn, incident, tenancy);
         follow(turn, incident, tenancy);
+        start_moved(turn, incident, tenancy);
         if is_forced_down {
             request(turn, incident, tenancy);
         }
@@ -179,69 +180,79 @@ pub(super) fn apply(
     let Some((state, detail)) = change.filter(|(state, _)| *state != instance.state) else {
         return;
     };
-    let suffix = if detail.is_empty() {
-        String::new()
-    } else {
-        format!(": {detail}")
+    let change = match (state, detail.as_str()) {
+        (_, "") => format!("is {state}"),
+        (State::Planned, _) => format!("will be retried after: {detail}"),
+        _ => format!("is {state}: {detail}"),
     };
     turn.log(
         EventKind::Instance,
-        format!("{} ({id}) is {state}{suffix}", instance.name),
+        format!("{} ({id}) {change}", instance.name),
     );
     (instance.state, instance.since, instance.detail) = (state, turn.timer.now, detail);
 }
 
 fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let limit = usize::try_from(turn.case.policy.parallel_evacuations).unwrap_or(usize::MAX);
-    let mut in_flight = incident
-        .instances
-        .values()
-        .filter(|one| one.is_in_flight())
-        .count();
-    let holds = fencing::holds(turn, incident);
-    let planned = incident
-        .instances
-        .iter()
-        .filter(|(_, one)| one.state == State::Planned);
-    let order = BTreeSet::from_iter(planned.map(|(id, one)| (Reverse(one.priority), id.clone())));
-    for (_, id) in order {
-        let (Some(server), Some(instance)) = (tenancy.server(&id), incident.instances.get(&id))
-        else {
+    let in_flight = incident.instances.values().filter(|one| one.is_in_flight());
+    let mut free = match fencing::holds(turn, incident) {
+        true => limit.saturating_sub(in_flight.count()),
+        false => 0,
+    };
+    let are_locks_held = are_locks_held(turn, incident);
+    let mut planned = Vec::from_iter(incident.instances.iter_mut());
+    planned.retain(|(_, one)| one.state == State::Planned);
+    planned.sort_by_key(|(_, one)| Reverse(one.priority));
+    for (id, instance) in planned {
+        let Some(server) = tenancy.server(id) else {
             continue;
         };
+        let label = format!("{} ({id})", instance.name);
         let no_target =
             || (turn.case.nova.targets == 0).then(|| "no other host is up and enabled".to_owned());
-        let blocker = blocker(server, tenancy).or_else(no_target);
-        let is_ready = blocker.is_none()
-            && holds
-            && in_flight < limit
-            && turn.timer.age(instance.since) >= REFUSAL_PAUSE * instance.refusals
-            && !(tenancy.has_nfs_disk(&id) && are_locks_held(turn, incident));
-        let (action, label) = (
-            Action::Evacuate {
-                instance: id.clone(),
-            },
-            format!("{} ({id})", instance.name),
-        );
-        let is_sent = is_ready && turn.act(incident, action, format!("evacuating {label}"));
-        let Some(instance) = incident.instances.get_mut(&id) else {
-            continue;
-        };
-        if is_sent {
-            in_flight += 1;
-            (instance.state, instance.since) = (State::Requested, turn.timer.now);
-            instance.migration_floor = instance.migration_floor.max(tenancy.last_migration());
-        }
-        if let Some(blocker) = blocker
-            .as_ref()
-            .filter(|blocker| **blocker != instance.detail)
-        {
+        let blocker = blocker(server, tenancy)
+            .or_else(no_target)
+            .unwrap_or_default();
+        if !blocker.is_empty() && blocker != instance.detail {
             turn.log(
                 EventKind::Instance,
                 format!("{label} is blocked: {blocker}"),
             );
         }
-        instance.detail = blocker.unwrap_or_default();
+        instance.detail = blocker;
+        let is_ready = instance.detail.is_empty()
+            && free > 0
+            && turn.timer.age(instance.since) >= REFUSAL_PAUSE * instance.refusals
+            && !(are_locks_held && tenancy.has_nfs_disk(id));
+        let action = Action::Evacuate {
+            instance: id.clone(),
+        };
+        if is_ready && turn.act_for(Some(incident.id), action, format!("evacuating {label}")) {
+            free -= 1;
+            (instance.state, instance.since) = (State::Requested, turn.timer.now);
+            instance.migration_floor = instance.migration_floor.max(tenancy.last_migration());
+            instance.needs_start |= server.vm_state == "stopped" && incident.running.contains(id);
+        }
+    }
+}
+
+fn start_moved(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) {
+    for (id, instance) in &incident.instances {
+        let is_idle = tenancy
+            .server(id)
+            .is_some_and(|one| one.task_state.is_none());
+        if instance.state == State::Moved && instance.needs_start && is_idle {
+            let action = Action::Start {
+                instance: id.clone(),
+            };
+            let retry = service_retry(turn.timer.age(instance.since));
+            turn.ensure(
+                incident,
+                action,
+                retry,
+                format!("starting {} ({id})", instance.name),
+            );
+        }
     }
 }
 

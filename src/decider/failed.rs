@@ -5,15 +5,13 @@
 use std::time::Duration;
 
 use super::actions::{Action, Power};
+use super::case::Case;
 use super::policy::Mode;
 use super::records::{Ending, Incident, NeedCode, Phase, Verdict};
 use super::report::{Assessment, EventKind, Gate, GateReport, Opener};
 use super::services::disabled_reason;
 use super::timer::{between, seconds};
 use super::turn::{Pace, Turn};
-
-/// How soon a change to a Nova service that has not shown up is repeated.
-pub(super) const SERVICE_RETRY: Duration = seconds(15);
 
 /// How long the first reads of an incident may take before closed gates are reported.
 const HOLD_AFTER: Duration = seconds(5);
@@ -65,7 +63,7 @@ pub(super) fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) {
         let (service, reason) = (service.id.clone(), disabled_reason(incident.id));
         let what = "disabling the Nova service".to_owned();
         let action = Action::Disable { service, reason };
-        incident.has_disabled |= turn.ensure(incident, action, SERVICE_RETRY, what);
+        incident.has_disabled |= turn.change(incident, action, what);
     }
 }
 
@@ -122,22 +120,30 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
 }
 
 /// Why a gate needs approval, without the numbers that change from step to step.
-fn cause(gate: &GateReport) -> &str {
+fn cause<'a>(gate: &'a GateReport, case: &Case) -> &'a str {
     match gate.gate {
         Gate::MassFailure => "too many hosts have failed",
         Gate::Flapping => "the host was fenced twice in 24 h",
-        Gate::Benefit => "it may not recover more instances than it stops",
+        Gate::Benefit if case.stakes.is_some_and(|stakes| stakes.recoverable == 0) => {
+            "no instance can be evacuated"
+        }
+        Gate::Benefit if case.nova.targets == 0 => "no other host is up and enabled",
+        Gate::Benefit => "it would stop guests that may still be working",
         _ => &gate.detail,
     }
 }
 
 fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
+    if turn.case.stakes.is_some_and(|stakes| stakes.instances == 0) {
+        // The monitoring reports the host, and nothing is gained by fencing it.
+        return;
+    }
     let (id, host) = (incident.id, &incident.host);
     let mut approvable = Vec::new();
     for gate in assessment.closed_gates() {
         match (gate.gate, gate.opened_by) {
             (_, Some(Opener::Approval)) => {
-                approvable.push(format!("{}: {}", gate.gate, cause(gate)));
+                approvable.push(format!("{}: {}", gate.gate, cause(gate, &turn.case)));
             }
             (Gate::Identity, Some(Opener::Operator | Opener::Configuration)) => {
                 let message = format!(

@@ -8,7 +8,7 @@ use super::actions::{Action, Power};
 use super::case::EVIDENCE_AGE_MAX;
 use super::drill;
 use super::facts::Heartbeat;
-use super::failed::{SERVICE_RETRY, disable_service};
+use super::failed::disable_service;
 use super::gates::FLAPPING_PERIOD;
 use super::identity::OFF_WHILE_RUNNING;
 use super::records::{
@@ -44,9 +44,12 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         None => pause(turn),
     }
     if turn.watch.round.has_failed {
+        let cause = match turn.case.levels().next() {
+            Some(_) => "no fence device has confirmed that the host is off; retrying every minute",
+            None => "the host has no fence device that can be trusted",
+        };
         let message = format!(
-            "no fence device has confirmed that the host is off; retrying every minute. \
-             Power it off, then run `compute-ha confirm-off {}`",
+            "{cause}. Power it off, then run `compute-ha confirm-off {}`",
             incident.id
         );
         turn.need(NeedCode::FenceFailed, message);
@@ -246,27 +249,19 @@ pub(super) fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         return true;
     }
     turn.poll_services(Pace::URGENT);
-    let mut cause = "Nova does not list its service".to_owned();
     if let Some(service) = turn.service() {
         let action = Action::ForceDown {
             service: service.id.clone(),
             is_down: true,
         };
-        cause = turn
-            .failure(&action)
-            .map_or("Nova has not answered".to_owned(), ToString::to_string);
         let what = "forcing the Nova service down".to_owned();
-        incident.has_forced_down |= turn.ensure(incident, action, SERVICE_RETRY, what);
+        incident.has_forced_down |= turn.change(incident, action, what);
     }
     if turn.timer.held(incident.phase_since) >= FORCE_DOWN_TIMEOUT && turn.may_act() {
-        let message = "the Nova service cannot be forced down; check Nova and the decider's role";
-        if !incident
-            .needs
-            .iter()
-            .any(|need| need.code == NeedCode::NovaRefuses)
-        {
-            turn.log(EventKind::ActionFailed, format!("force_down: {cause}"));
-        }
+        let message = match turn.service() {
+            Some(_) => "the Nova service cannot be forced down; check Nova and the decider's role",
+            None => "Nova lists no service for this host; check Nova and the host's name",
+        };
         turn.need(NeedCode::NovaRefuses, message);
     }
     false

@@ -352,7 +352,9 @@ fn doubt(case: &Case, verdict: Verdict) -> Option<String> {
         },
         _ if !verdict.is_failure() => return None,
         _ if case.host.is_agent_stopped => "its agent was stopped on purpose",
-        Verdict::Hung if !case.policy.fence_hung_hosts => "the host is hung but answers pings",
+        Verdict::Hung if !case.policy.fence_hung_hosts => {
+            "the host is silent but answers pings: it is hung, or only its management network is down"
+        }
         Verdict::FailedDead if observers < required => {
             return Some(format!(
                 "only {observers} of {required} required observers confirm the failure"

@@ -73,7 +73,7 @@ fn advice(code: NeedCode, id: u64) -> String {
             NeedCode::NovaRefuses => format!("Nova refused the evacuation; fix the cause, then run `compute-ha approve {id}`"),
             NeedCode::EvacuationUnanswered => "the request got no answer and is never resent; check Nova, then evacuate by hand".to_owned(),
             NeedCode::EvacuationFailed => "the migration failed, so a copy may run on the target; check there, then evacuate by hand".to_owned(),
-            _ => format!("not evacuated; evacuate by hand, or repair the host and run `compute-ha recover {id}`"),
+            _ => format!("not evacuated; repair the host and run `compute-ha recover {id}` (evacuating by hand loses local disks)"),
         }
 }
 

@@ -54,6 +54,7 @@ impl Instance {
             refusals: 0,
             errors: 0,
             migration_floor,
+            needs_start: false,
             destination: None,
         }
     }
@@ -106,7 +107,10 @@ impl Instance {
     ) -> Option<Change> {
         match self.state {
             State::Recovered | State::Deleted => return None,
-            State::Moved => return is_recovered(server, tenancy, timer),
+            State::Moved => {
+                self.needs_start &= server.vm_state == "stopped";
+                return is_recovered(server, tenancy, timer).filter(|_| !self.needs_start);
+            }
             _ => {}
         }
         let rows = tenancy.evacuations();

@@ -157,10 +157,13 @@ fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result
 fn recover(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
     let (id, host) = (incident.id, incident.host.clone());
     if !matches!(incident.phase, Phase::Evacuating | Phase::Evacuated) {
-        return Err(format!(
-            "incident {id} is {}; only an evacuated host can be recovered",
-            incident.phase
-        ));
+        return Err(match incident.phase {
+            Phase::Failed | Phase::Fencing => {
+                format!("{host} has not been fenced, so there is nothing to recover")
+            }
+            Phase::Fenced => format!("the evacuation of {host} has not begun"),
+            _ => format!("{host} is already being returned to service"),
+        });
     }
     // The next phase checks again with a fresh survey.
     let tenancy = turn

@@ -239,6 +239,9 @@ pub struct Instance {
     pub errors: u32,
     /// Migrations up to this ID predate the latest request.
     pub migration_floor: u64,
+    /// It was running when the host failed, but a reboot has stopped it, and Nova keeps that state.
+    #[serde(default)]
+    pub needs_start: bool,
     /// Its new host's name in Nova.
     pub destination: Option<String>,
 }

@@ -8,7 +8,6 @@ use super::actions::Action;
 use super::cloud::{GuestState, Service};
 use super::eligibility::Tenancy;
 use super::facts::Storage;
-use super::failed::SERVICE_RETRY;
 use super::instance_needs::name_list;
 use super::records::{Ending, Incident, InstanceState, NeedCode, Phase};
 use super::timer::{backoff, between, seconds};
@@ -200,7 +199,7 @@ fn restore_service(turn: &mut Turn<'_>, incident: &Incident, service: &Service) 
         return true;
     };
     if turn.case.host.is_healthy() {
-        turn.ensure(incident, action, SERVICE_RETRY, what.to_owned());
+        turn.change(incident, action, what.to_owned());
     }
     false
 }
@@ -237,12 +236,7 @@ fn start_guests(turn: &mut Turn<'_>, incident: &mut Incident) {
             None => drop(incident.running.remove(&id)),
             Some(server) if server.vm_state == "stopped" && server.task_state.is_none() => {
                 if is_host_ready && instances::blocker(server, tenancy).is_none() {
-                    turn.ensure(
-                        incident,
-                        action,
-                        SERVICE_RETRY,
-                        format!("starting {} ({id})", server.name),
-                    );
+                    turn.change(incident, action, format!("starting {} ({id})", server.name));
                 }
             }
             Some(_) => {}
@@ -256,11 +250,11 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
         (Some(Some(why)), None, _) => (Ending::Cancelled, format!("the drill failed: {why}")),
         (Some(Some(why)), ..) => (
             Ending::Recovered,
-            format!("the host is back in service, but the drill failed: {why}"),
+            format!("the host is healthy again, but the drill failed: {why}"),
         ),
         (Some(None), ..) => (
             Ending::Recovered,
-            "the drill has ended, and the host is back in service".to_owned(),
+            "the drill has ended, and the host is healthy again".to_owned(),
         ),
         (None, None, Some(returned_at)) => {
             let outage = between(incident.failed_at, returned_at).as_secs();
@@ -269,7 +263,7 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
                 format!("the host came back by itself after {outage} s"),
             )
         }
-        _ => (Ending::Recovered, "the host is back in service".to_owned()),
+        _ => (Ending::Recovered, "the host is healthy again".to_owned()),
     };
     if turn
         .service()

@@ -58,3 +58,8 @@ pub(super) fn backoff(age: Duration) -> Duration {
         false => (age / 10).min(seconds(30)),
     }
 }
+
+/// The pause before a change in Nova is repeated that has been wanted for `age`: 15 s, growing to five minutes.
+pub(super) fn service_retry(age: Duration) -> Duration {
+    (age / 10).clamp(seconds(15), seconds(300))
+}

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::actions::{Action, Failure, Power, Request, Survey};
+use super::actions::{Action, Power, Request, Survey};
 use super::case::Case;
 use super::cloud::Service;
 use super::eligibility::Tenancy;
@@ -13,7 +13,7 @@ use super::records::{Closure, Ending, Incident, Need, NeedCode, Phase};
 use super::report::EventKind;
 use super::requests::{Finished, Requests};
 use super::services::Services;
-use super::timer::{Timer, seconds};
+use super::timer::{Timer, seconds, service_retry};
 use super::verdict::Finding;
 use super::watch::{Attempt, FenceRound, Watch};
 
@@ -136,15 +136,17 @@ impl<'a> Turn<'a> {
         is_due && self.act(incident, action, what)
     }
 
+    /// [`Turn::ensure`] for a change in Nova, with a pause that grows while the phase lasts.
+    pub(super) fn change(&mut self, incident: &Incident, action: Action, what: String) -> bool {
+        let retry = service_retry(self.timer.held(incident.phase_since));
+        self.ensure(incident, action, retry, what)
+    }
+
     pub(super) fn ended(&self, action: &Action) -> Option<&Finished<()>> {
         match self.watch.attempts.get(action)? {
             Attempt::Ended(finished, _) => Some(finished),
             Attempt::Pending => None,
         }
-    }
-
-    pub(super) fn failure(&self, action: &Action) -> Option<&Failure> {
-        self.ended(action)?.result.as_ref().err()
     }
 
     /// Sends a read unless this host has one of its kind pending, or too many others are.

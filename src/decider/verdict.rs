@@ -162,7 +162,7 @@ fn silence(case: &Case) -> String {
     parts.extend(case.service_still_for().filter(is_telling).map(|still| {
         let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
         if is_service_alive(case) {
-            "its Nova service still reports".to_owned()
+            format!("its Nova service reported about {seconds} s ago")
         } else if is_stale && !case.is_service_stale(case.stale_period()) {
             format!("no report to Nova for {seconds} s, but none from other hosts either")
         } else {
