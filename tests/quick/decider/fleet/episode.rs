@@ -66,7 +66,8 @@ impl<'a> Episode<'a> {
     pub(super) fn run(mut self, tally: &mut Tally) -> bool {
         let mut changed_at = self.world.now();
         loop {
-            if !self.world.timeline.is_empty() {
+            let is_restarting = self.world.daemons.iter().any(|it| it.idle_until > self.world.now());
+            if is_restarting || !self.world.timeline.is_empty() {
                 changed_at = self.world.now();
             }
             self.world.tick(&mut self.trace);

@@ -8,7 +8,7 @@ use super::Seconds;
 use super::faults::{Faults, HostFault, HostFault::*};
 
 /// From power-on until the host answers pings and its agent reports.
-pub(crate) const BOOT_TIME: Seconds = 90;
+const BOOT_TIME: Seconds = 90;
 /// From a kernel panic until the crash kernel's first notice.
 const KDUMP_DELAY: Seconds = 20;
 /// The interval of `fence_kdump_send`.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
-use super::machine::{BOOT_TIME, Machine, Run};
+use super::machine::{Machine, Run};
 use super::nova::{ComputeService, Instance};
 use super::{Seconds, World, utc};
 
@@ -224,7 +224,8 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["kdump"] => machine.devices.has_kdump = true,
         ["power-loss"] => machine.halt(Run::Off),
         ["power-on"] => machine.power_on(now),
-        ["resets"] => machine.halt(boot(BOOT_TIME)),
+        ["resets", _] if machine.run == Run::Off => {}
+        ["reboots", _] if !machine.runs_daemons() => {}
         ["resets", duration] => machine.halt(boot(time(duration))),
         ["reboots", duration] => {
             machine.announced = Some((Excuse::Reboot, now));
