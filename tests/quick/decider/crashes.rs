@@ -81,6 +81,18 @@ fn reboot_during_the_grace_period() {
     );
 }
 
+#[test]
+fn drill() {
+    crash_everywhere(&[(1, "operator drill n1 vm1,vm2 1")], &IN_SERVICE);
+}
+
+#[test]
+fn drill_with_a_miswired_device() {
+    let cloud = ["n1 bmc-without-uuid", "n1 bmc-miswired"];
+    let outcome = [&IN_SERVICE[..], &["n1 device on"]].concat();
+    crash_everywhere_in(&cloud, &[(1, "operator drill n1 vm1,vm2 1")], &outcome);
+}
+
 fn crash_everywhere(timeline: &[(Seconds, &str)], outcome: &[&str]) {
     crash_everywhere_in(&[], timeline, outcome);
 }
@@ -146,7 +158,8 @@ fn crash(mut world: World, mut trace: Trace, point: CrashPoint, outcome: &[&str]
 }
 
 fn has_ended(world: &World, outcome: &[&str]) -> bool {
-    if !world.timeline.is_empty() || world.now() % 5 != 0 {
+    let is_waiting = !world.timeline.is_empty() || !world.database.commands.is_empty();
+    if is_waiting || world.now() % 5 != 0 {
         return false;
     }
     let facts = final_facts(world);

@@ -119,6 +119,8 @@ pub(crate) fn final_facts(world: &World) -> Vec<String> {
             "not-forced-down"
         };
         facts.push(format!("{host} {power} {status} {forced}"));
+        let device = cloud.machines[host].power_at("bmc");
+        facts.extend(device.map(|power| format!("{host} device {power}")));
         let incident = world.database.stored.incidents.get(host);
         facts.push(format!(
             "{host} incident {}",

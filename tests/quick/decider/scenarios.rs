@@ -18,7 +18,7 @@ macro_rules! groups {
     };
 }
 
-groups!(verdict gate host instance command incident small benign limit);
+groups!(verdict gate host instance command drill guest incident small benign limit);
 
 fn check(prefix: &str) {
     let mut failures = Vec::new();
@@ -62,7 +62,10 @@ fn every_row_gate_and_state_is_expected_somewhere() {
     let positive = lines.filter(|line| !line.starts_with("never "));
     let expected = Vec::from_iter(positive.filter_map(|line| line.splitn(3, ' ').nth(2)));
     let mut wanted = Vec::from_iter((1..=10).map(|row| format!("row {row}")));
-    wanted.extend(Verdict::ALL.map(|verdict| format!("verdict {verdict}")));
+    wanted.extend(Verdict::ALL.map(|verdict| match verdict {
+        Verdict::Drill => "opened drill".to_owned(),
+        _ => format!("verdict {verdict}"),
+    }));
     wanted.extend(Gate::ALL.map(|gate| format!("gate {gate}")));
     wanted.extend(NeedCode::ALL.map(|code| format!("needs {code}")));
     wanted.extend(InstanceState::ALL.map(|state| format!("is {state}")));

@@ -45,6 +45,7 @@ fn with_instances(count: usize) -> Incident {
         errors: 0,
         migration_floor: u64::MAX,
         destination: None,
+        needs_start: false,
     };
     let instances = (0..count).map(|n| (format!("{n:036}"), instance.clone()));
     Incident {

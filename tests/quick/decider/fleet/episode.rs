@@ -66,7 +66,11 @@ impl<'a> Episode<'a> {
     pub(super) fn run(mut self, tally: &mut Tally) -> bool {
         let mut changed_at = self.world.now();
         loop {
-            let is_restarting = self.world.daemons.iter().any(|it| it.idle_until > self.world.now());
+            let is_restarting = self
+                .world
+                .daemons
+                .iter()
+                .any(|it| it.idle_until > self.world.now());
             if is_restarting || !self.world.timeline.is_empty() {
                 changed_at = self.world.now();
             }

@@ -1,14 +1,15 @@
 //! Holds everything outside the decider, and performs the decider's actions as the executor does.
 
 use ceilometer_ha::decider::{
-    Action, Failure, FailureKind, KDUMP_WAIT, LevelCheck, Outcome, Policy, Power, Request, Survey,
+    Action, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck, Outcome, Policy,
+    Power, Request, Survey,
 };
 
 use super::collector::Collector;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::Machine;
 use super::nova::Nova;
-use super::{Machines, Seconds, failure, seconds};
+use super::{Machines, Seconds, failure, seconds, utc};
 
 /// How long a fence agent tries to reach a device.
 const CONNECT_TIMEOUT: Seconds = 5;
@@ -20,6 +21,8 @@ pub(crate) struct Cloud {
     pub nova: Nova,
     pub collector: Collector,
     pub faults: Faults<CloudFault>,
+    /// The crashes of guests that agents have reported.
+    pub crashes: Vec<Crash>,
 }
 
 /// The result of an action, and how long it takes to arrive.
@@ -80,6 +83,7 @@ impl Cloud {
                 let is_over = has_notice || age >= seconds(KDUMP_WAIT);
                 is_over.then_some((Ok(Outcome::Kdump(has_notice)), 0))?
             }
+            Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
             Action::CheckDevices => check_devices(policy, &self.machines[host]),
             Action::PowerStatus { level } => {
                 let (power, delay) = power_status(policy, &self.machines[host], level);
@@ -92,6 +96,13 @@ impl Cloud {
             } => (Ok(self.survey(request)), 0),
             _ => self.call_nova(policy, request),
         })
+    }
+
+    fn recent_crashes(&self) -> Vec<Crash> {
+        let oldest = utc(self.now + self.collector.clock_offset - seconds(CRASH_AGE_MAX));
+        let is_down = |crash: &&Crash| !self.machines[&crash.host].may_run(&crash.instance);
+        let recent = self.crashes.iter().filter(|crash| crash.at >= oldest);
+        recent.filter(is_down).cloned().collect()
     }
 
     fn switch(&mut self, policy: &Policy, host: &str, level: &str, power: Power) -> Performed {
@@ -120,15 +131,21 @@ impl Cloud {
             Action::Evacuate { .. } if has(CloudFault::KeystoneDown) => {
                 fail(FailureKind::Unknown, "500 ConnectFailure")
             }
-            Action::ForceDown { .. } if has(CloudFault::NovaRefusesForceDown) => fail(
-                FailureKind::Refused,
-                "403 Policy doesn't allow os-services:update",
-            ),
+            Action::ForceDown { .. } | Action::CheckRights { .. }
+                if has(CloudFault::NovaRefusesForceDown) =>
+            {
+                fail(
+                    FailureKind::Refused,
+                    "403 Policy doesn't allow os-services:update",
+                )
+            }
             Action::ListServices => {
                 let services = self.nova.services.iter();
                 let listed = services.map(|(host, it)| (host.clone(), it.listed(host, self.now)));
                 (Ok(Outcome::Services(listed.collect())), 0)
             }
+            Action::CheckRights { .. } => (Ok(Outcome::Rights(vec!["evacuate".to_owned()])), 0),
+            Action::Reboot { instance } => done(self.nova.reboot(instance, &mut self.machines)),
             Action::Survey { .. } => (Ok(self.survey(request)), 0),
             Action::Disable { service, reason } => {
                 self.set_disabled(policy, service, Some(reason.clone()))

@@ -8,7 +8,7 @@ use ceilometer_ha::decider::{
 };
 
 use super::cloud::Cloud;
-use super::faults::CloudFault;
+use super::faults::{CloudFault, HostFault};
 use super::{Seconds, seconds, utc};
 
 /// How long a lease outlives its last renewal.
@@ -204,6 +204,9 @@ impl Daemon {
                 }
                 continue;
             };
+            if cloud.machines[name].faults.has(HostFault::NotRead) {
+                continue;
+            }
             let read_at = std::mem::replace(&mut known.read_at, record.evidence.read_at);
             let has_changed = *known != record.evidence;
             if has_changed {

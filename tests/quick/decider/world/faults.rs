@@ -64,6 +64,8 @@ faults! {
         Maintenance = "maintenance",
         IdentityConflict = "identity-conflict",
         ClockOff = "clock-off",
+        /// The deciders go on reading the other hosts, but keep an old copy of this one.
+        NotRead = "not-read",
         /// The scheduler places nothing here.
         Full = "full",
         GuestsStartOnBoot = "guests-start-on-boot",

@@ -78,9 +78,9 @@ impl Auditor {
         for request in effects(actions) {
             // A previous leader can only be acting on an incident that it knew.
             let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
-            let is_settled = decider
-                .lease
-                .is_some_and(|it| it.settled_at <= now || opened_under == Some(&it.token));
+            let is_settled = decider.lease.is_some_and(|it| {
+                it.settled_at <= now || opened_under.is_none_or(|token| *token == it.token)
+            });
             let mode = policy.mode_of(&facts.hosts[&request.host].cluster);
             let is_allowed = is_settled && !decider.is_stopped && mode != Mode::Observe;
             self.require(is_allowed, Rule::Permission, || {
@@ -164,6 +164,18 @@ impl Auditor {
         stored: &Stored,
         request: &Request,
     ) {
+        if let Action::Reboot { instance } = &request.action {
+            let mut crashes = stored
+                .hosts
+                .get(&request.host)
+                .into_iter()
+                .flat_map(|it| &it.crashes);
+            let is_recorded =
+                crashes.any(|crash| crash.instance == *instance && crash.is_restarted);
+            return self.require(is_recorded, Rule::Journal, || {
+                format!("{request:?} is not in the host's record")
+            });
+        }
         let incident = stored.incidents.get(&request.host);
         let Some(incident) = incident.filter(|it| Some(it.id) == request.incident) else {
             return self.require(false, Rule::Journal, || {
@@ -185,7 +197,9 @@ impl Auditor {
         });
         match &request.action {
             Action::PowerOff { .. } if policy.mode_of(&incident.cluster) == Mode::Approve => {
-                let is_approved = incident.approval.is_some() || incident.has_forced_down;
+                let is_approved = incident.approval.is_some()
+                    || incident.drill.is_some()
+                    || incident.has_forced_down;
                 self.require(is_approved, Rule::Permission, || {
                     format!("{request:?} without approval")
                 });
@@ -202,10 +216,18 @@ impl Auditor {
 
     /// Checks an effect when it reaches Nova.
     pub(crate) fn arriving(&mut self, cloud: &Cloud, request: &Request) {
-        if let Action::Evacuate { instance } = &request.action {
-            let hosts = cloud.hosts_running(instance);
+        if let Action::Evacuate { instance }
+        | Action::Start { instance }
+        | Action::Reboot { instance } = &request.action
+        {
+            let mut hosts = cloud.hosts_running(instance);
+            // Nova refuses to start an instance that is running where it belongs.
+            let home = cloud.nova.instances.get(instance).map(|it| it.host());
+            hosts.retain(|host| {
+                !matches!(request.action, Action::Start { .. }) || Some(*host) != home
+            });
             self.require(hosts.is_empty(), Rule::OneCopy, || {
-                format!("{instance} is evacuated but runs on {hosts:?}")
+                format!("{request:?} while it runs on {hosts:?}")
             });
         }
     }

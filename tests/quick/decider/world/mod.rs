@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use ceilometer_ha::decider::{
     Action, Decision, Facts, Failure, FailureKind, Mode, Outcome, Policy, Reply, Report, Request,
-    State, Write, step,
+    Response, State, Write, step,
 };
 use ceilometer_ha::model::UtcTime;
 
@@ -307,7 +307,10 @@ impl World {
         }
         for answer in &report.answers {
             trace.answer(now, answer);
-            database.commands.retain(|command| command.id != answer.id);
+            // The client repeats a pending command.
+            if answer.response != Response::Pending {
+                database.commands.retain(|command| command.id != answer.id);
+            }
         }
     }
 

@@ -131,7 +131,8 @@ impl Nova {
         }
     }
 
-    fn synchronise(&mut self, host: &str, machine: &mut Machine) {
+    /// Marks the instances whose guests are down as stopped.
+    pub(crate) fn synchronise(&mut self, host: &str, machine: &mut Machine) {
         machine.is_nova_compute_starting = false;
         for (id, instance) in &mut self.instances {
             let is_idle =
@@ -316,6 +317,12 @@ impl Nova {
                 "409 Cannot 'start' instance {id} while it is in vm_state {state}"
             )));
         }
+        self.reboot(id, machines)
+    }
+
+    /// A hard reboot, which also starts a stopped instance.
+    pub(crate) fn reboot(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         let machine = machines.get_mut(instance.host()).unwrap();
         if machine.reaches_nova() {
             machine.guests.insert(id.to_owned(), GuestState::Running);

@@ -1,6 +1,6 @@
 //! Runs the lines that describe a cloud and change it. `tests/fixtures/scenarios/README.md` lists them.
 
-use ceilometer_ha::decider::{Command, Excuse, GuestState, Order, Server};
+use ceilometer_ha::decider::{Command, Crash, DrillOrder, Excuse, GuestState, Order, Server};
 use serde_json::{Value, json};
 
 use super::daemon::Daemon;
@@ -15,6 +15,9 @@ const STANDARD_CLOUD: [&str; 4] = [
     "vm1,vm2 on n1",
     "c1 decider",
 ];
+
+/// How long Nova takes to mark a crashed instance as stopped.
+const CRASH_SYNC: Seconds = 15;
 
 impl World {
     /// Runs `SUBJECTS VERB ARGUMENTS`, or `SUBJECTS FAULT` followed by nothing, `ends` or `for SECONDS`.
@@ -89,6 +92,12 @@ impl World {
             ["confirm-identity", host] => Order::ConfirmIdentity {
                 host: host.to_owned(),
             },
+            ["drill", host, instances, level, ref rest @ ..] => Order::Drill(DrillOrder {
+                host: host.to_owned(),
+                instances: Vec::from_iter(list(instances).into_iter().filter(|it| it != "none")),
+                level: level.parse().unwrap(),
+                is_dry_run: rest == ["dry-run"],
+            }),
             _ => panic!("unknown command {words:?}"),
         };
         self.database.last_command += 1;
@@ -128,6 +137,7 @@ impl World {
             }
             ["decider"] => self.daemons.push(Daemon::new(host, now)),
             ["admin-disables"] => nova.set_disabled(host, Some("disk swap".to_owned()), now),
+            ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
             ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
@@ -193,6 +203,14 @@ impl World {
             ["migration-becomes", status] => {
                 let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
                 newest.unwrap().status = status.to_owned();
+            }
+            ["crashes"] => {
+                set_guest(instance.host(), GuestState::Stopped);
+                let (now, host) = (self.cloud.now, instance.host().to_owned());
+                self.schedule(now + CRASH_SYNC, &format!("{host} power-sync"));
+                let (instance, at) = (id.to_owned(), utc(now + self.cloud.collector.clock_offset));
+                self.cloud.crashes.retain(|crash| crash.instance != id);
+                self.cloud.crashes.push(Crash { instance, host, at });
             }
             ["admin-evacuates"] => nova.evacuate(id, self.cloud.now).unwrap(),
             ["deleted"] => {

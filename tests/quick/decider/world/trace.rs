@@ -1,7 +1,7 @@
 //! Records a run as a log for people, and as short facts that do not depend on the wording of messages.
 
 use ceilometer_ha::decider::{
-    Action, Answer, Assessment, Event, EventKind, Incident, Opener, Request, Response,
+    Action, Answer, Assessment, DrillReport, Event, EventKind, Incident, Opener, Request, Response,
 };
 
 use super::Seconds;
@@ -98,11 +98,14 @@ impl Trace {
         let (word, text) = match &answer.response {
             Response::Done(text) => ("done", text),
             Response::Refused(text) => ("refused", text),
+            Response::Pending => return,
+            Response::Drill(report) => return self.drill(now, report),
             Response::Explanation(report) => {
                 return self.explanation(now, &report.host, &report.assessment);
             }
         };
-        self.log.push((now, format!("> {word}: {text}")));
+        self.log
+            .extend(text.lines().map(|line| (now, format!("> {word}: {line}"))));
         self.fact(now, format!("command {word}"));
     }
 
@@ -114,14 +117,34 @@ impl Trace {
                 format!("{host} {name} {level}")
             }
             Action::ForceDown { is_down: false, .. } => format!("{host} clear_forced_down"),
-            Action::Evacuate { instance } | Action::Start { instance } => {
+            Action::Evacuate { instance }
+            | Action::Start { instance }
+            | Action::Reboot { instance } => {
                 format!("{instance} {name}")
             }
             Action::HandOver => format!("decider {name}"),
-            Action::ListServices | Action::Survey { .. } | Action::PowerStatus { .. } => return,
+            Action::ListServices
+            | Action::ListCrashes
+            | Action::Survey { .. }
+            | Action::PowerStatus { .. } => return,
             _ => format!("{host} {name}"),
         };
         self.fact(now, fact);
+    }
+
+    fn drill(&mut self, now: Seconds, report: &DrillReport) {
+        for check in &report.checks {
+            let result = if check.is_ok { "ok" } else { "failed" };
+            self.log
+                .push((now, format!("> {} {result}: {}", check.name, check.detail)));
+            self.fact(now, format!("drill {} {result}", check.name));
+        }
+        let result = if report.has_passed() {
+            "passed"
+        } else {
+            "refused"
+        };
+        self.fact(now, format!("drill {result}"));
     }
 
     fn verdict(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
