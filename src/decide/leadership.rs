@@ -146,9 +146,9 @@ impl Leadership {
             .term
             .as_ref()
             .filter(|_| clock::now() >= self.prune_due);
-        let Some((term, age)) = due.zip(setup.journal_time_to_live) else {
-            return;
-        };
+        let Some(term) = due else { return };
+        // Answered commands and stopped deciders expire even if the journal does not.
+        let age = setup.journal_time_to_live.unwrap_or(Duration::MAX);
         match self.journal.prune(term.token, age).await {
             Ok(0) => {}
             Ok(rows) => return tracing::debug!(rows, "deleted expired journal entries"),
