@@ -132,7 +132,7 @@ impl Record {
                 excuse: None,
                 is_agent_stopped: false,
                 boot_id: None,
-                system_uuid: Some(machine.system_uuid()),
+                system_uuid: None,
                 storage: Storage::Unknown,
                 gateways: Vec::from_iter(gateway),
                 probes,
@@ -185,6 +185,7 @@ impl Record {
         self.evidence.heartbeat = Heartbeat::Alive;
         if self.boots != machine.boots {
             self.boots = machine.boots;
+            self.evidence.system_uuid = Some(machine.system_uuid());
             self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
         }
         if !machine.is_compute {

@@ -24,6 +24,7 @@ pub(crate) enum Run {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Machine {
+    /// Determines its system UUID, and when it reports to Nova.
     pub index: u32,
     pub cluster: String,
     pub is_compute: bool,

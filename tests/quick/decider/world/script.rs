@@ -239,6 +239,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["roles", roles] => machine.roles = list(roles),
         ["levels", "none"] => machine.devices.levels.clear(),
         ["levels", levels] => machine.devices.levels = list(levels),
+        ["uuid", number] => machine.index = number.parse().unwrap(),
         ["kdump"] => machine.devices.has_kdump = true,
         ["power-loss"] => machine.halt(Run::Off),
         ["power-on"] => machine.power_on(now),

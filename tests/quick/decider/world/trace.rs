@@ -57,6 +57,9 @@ impl Trace {
         match (kind, &event.basis) {
             (EventKind::Verdict | EventKind::Opened, Some(basis)) => {
                 self.verdict(now, host, &basis.assessment);
+                for witness in &basis.case.peers.witnesses {
+                    self.fact(now, format!("{host} witness {}", witness.host));
+                }
             }
             (EventKind::Held | EventKind::NeedsOperator | EventKind::WouldFence, Some(basis)) => {
                 self.closed_gates(now, host, &basis.assessment);
