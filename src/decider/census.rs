@@ -57,7 +57,7 @@ pub struct Witness {
 /// The fleet at the start of a step.
 #[derive(Debug, Default)]
 pub(super) struct Census<'a> {
-    clusters: BTreeMap<&'a str, Cluster<'a>>,
+    clusters: BTreeMap<Option<&'a str>, Cluster<'a>>,
     /// Up to two hosts that are down, by role.
     roles_down: BTreeMap<&'a str, Vec<&'a str>>,
     /// The hosts that are expected to be down, in order.
@@ -89,10 +89,12 @@ impl<'a> Census<'a> {
         let mut census = Census::default();
         let needs_witnesses = facts.hosts.values().any(has_lost_storage);
         let mut records = stored.hosts.iter().peekable();
+        let mut incidents = stored.incidents.iter().peekable();
+        let mut watches = watches.iter().peekable();
         for (name, host) in &facts.hosts {
             let record = seek(&mut records, name);
-            let incident = stored.incidents.get(name);
-            let verdict = watches.get(name).and_then(Watch::verdict);
+            let incident = seek(&mut incidents, name);
+            let verdict = seek(&mut watches, name).and_then(Watch::verdict);
             let is_absent = host.excuse.is_some()
                 || record.is_some_and(|record| record.is_abandoned)
                 || incident.is_some_and(|incident| incident.fenced_at.is_some());
@@ -108,16 +110,12 @@ impl<'a> Census<'a> {
             if host.is_compute {
                 let is_failed =
                     was_fenced(record, timer) || !is_absent && is_failing(host, incident, verdict);
-                let cluster = census.clusters.entry(&host.cluster).or_default();
+                let cluster = census.clusters.entry(host.cluster_key()).or_default();
                 cluster.count(host, is_failed);
                 if needs_witnesses && !is_absent {
                     cluster.add_user(name, host, timer);
                 }
             }
-        }
-        let clusters = census.clusters.values_mut();
-        for users in clusters.flat_map(|cluster| cluster.gateways.values_mut()) {
-            users.keep_longest_witnesses();
         }
         census
     }
@@ -134,7 +132,7 @@ impl<'a> Census<'a> {
             }),
             ..Peers::default()
         };
-        let Some(cluster) = self.clusters.get(host.cluster.as_str()) else {
+        let Some(cluster) = self.clusters.get(&host.cluster_key()) else {
             return peers;
         };
         (peers.cluster_size, peers.failed) = (cluster.size, cluster.failed);
@@ -167,7 +165,7 @@ impl<'a> Cluster<'a> {
                 (host.is_alive(), host.storage, gateway.up_since)
                 && timer.age(since.max(up_since)) >= WITNESS_AFTER
             {
-                users.witnesses.push((since.max(up_since), name, host));
+                users.add_witness(since.max(up_since), name, host);
             }
         }
     }
@@ -197,14 +195,14 @@ impl<'a> Cluster<'a> {
     }
 }
 
-impl Users<'_> {
-    fn keep_longest_witnesses(&mut self) {
-        let witnesses = &mut self.witnesses;
-        if witnesses.len() > WITNESS_CHOICES_MAX {
-            witnesses.select_nth_unstable_by_key(WITNESS_CHOICES_MAX, |one| (one.0, one.1));
-            witnesses.truncate(WITNESS_CHOICES_MAX);
+impl<'a> Users<'a> {
+    /// Keeps those that have reached the storage for longest, in that order.
+    fn add_witness(&mut self, since: UtcTime, name: &'a str, host: &'a Host) {
+        let place = self.witnesses.partition_point(|other| other.0 <= since);
+        if place < WITNESS_CHOICES_MAX {
+            self.witnesses.truncate(WITNESS_CHOICES_MAX - 1);
+            self.witnesses.insert(place, (since, name, host));
         }
-        witnesses.sort_unstable_by_key(|one| (one.0, one.1));
     }
 }
 

@@ -68,12 +68,12 @@ impl Requests {
     }
 
     /// Takes the requests that were answered or have timed out. Replies to no pending request are dropped.
-    pub(super) fn finish(
+    pub(super) fn finish<'a>(
         &mut self,
-        replies: &[Reply],
+        replies: &'a [Reply],
         policy: &Policy,
         timer: Timer,
-    ) -> Vec<(Request, Finished<Outcome>)> {
+    ) -> Vec<(Request, Finished<&'a Outcome>)> {
         let mut results = BTreeMap::new();
         for (id, (request, sent_at)) in &self.pending {
             if timer.held(*sent_at) > timeout(&request.action, policy) + REPLY_SLACK {
@@ -82,7 +82,9 @@ impl Requests {
                 results.insert(*id, Err(Failure { kind, message }));
             }
         }
-        results.extend(replies.iter().map(|reply| (reply.id, reply.result.clone())));
+        for reply in replies {
+            results.insert(reply.id, reply.result.as_ref().map_err(Failure::clone));
+        }
         let finished = results.into_iter().filter_map(|(id, result)| {
             let (request, sent_at) = self.pending.remove(&id)?;
             let at = timer.now;
@@ -100,9 +102,9 @@ impl Requests {
     }
 }
 
-impl Finished<Outcome> {
+impl<O> Finished<O> {
     /// Extracts the outcome that the action promises. Any other one is a failure.
-    pub(super) fn narrow<T>(self, extract: impl FnOnce(Outcome) -> Option<T>) -> Finished<T> {
+    pub(super) fn narrow<T>(self, extract: impl FnOnce(O) -> Option<T>) -> Finished<T> {
         let unexpected = || Failure {
             kind: FailureKind::Unknown,
             message: "unexpected reply".to_owned(),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cloud::Service;
 use super::requests::Finished;
-use super::sorted::seek;
+
 use crate::model::UtcTime;
 
 /// The prefix of the reason with which nova-compute disables itself when it loses libvirt.
@@ -56,7 +56,8 @@ pub struct ServiceReport {
 }
 
 impl Services {
-    pub(super) fn record(&mut self, finished: Finished<BTreeMap<String, Service>>) {
+    /// Updates the histories in place, because copying a large listing would take most of a step.
+    pub(super) fn record(&mut self, finished: Finished<&BTreeMap<String, Service>>) {
         let Finished {
             id,
             sent_at,
@@ -66,12 +67,17 @@ impl Services {
         self.attempt = Some((at, result.as_ref().err().map(ToString::to_string)));
         let Ok(services) = result else { return };
         let previous = self.listing.replace(Listing { id, sent_at, at });
-        let mut known = std::mem::take(&mut self.by_host).into_iter().peekable();
-        let updated = services.into_iter().map(|(host, service)| {
-            let history = History::next(seek(&mut known, &host).zip(previous), service, at);
-            (host, history)
-        });
-        self.by_host = updated.collect();
+        if !self.by_host.keys().eq(services.keys()) {
+            self.by_host.retain(|host, _| services.contains_key(host));
+            for (host, service) in services {
+                self.by_host
+                    .entry(host.clone())
+                    .or_insert_with(|| History::new(service, at));
+            }
+        }
+        for (history, service) in self.by_host.values_mut().zip(services.values()) {
+            history.update(service, previous, at);
+        }
         self.summarize();
     }
 
@@ -109,26 +115,29 @@ impl Services {
 }
 
 impl History {
-    fn next(old: Option<(History, Listing)>, service: Service, now: UtcTime) -> History {
-        let (still_since, report) = match old {
-            Some((old, after)) if old.service.id == service.id => {
-                match has_reported(&old.service, &service) {
-                    true => (
-                        now,
-                        Some(ServiceReport {
-                            after,
-                            seen_at: now,
-                        }),
-                    ),
-                    false => (old.still_since, old.report),
-                }
-            }
-            _ => (now, None),
-        };
+    fn new(service: &Service, now: UtcTime) -> History {
         History {
-            service,
-            still_since,
-            report,
+            service: service.clone(),
+            still_since: now,
+            report: None,
+        }
+    }
+
+    fn update(&mut self, service: &Service, previous: Option<Listing>, now: UtcTime) {
+        if self.service.id != service.id {
+            *self = History::new(service, now);
+        } else if let Some(after) = previous
+            && has_reported(&self.service, service)
+        {
+            self.still_since = now;
+            self.report = Some(ServiceReport {
+                after,
+                seen_at: now,
+            });
+        }
+        self.service.updated_at = service.updated_at;
+        if self.service != *service {
+            self.service = service.clone();
         }
     }
 }

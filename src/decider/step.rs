@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::actions::{Action, LevelCheck, Outcome, Request};
@@ -105,9 +105,10 @@ fn track_modes(policy: &Policy, state: &mut State, facts: &Facts, now: UtcTime) 
     auto_since
         .values_mut()
         .for_each(|since| *since = now.min(*since));
-    for cluster in facts.hosts.values().map(|host| &host.cluster) {
-        if !auto_since.contains_key(cluster) && policy.mode_of(cluster) == Mode::Auto {
-            auto_since.insert(cluster.clone(), now);
+    let mut seen = BTreeSet::new();
+    for host in facts.hosts.values() {
+        if seen.insert(host.cluster_key()) && policy.mode_of(&host.cluster) == Mode::Auto {
+            auto_since.entry(host.cluster.clone()).or_insert(now);
         }
     }
 }
@@ -115,7 +116,7 @@ fn track_modes(policy: &Policy, state: &mut State, facts: &Facts, now: UtcTime) 
 fn receive(
     state: &mut State,
     facts: &Facts,
-    (request, finished): (Request, Finished<Outcome>),
+    (request, finished): (Request, Finished<&Outcome>),
     report: &mut Report,
 ) {
     let mark = state.requests.mark();
@@ -146,7 +147,7 @@ fn receive(
         }
         Action::ListCrashes => {
             let crashes = match finished.result {
-                Ok(Outcome::Crashes(crashes)) => crashes,
+                Ok(Outcome::Crashes(crashes)) => crashes.clone(),
                 _ => Vec::new(),
             };
             state.crashes = Some((finished.at, crashes));
@@ -159,6 +160,7 @@ fn receive(
         _ => {}
     }
     if let Some(watch) = state.watches.get_mut(&request.host) {
+        let finished = finished.narrow(|outcome| Some(outcome.clone()));
         watch.record(request.action, finished, mark);
     }
 }
@@ -312,7 +314,7 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut V
 fn record_check(
     state: &mut State,
     facts: &Facts,
-    (request, finished): (&Request, Finished<Outcome>),
+    (request, finished): (&Request, Finished<&Outcome>),
     report: &mut Report,
 ) {
     let name = &request.host;
@@ -321,7 +323,7 @@ fn record_check(
         return;
     };
     let finished = finished.narrow(|outcome| match outcome {
-        Outcome::Devices(checks) => Some(checks),
+        Outcome::Devices(checks) => Some(checks.clone()),
         _ => None,
     });
     let checks = finished.result.unwrap_or_else(|failure| {
