@@ -213,6 +213,7 @@ impl World {
                 self.cloud.crashes.push(Crash { instance, host, at });
             }
             ["admin-evacuates"] => nova.evacuate(id, self.cloud.now).unwrap(),
+            ["unknown-to-nova"] => drop(nova.instances.remove(id)),
             ["deleted"] => {
                 nova.instances.remove(id);
                 machines
