@@ -1,0 +1,65 @@
+//! Selects the journal entries that are sent, and records how far a channel has come.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::decider::{EventKind, Mode, Phase};
+use crate::notify::Kind;
+use crate::storage::journal::Entry;
+
+/// One channel's position in the journal. The database holds it as JSON, so a new field needs a default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Cursor {
+    /// The last entry that was dealt with.
+    pub(super) after: u64,
+    /// The last entry of the notification being sent. Retries end here too, so its ID and events stay the same.
+    pub(super) sending_through: Option<u64>,
+    /// The incidents that opened in `observe` mode and are still within their grace period.
+    pub(super) unannounced: BTreeSet<u64>,
+}
+
+impl Cursor {
+    /// Moves past an entry, and returns what to report it as. `mode` matters only for an entry that opens an incident.
+    ///
+    /// In `observe` mode nothing happens to a host that returns within the grace period, so its incident is not
+    /// reported at all. Any other is reported as opened by the first entry that shows the grace period to be over.
+    pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
+        self.after = entry.id;
+        let incident = entry.incident?;
+        match kind_of(entry)? {
+            EventKind::Opened if mode == Mode::Observe => {
+                self.unannounced.insert(incident);
+                None
+            }
+            EventKind::Opened => Some(Kind::Opened),
+            EventKind::Closed => (!self.unannounced.remove(&incident)).then_some(Kind::Closed),
+            EventKind::NeedsOperator => {
+                self.unannounced.remove(&incident);
+                Some(Kind::NeedsOperator)
+            }
+            EventKind::Phase if code_of(entry) == Phase::Evacuated.as_str() => {
+                Some(Kind::Evacuated)
+            }
+            // The last two follow a change of mode, or `confirm-off`.
+            EventKind::WouldFence | EventKind::Held | EventKind::Action | EventKind::Phase => {
+                self.unannounced.remove(&incident).then_some(Kind::Opened)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// None for a kind that only a newer version knows.
+pub(super) fn kind_of(entry: &Entry) -> Option<EventKind> {
+    let mut kinds = EventKind::ALL.into_iter();
+    kinds.find(|kind| kind.as_str() == entry.kind)
+}
+
+/// The phase or need with which an entry's message begins.
+pub(super) fn code_of(entry: &Entry) -> &str {
+    entry.message.split(':').next().unwrap_or_default()
+}

@@ -1,0 +1,110 @@
+//! Notifies operators of incidents, with the journal as the queue.
+//!
+//! The leader runs one task per channel. It reads the entries after the channel's cursor, sends them as one
+//! notification and publishes the new cursor. Delivery is thus at least once, across restarts and leaders.
+//!
+//! | module | job |
+//! |---|---|
+//! | `cursor` | which entries are sent, and how far a channel has come |
+//! | `event` | what is said about an entry |
+//! | `queue` | reads of the journal, and writes of cursors |
+//! | `worker` | one channel's loop: batching, retries and metrics |
+//! | `trial` | `compute-ha test-notification` |
+
+mod cursor;
+mod event;
+mod queue;
+mod trial;
+mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use self::queue::Queue;
+pub use self::trial::test_notification;
+use self::worker::Worker;
+pub(super) use self::worker::{METRICS, begin};
+use super::leadership::Leadership;
+use super::setup::Setup;
+use crate::clock;
+use crate::config::Settings;
+use crate::log::{Chain, now_and_then};
+use crate::storage::StoreError;
+use crate::storage::journal::{Journal, JournalError};
+
+/// The pause between attempts to load the cursors.
+const LOAD_PAUSE: Duration = Duration::from_secs(1);
+
+/// Keeps the channels' tasks running while this decider is the leader.
+pub(super) struct Notifier {
+    host: String,
+    /// A handle of its own, so that a step never waits for a channel's reads.
+    reader: Arc<Journal>,
+    /// The lease token and the settings with which the tasks were started.
+    started: Option<(u64, Arc<Setup>)>,
+    /// Dropping it cancels the tasks.
+    tasks: JoinSet<()>,
+}
+
+impl Notifier {
+    pub(super) fn new(settings: &Settings) -> Result<Self, StoreError> {
+        Ok(Notifier {
+            host: settings.host.clone(),
+            reader: Arc::new(Journal::new(&settings.database.connection)?),
+            started: None,
+            tasks: JoinSet::new(),
+        })
+    }
+
+    /// Restarts the tasks for a new term or after a reload, and stops them when a term ends.
+    ///
+    /// It must precede each step, so that a new channel misses none of that step's entries.
+    pub(super) async fn follow(&mut self, leadership: &Leadership, setup: &Arc<Setup>) {
+        let token = leadership.term.as_ref().map(|term| term.token);
+        let is_current = |(old, with): &(u64, _)| Some(*old) == token && Arc::ptr_eq(with, setup);
+        if self.started.as_ref().is_some_and(is_current) {
+            return;
+        }
+        (self.started, self.tasks) = (None, JoinSet::new());
+        let Some(token) = token else { return };
+        let newest = match leadership.journal.last_entry_id().await {
+            Ok(newest) => newest,
+            Err(error) => return log_start_failure(&error),
+        };
+        let queue = Queue {
+            reader: Arc::clone(&self.reader),
+            writer: Arc::clone(&leadership.journal),
+            token,
+            setup: Arc::clone(setup),
+        };
+        self.tasks.spawn(run(queue, self.host.clone(), newest));
+        self.started = Some((token, Arc::clone(setup)));
+    }
+}
+
+async fn run(queue: Queue, host: String, newest: u64) {
+    let cursors = loop {
+        match queue.open(newest).await {
+            Ok(cursors) => break cursors,
+            Err(error) => log_start_failure(&error),
+        }
+        tokio::time::sleep(LOAD_PAUSE).await;
+    };
+    let mut workers = JoinSet::new();
+    for (channel, cursor) in cursors {
+        workers.spawn(Worker::new(queue.clone(), channel, cursor, host.clone()).run());
+    }
+    workers.join_all().await;
+}
+
+fn log_start_failure(error: &JournalError) {
+    if let Some(suppressed) = now_and_then("notification start", "", clock::now()) {
+        let error = Chain(error);
+        tracing::warn!(
+            suppressed,
+            "failed to start notifications: {error}; retrying"
+        );
+    }
+}

@@ -1,0 +1,42 @@
+//! Sends a test notification on each channel, without a decider or a database.
+
+use crate::clock;
+use crate::config::{Problem, Problems, Severity};
+use crate::notify::Notification;
+use crate::program::reload::Reader;
+use crate::program::{ConfigArgs, DaemonError, output, signals};
+
+/// Runs `compute-ha test-notification`. It fails if any channel does.
+pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
+    let configuration = Reader::for_decider(args).read()?;
+    let channels = &configuration.decider.channels;
+    if channels.is_empty() {
+        let message = "no notifications are configured; set [decider] mail_to or webhook_url_file";
+        let problem = Problem::new(Severity::Error, message);
+        return Err(DaemonError::Config(Problems::new(vec![problem])));
+    }
+    if args.check_config {
+        return crate::decide::print_plan(&configuration);
+    }
+    let notification = Notification::test(&configuration.settings.host, clock::utc());
+    let runtime = signals::runtime()?;
+    let mut failed = Vec::new();
+    for channel in channels {
+        let name = channel.name();
+        match runtime.block_on(channel.send(&notification)) {
+            Ok(()) => output::say!("{name}: delivered")?,
+            Err(error) => {
+                output::say!("{name}: {error}")?;
+                failed.push(name);
+            }
+        }
+    }
+    runtime.shutdown_background();
+    match failed.is_empty() {
+        true => Ok(()),
+        false => Err(DaemonError::failed(
+            "the test notification",
+            format!("not delivered to {}", failed.join(", ")),
+        )),
+    }
+}

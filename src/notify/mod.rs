@@ -1,0 +1,21 @@
+//! Formats notifications, and sends them by mail or to a webhook.
+//!
+//! Each call makes one attempt. The queue and the retries are in `decide::notify`.
+//!
+//! | module | job |
+//! |---|---|
+//! | `channel` | validates the options, reads the secrets and limits an attempt's time |
+//! | `message` | a notification's events and text |
+//! | `mail`, `mime` | the SMTP session and the mail's encoding |
+//! | `webhook` | the JSON body and its request |
+
+mod channel;
+mod error;
+mod mail;
+mod message;
+mod mime;
+mod webhook;
+
+pub(crate) use self::channel::{Channel, Medium};
+pub(crate) use self::error::SendError;
+pub(crate) use self::message::{Event, Kind, Notification, Remedy};
