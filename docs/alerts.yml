@@ -263,6 +263,21 @@ groups:
         annotations:
           summary: 'Fence levels that failed their check: {{ $value }}'
           description: 'Fencing these hosts may fail. The decider log and `compute-ha explain HOST` show the error.'
+      - alert: CeilometerHaDeciderNotificationsFailing
+        expr: 'ceilometer_ha_decider_notifications_failing > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot deliver notifications by {{ $labels.channel }}'
+          description: 'They are queued and retried. The decider log shows the error; check with `compute-ha test-notification`.'
+      - alert: CeilometerHaDeciderNotificationDropped
+        expr: 'increase(ceilometer_ha_decider_notifications_total{result="dropped"}[1h]) > 0'
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} dropped a {{ $labels.channel }} notification'
+          description: 'An incident may have gone unnoticed. Run `compute-ha incidents`; the decider log shows the error.'
       - alert: CeilometerHaDeciderOpenStackUnavailable
         expr: 'sum by (instance) (increase(ceilometer_ha_decider_actions_total{action="list_services",result=~"not_sent|refused|unknown"}[2m])) > 5'
         for: 2m

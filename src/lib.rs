@@ -7,7 +7,7 @@
 //! | 0 | [`model`] |
 //! | 1 | [`clock`], [`log`], [`metrics`], [`config`], [`wire`], [`pipeline`], [`query`], [`status`], `decider` |
 //! | 2 | [`broker`], `openstack`, `fence` |
-//! | 3 | [`pollsters`], [`publisher`], [`receiver`], [`storage`] |
+//! | 3 | [`pollsters`], [`publisher`], [`receiver`], [`storage`], `notify` |
 //! | 4 | [`web`] |
 //! | 5 | [`program`] |
 //! | 6 | [`agent`], [`collector`], `decide` |
@@ -48,6 +48,9 @@ pub mod fence;
 #[doc(hidden)]
 pub mod openstack;
 
+#[cfg(feature = "decider")]
+#[doc(hidden)]
+pub mod notify;
 #[cfg(feature = "agent")]
 pub mod pollsters;
 #[cfg(feature = "publisher")]

@@ -58,6 +58,10 @@ enum Command {
     /// records what it would do
     Decide,
 
+    /// Send a test notification to each mail recipient and the webhook of [decider]; exit 1 if one fails. Run it as
+    /// the decider's user
+    TestNotification,
+
     /// Show why a host is or is not fenced: the verdict, its evidence and every gate
     Explain(failover::ExplainArgs),
 
@@ -142,6 +146,7 @@ fn main() -> ExitCode {
         Command::Doctor { format } => controller::run(&config, format),
         Command::Maintenance(args) => maintenance::run(&config, &args),
         Command::Decide => decide::run(&config),
+        Command::TestNotification => decide::test_notification(&config),
         Command::Explain(args) => failover::explain(&config, &args),
         Command::Incidents(args) => failover::incidents(&config, &args),
         Command::Approve(args) => failover::approve(&config, &args),

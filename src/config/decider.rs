@@ -18,6 +18,17 @@ words! {
         /// Fences when all gates are open.
         Auto = "auto",
     }
+
+    /// How the connection to the SMTP server is encrypted.
+    SmtpTls {
+        /// STARTTLS is required.
+        #[default]
+        StartTls = "starttls",
+        /// TLS from the first byte.
+        Implicit = "implicit",
+        /// Not at all.
+        None = "none",
+    }
 }
 
 /// The mode of one cluster.

@@ -50,7 +50,7 @@ pub use command::{CommandLine, PluginFormat, PluginSpec};
 pub use connection::{
     Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode,
 };
-pub use decider::{ClusterMode, DeciderMode};
+pub use decider::{ClusterMode, DeciderMode, SmtpTls};
 pub use draft::{Draft, Inputs};
 pub use options::{
     AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
@@ -74,7 +74,7 @@ pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declar
 pub(crate) use connection::{host_in, joined};
 pub(crate) use dns_name::is_dns_name;
 pub(crate) use notification_brokers::notification_brokers;
-pub(crate) use options::{CatalogSettings, RotationSettings};
+pub(crate) use options::{CatalogSettings, NotifySettings, RotationSettings};
 pub(crate) use problem::settle;
 
 /// The longest file that is read, in bytes. A whole commented `ceilometer.conf` has 100 KB; a longer

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::command::{CommandLine, PluginSpec};
-use super::decider::{ClusterMode, DeciderMode};
+use super::decider::{ClusterMode, DeciderMode, SmtpTls};
 use super::quorum::Quorum;
 use super::rules::{database_url, gateways, http_url, interface, keystone_url, sources};
 use super::spec::Form::Multi;
@@ -581,6 +581,37 @@ options! {
         api_timeout: Duration = "30", range: 1.0..=600.0;
         /// Seconds to keep journal entries and closed incidents; 0 is forever. The default is 400 days.
         journal_time_to_live: Option<Duration> = "34560000", range: 0.0..=i32::MAX as f64;
+    }
+
+    /// Notifications of incidents, by compute-ha decide.
+    #[non_exhaustive]
+    NotifySettings in "decider" {
+        /// Up to 20 addresses that are notified of incidents; each gets its own mail.
+        mail_to: Vec<String>;
+        /// Sender address. Default: compute-ha at this host's name.
+        mail_from: Option<String>;
+        /// Name or address of the SMTP server; required with mail_to.
+        smtp_host: Option<String>;
+        /// Default: 587 for starttls, 465 for implicit and 25 for none.
+        smtp_port: Option<u16>, range: 1.0..=65_535.0;
+        /// Encryption of the SMTP connection. starttls never falls back to plain text.
+        smtp_tls: SmtpTls = "starttls";
+        /// PEM CA bundle for the SMTP server; replaces the system CAs.
+        smtp_ca_file: Option<PathBuf>;
+        /// SMTP login name; requires TLS and smtp_password_file.
+        smtp_user: Option<String>;
+        /// File containing the SMTP password, which other users must not be able to read.
+        smtp_password_file: Option<PathBuf>;
+        /// File containing the URL to which incidents are posted, which other users must not be able to read.
+        webhook_url_file: Option<PathBuf>;
+        /// PEM CA bundle for the webhook; replaces the system CAs.
+        webhook_ca_file: Option<PathBuf>;
+        /// Minimum seconds between two notifications to one recipient. Events in between are sent together.
+        notification_interval: Duration = "30", range: 1.0..=3600.0;
+        /// Seconds allowed for one attempt to send a notification.
+        notification_timeout: Duration = "30", range: 1.0..=600.0;
+        /// Seconds after its newest event until a notification that still fails is dropped. The default is a day.
+        notification_retry_period: Duration = "86400", range: 1.0..=2_592_000.0;
     }
 
     /// How readings are signed, and where they go.

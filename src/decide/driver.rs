@@ -13,6 +13,7 @@ use super::continuity::{Continuity, Interruption, Read};
 use super::executor::Executor;
 use super::health::DeciderHealth;
 use super::leadership::Leadership;
+use super::notify::Notifier;
 use super::setup::Setup;
 use super::{guard, telemetry};
 use crate::clock;
@@ -41,6 +42,7 @@ pub(super) struct Driver {
     can_read: bool,
     leadership: Leadership,
     executor: Arc<Executor>,
+    notifier: Notifier,
     facts: Facts,
 }
 
@@ -65,6 +67,7 @@ impl Driver {
             can_read: false,
             leadership: Leadership::new(Journal::new(connection)?),
             executor: Arc::new(Executor::new(setup, vec![], Arc::clone(&survey_database))),
+            notifier: Notifier::new(settings)?,
             facts: Facts {
                 decider: Decider {
                     host: settings.host.clone(),
@@ -139,6 +142,7 @@ impl Driver {
         self.check_stop_file(&setup).await;
         // A failure here must not interrupt the evidence.
         let prepared = self.prepare(&setup).await;
+        self.notifier.follow(&self.leadership, &setup).await;
         let now = self.read().await?;
         prepared?;
         self.leadership.check_expiry();

@@ -7,6 +7,7 @@
 //! A term that ends for any reason gives up its token. The next term, even of this process, thus waits for the
 //! effects that are still in flight.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
@@ -34,7 +35,7 @@ const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
 const PRUNE_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) struct Leadership {
-    pub(super) journal: Journal,
+    pub(super) journal: Arc<Journal>,
     pub(super) term: Option<Term>,
     /// The effects in flight, including those of ended terms.
     pub(super) effects: JoinSet<()>,
@@ -50,7 +51,7 @@ pub(super) struct Leadership {
 impl Leadership {
     pub(super) fn new(journal: Journal) -> Self {
         Leadership {
-            journal,
+            journal: Arc::new(journal),
             term: None,
             effects: JoinSet::new(),
             unreleased: None,

@@ -14,6 +14,7 @@
 //! | `continuity` | detection of read gaps and clock jumps |
 //! | `executor` | runs actions; makes no choices |
 //! | `guard` | the checks before each effect: lease and stop file |
+//! | `notify` | sends journal entries by mail and webhook |
 //! | `setup` | the settings that a reload replaces |
 //! | `health`, `telemetry` | health endpoints, metrics and log lines |
 
@@ -23,6 +24,7 @@ mod executor;
 mod guard;
 mod health;
 mod leadership;
+mod notify;
 mod setup;
 mod telemetry;
 mod term;
@@ -35,6 +37,7 @@ use tokio::task::JoinHandle;
 
 use self::driver::Driver;
 use self::health::DeciderHealth;
+pub use self::notify::test_notification;
 use self::setup::Setup;
 pub(crate) use self::setup::print_plan;
 use crate::config::DeciderSettings;
@@ -56,6 +59,7 @@ pub const METRICS: &[Metrics] = &[
     reload::METRICS,
     process_metrics::METRICS,
     telemetry::METRICS,
+    notify::METRICS,
 ];
 
 /// How long a shutdown waits for the database, besides [`DRAIN_LIMIT`] for effects. After it, the lease expires.
@@ -106,6 +110,7 @@ impl Decider {
     pub(crate) fn start(configuration: &Configuration) -> Result<Self, DaemonError> {
         metrics::begin(METRICS, &[]);
         telemetry::begin();
+        notify::begin();
         let setup = Shared::new(Setup::new(configuration));
         let health = Arc::new(DeciderHealth::new(METRICS));
         let driver = Driver::new(&configuration.settings, setup.clone(), Arc::clone(&health))

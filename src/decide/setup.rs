@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::DeciderSettings;
+use crate::config::{DeciderSettings, NotifySettings};
 use crate::decider::Policy;
 use crate::program::{Configuration, DaemonError, DeciderFiles, output};
 use crate::storage::evidence::Topology;
@@ -13,6 +13,7 @@ pub(super) struct Setup {
     pub(super) policy: Policy,
     pub(super) topology: Topology,
     pub(super) files: DeciderFiles,
+    pub(super) notifications: NotifySettings,
     pub(super) stop_file: PathBuf,
     /// None keeps the journal forever.
     pub(super) journal_time_to_live: Option<Duration>,
@@ -25,6 +26,7 @@ impl Setup {
             policy: settings.policy(),
             topology: Topology::from(&settings),
             files: configuration.decider.clone(),
+            notifications: NotifySettings::from_draft(&configuration.texts),
             stop_file: settings.stop_file,
             journal_time_to_live: settings.journal_time_to_live,
         }
@@ -59,6 +61,9 @@ pub(crate) fn print_plan(configuration: &Configuration) -> Result<(), DaemonErro
             output::say!("  fence devices from {path}; hosts: {hosts}")?;
         }
         None => output::say!("  no fence devices")?,
+    }
+    for channel in &files.channels {
+        output::say!("  notifications to {}", channel.name())?;
     }
     output::say!("  stop file {}", settings.stop_file.display())
 }

@@ -11,7 +11,7 @@ mod file;
 mod kdump;
 mod options;
 mod parse;
-mod private;
+pub(crate) mod private;
 mod problem;
 mod process;
 mod system_uuid;

@@ -14,14 +14,14 @@ pub(crate) const DECIDER: &str = "compute-ha-decider";
 const BYTES_MAX: u64 = 16 << 20;
 
 /// A file's contents.
-pub(super) struct Contents {
-    pub(super) text: String,
+pub(crate) struct Contents {
+    pub(crate) text: String,
     /// How other users have access to it, and the fix.
-    pub(super) exposure: Option<String>,
+    pub(crate) exposure: Option<String>,
 }
 
 /// Reads a regular UTF-8 file, without its byte order mark.
-pub(super) fn read(path: &Path) -> io::Result<Contents> {
+pub(crate) fn read(path: &Path) -> io::Result<Contents> {
     // Opening a FIFO would block.
     let file = File::options()
         .read(true)

@@ -13,7 +13,7 @@ mod nova;
 mod records;
 #[cfg(feature = "decider")]
 mod rights;
-mod tls;
+pub(crate) mod tls;
 
 pub(crate) use reqwest::{Method, StatusCode};
 

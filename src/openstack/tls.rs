@@ -28,7 +28,7 @@ pub(crate) struct TlsFiles {
 }
 
 /// Reads the files, which blocks. Without any, as for plain HTTP, the result trusts no server.
-pub(super) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
+pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
     let roots = files.map_or(Ok(RootCertStore::empty()), |it| roots(it.ca.as_deref()))?;
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
@@ -57,7 +57,7 @@ fn roots(ca: Option<&Path>) -> Result<RootCertStore, Error> {
     Ok(roots)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(unusable(path, "the file contains no PEM certificate")),

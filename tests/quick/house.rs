@@ -20,6 +20,7 @@ const TIERS: &[(&str, u8)] = &[
     ("broker", 2),
     ("fence", 2),
     ("openstack", 2),
+    ("notify", 3),
     ("pollsters", 3),
     ("publisher", 3),
     ("receiver", 3),

@@ -23,6 +23,7 @@ mod fence;
 mod journal;
 mod libvirt;
 mod network;
+mod notify;
 mod openstack;
 mod operator;
 mod storage;

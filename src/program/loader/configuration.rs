@@ -136,7 +136,7 @@ impl Reader {
             false => Pipeline::default(),
         };
         #[cfg(feature = "decider")]
-        let decider = DeciderFiles::load(&texts, &mut warnings)?;
+        let decider = DeciderFiles::load(&texts, &settings.host, &mut warnings)?;
         Ok(Configuration {
             #[cfg(feature = "decider")]
             decider,

@@ -1,4 +1,4 @@
-//! Loads the decider's OpenStack credentials and fence devices.
+//! Loads the decider's OpenStack credentials, fence devices and notification channels.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -8,9 +8,12 @@ use sha2::{Digest, Sha256};
 
 use super::files::read_bounded;
 use crate::config::spec::OptionSpec;
-use crate::config::{DeciderSettings, Draft, FILE_BYTES_MAX, Problem, Problems, Severity};
+use crate::config::{
+    DeciderSettings, Draft, FILE_BYTES_MAX, NotifySettings, Problem, Problems, Severity,
+};
 use crate::fence::DevicesFile;
 use crate::log::Chain;
+use crate::notify::Channel;
 use crate::openstack::Nova;
 use crate::program::DaemonError;
 
@@ -19,13 +22,18 @@ use crate::program::DaemonError;
 pub(crate) struct DeciderFiles {
     pub(crate) nova: Option<Arc<Nova>>,
     pub(crate) devices: Option<DevicesFile>,
-    /// Digests of the two files, to report what a reload changed.
-    digests: [Option<[u8; 32]>; 2],
+    pub(crate) channels: Vec<Channel>,
+    /// Digests of the files, to report what a reload changed.
+    digests: [Option<[u8; 32]>; 4],
 }
 
 impl DeciderFiles {
-    /// Reads both files and reports all their problems together. It contacts no server.
-    pub(super) fn load(draft: &Draft, warnings: &mut Vec<Problem>) -> Result<Self, DaemonError> {
+    /// Reads the files and reports all their problems together. It contacts no server.
+    pub(super) fn load(
+        draft: &Draft,
+        host: &str,
+        warnings: &mut Vec<Problem>,
+    ) -> Result<Self, DaemonError> {
         if !draft.has_decider() {
             return Ok(DeciderFiles::default());
         }
@@ -60,6 +68,13 @@ impl DeciderFiles {
             file.map_err(|it| fail(of_devices, Chain(&it).to_string()))
                 .ok()
         });
+        let notifications = NotifySettings::from_draft(draft);
+        let channels = Channel::load_all(&notifications, host);
+        let channels = channels.map_err(|it| errors.extend(it)).unwrap_or_default();
+        let (password, url) = (
+            notifications.smtp_password_file,
+            notifications.webhook_url_file,
+        );
         if !errors.is_empty() {
             return Err(DaemonError::Config(Problems::new(errors)));
         }
@@ -71,13 +86,20 @@ impl DeciderFiles {
         Ok(DeciderFiles {
             nova,
             devices: file,
-            digests: [clouds, devices].map(|path| digest(&path?)),
+            channels,
+            digests: [clouds, devices, password, url].map(|path| digest(&path?)),
         })
     }
 
     /// What a reload changed.
     pub(super) fn changes_since(&self, old: &DeciderFiles) -> Vec<String> {
-        let names = ["OpenStack credentials", "fence devices"].into_iter();
+        let names = [
+            "OpenStack credentials",
+            "fence devices",
+            "SMTP password",
+            "webhook URL",
+        ]
+        .into_iter();
         let files = names.zip(self.digests.iter().zip(&old.digests));
         let changed = files.filter(|(_, (new, old))| new != old);
         changed.map(|(name, _)| name.to_owned()).collect()

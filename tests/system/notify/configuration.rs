@@ -1,0 +1,150 @@
+//! `--check-config`, and TLS and logins through `test-notification`.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use super::server::{HTTP_PORT, Server, make_certificates};
+use super::{SECRET, both_channels, close, compute_ha, configure, incidents, start, text};
+use crate::support::fence_devices::write_private;
+use crate::support::run_unchecked;
+use crate::support::site::Site;
+use crate::support::store::Scratch;
+
+const LOGIN: &str = "smtp_user = ha\nsmtp_password_file = password\n";
+const PASSWORD: &str = "correct hørse s3cret\r\n";
+
+#[track_caller]
+fn assert_output(command: &mut Command, code: i32, expected: &str) {
+    let output = run_unchecked(command);
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    assert!(text.contains(expected), "no {expected:?} in {text}");
+    assert!(!text.contains(SECRET), "{text}");
+}
+
+/// Runs a command with these options, and without a database.
+#[track_caller]
+fn assert_run(site: &Site, arguments: &str, lines: &str, code: i32, expected: &str) {
+    configure(site, "sqlite:///absent.sqlite", lines);
+    assert_output(&mut compute_ha(site, arguments), code, expected);
+}
+
+/// The options for both channels with TLS and a login.
+fn encrypted_channels(site: &Site, security: &str) -> String {
+    let plain = both_channels(site);
+    let url = format!("https://{}:{HTTP_PORT}/{SECRET}", site.ip);
+    write_private(&site.path("url"), &url);
+    write_private(&site.path("password"), PASSWORD);
+    format!(
+        "{plain}{LOGIN}smtp_tls = {security}\nsmtp_ca_file = ca.pem\nwebhook_ca_file = ca.pem\n"
+    )
+}
+
+#[test]
+fn check_config_names_each_unusable_option_and_no_secret() {
+    let site = Site::new();
+    let (check, valid) = ("decide --check-config", both_channels(&site));
+    assert_run(&site, check, &valid, 0, "notifications to webhook");
+    write_private(&site.path("password"), PASSWORD);
+    write_private(&site.path("ftp"), &format!("ftp://{}/{SECRET}", site.ip));
+    write_private(&site.path("lines"), "s3cret\ns3cret");
+    fs::copy(site.path("url"), site.path("public")).unwrap();
+    fs::set_permissions(site.path("public"), Permissions::from_mode(0o644)).unwrap();
+    let many = Vec::from_iter((0..21).map(|n| format!("a{n}@example.org"))).join(",");
+    for (lines, expected) in [
+        ("mail_to = ops", "mail_to: \"ops\" is not"),
+        ("mail_from = Ann <a@example.org>", "mail_from: \"Ann"),
+        ("mail_to = jörg@example.org", "plain ASCII address"),
+        (&format!("mail_to = {many}"), "more than 20 recipients"),
+        ("mail_to =", "mail_to: required with smtp_host"),
+        ("smtp_host =", "smtp_host: required with mail_to"),
+        ("smtp_host = mail:25", "the port is smtp_port"),
+        ("smtp_user = ha", "required with smtp_user"),
+        ("smtp_password_file = password", "smtp_user: required"),
+        (LOGIN, "a login requires starttls or implicit"),
+        (
+            "smtp_tls = implicit\nsmtp_ca_file = ftp",
+            "no PEM certificate",
+        ),
+        ("smtp_password_file = public", "other users can read"),
+        ("webhook_url_file = public", "other users can read"),
+        ("webhook_url_file = absent", "No such file"),
+        ("webhook_url_file = lines", "exactly one line"),
+        ("webhook_url_file = ftp", "HTTP or HTTPS URL"),
+    ] {
+        assert_run(&site, check, &format!("{valid}{lines}"), 2, expected);
+    }
+    assert_run(&site, "test-notification", "", 2, "no notifications are");
+}
+
+#[test]
+fn a_test_notification_uses_tls_and_the_login_and_reports_their_failures() {
+    let site = Site::new();
+    make_certificates(&site);
+    let http = Server::http(&site, "implicit");
+    let test = |lines: &str, code, expected| {
+        assert_run(&site, "test-notification", lines, code, expected);
+    };
+    for security in ["starttls", "implicit"] {
+        let smtp = Server::smtp(&site, security);
+        let lines = encrypted_channels(&site, security);
+        test(&lines, 0, "mail:ops@example.org: delivered");
+        let mail = &smtp.accepted(1)[0];
+        assert!(mail["is_encrypted"] == true && mail["is_authenticated"] == true);
+        assert_eq!(mail["headers"]["Subject"], "[compute-ha] Test notification");
+
+        let other = format!("{lines}smtp_ca_file = other.pem\nwebhook_ca_file = other.pem");
+        test(&other, 1, "webhook: invalid peer certificate");
+        write_private(&site.path("password"), "wrong s3cret");
+        test(&lines, 1, "SMTP login failed: the server answered 535");
+        assert_eq!(smtp.received().len(), 1);
+    }
+    let posts = http.received();
+    assert_eq!(posts.len(), 4);
+    assert!(text(&posts[0]).contains("This is a test"));
+
+    let smtp = Server::smtp(&site, "none");
+    let lines = encrypted_channels(&site, "starttls");
+    test(&lines, 1, "STARTTLS is not supported");
+    assert_eq!(smtp.received().len(), 0);
+}
+
+#[test]
+fn a_webhook_can_time_out_and_obeys_the_proxy_variables() {
+    let site = Site::new();
+    let http = Server::http(&site, "none");
+    let lines = both_channels(&site) + "mail_to =\nsmtp_host =\nnotification_timeout = 2";
+    http.reply("hang");
+    assert_run(&site, "test-notification", &lines, 1, "webhook: timed out");
+
+    http.reply("200");
+    let url = format!("http://{}:1/{SECRET}", site.ip);
+    write_private(&site.path("url"), &url);
+    assert_run(&site, "test-notification", &lines, 1, "Connection refused");
+    let mut command = compute_ha(&site, "test-notification");
+    command.env("http_proxy", format!("http://{}:{HTTP_PORT}", site.ip));
+    assert_output(&mut command, 0, "webhook: delivered");
+    assert_eq!(http.accepted(1)[0]["path"], url);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mail_that_failed_to_log_in_is_sent_after_the_password_is_reloaded() {
+    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    make_certificates(&site);
+    let smtp = Server::smtp(&site, "starttls");
+    let lines = encrypted_channels(&site, "starttls");
+    write_private(&site.path("password"), "expired s3cret");
+    let decider = start(&site, &scratch, &lines).await;
+    close(&scratch, 1).await;
+    decider.wait_for_log("SMTP login failed");
+    decider.wait_for_log("no response from the webhook");
+
+    write_private(&site.path("password"), PASSWORD);
+    decider.signal(nix::sys::signal::Signal::SIGHUP);
+    let mail = &smtp.accepted(1)[0];
+    assert_eq!(incidents(mail), [1]);
+    assert!(mail["is_encrypted"] == true && mail["is_authenticated"] == true);
+    decider.wait_for_log("SMTP password");
+    assert!(!decider.log().contains(SECRET));
+}

@@ -1,0 +1,194 @@
+//! Which entries are sent, and what the messages say.
+
+use ceilometer_ha::clock;
+use serde_json::{Value, json};
+
+use super::server::Server;
+use super::{append, both_channels, compute_ha, incidents, start, store_incident, text};
+use crate::support::cloud::Cloud;
+use crate::support::run;
+use crate::support::site::Site;
+use crate::support::store::Scratch;
+
+#[track_caller]
+fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in {text}");
+    }
+}
+
+/// These fields of each event in a webhook's body.
+fn fields(body: &Value, pointers: &[&str]) -> Value {
+    let events = body["events"].as_array().unwrap().iter();
+    let values =
+        |event: &Value| Value::from_iter(pointers.iter().map(|it| json!(event.pointer(it))));
+    events.map(values).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_real_failure_is_reported_when_it_would_be_fenced_and_when_it_ends() {
+    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
+    let lines = both_channels(&site)
+        + "grace_period = 1\nstartup_period = 1\nclouds_file =\ncluster_modes =";
+    let _decider = start(&site, &scratch, &lines).await;
+    let mut cloud = Cloud::new(3, 2);
+    cloud.options = format!("[database]\nconnection = {}", scratch.url.expose());
+    let mut cloud = cloud.start();
+
+    cloud.power_off("node-2");
+    let mail = &smtp.accepted(1)[0];
+    let subject = "[compute-ha] Incident 1: node-2 has failed (observe mode)";
+    assert_eq!(mail["headers"]["Subject"], subject);
+    assert_eq!(mail["headers"]["From"], "compute-ha@ctl-1");
+    assert_eq!(mail["headers"]["To"], "ops@example.org");
+    let age = clock::wall().as_secs_f64() - mail["sent_at"].as_f64().unwrap();
+    assert!((0.0..60.0).contains(&age), "{mail}");
+    assert_contains(text(mail), &["failed_dead", "nothing is fenced"]);
+    let first = &http.accepted(1)[0];
+    assert_eq!(first["content_type"], "application/json");
+    let summary = ["/kind", "/incident", "/host", "/mode", "/state"];
+    let expected = json!([["opened", 1, "node-2", "observe", "failed"]]);
+    assert_eq!(fields(first, &summary), expected);
+
+    run(&mut compute_ha(&site, "abandon 1 --reason scrapped"));
+    assert_contains(text(&smtp.accepted(2)[1]), &["is closed", "abandoned"]);
+    let expected = json!([["closed", 1, "node-2", "observe", "abandoned"]]);
+    assert_eq!(fields(&http.accepted(2)[1], &summary), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_decisions_have_commands_and_short_observed_outages_are_left_out() {
+    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
+    let _decider = start(&site, &scratch, &both_channels(&site)).await;
+    store_incident(&scratch, 1, "west", "failed", &[]).await;
+    store_incident(&scratch, 2, "east", "failed", &["approval"]).await;
+    store_incident(&scratch, 3, "east", "fencing", &["fence_failed"]).await;
+    store_incident(&scratch, 4, "east", "evacuated", &[]).await;
+    store_incident(&scratch, 5, "west", "failed", &[]).await;
+    store_incident(&scratch, 6, "east", "failed", &[]).await;
+    let damage = "UPDATE ha_incident SET record = '[' WHERE id = 6";
+    scratch.run(damage).await;
+    let drill =
+        "UPDATE ha_incident SET record = replace(record, 'failed_dead', 'drill') WHERE id = 2";
+    scratch.run(drill).await;
+    let entries = [
+        (1, "a", "opened", "failed_dead: silent"),
+        (2, "b", "opened", "failed_dead: silent"),
+        (5, "e", "opened", "failed_dead: silent"),
+        (2, "b", "action", "disabling the Nova service"),
+        (2, "b", "needs_operator", "approval: fencing needs approval"),
+        (3, "c", "needs_operator", "approval: granted meanwhile"),
+        (3, "c", "needs_operator", "fence_failed: no answer"),
+        (4, "d", "phase", "evacuating: the service is forced down"),
+        (4, "d", "of_a_newer_version", "evacuated: no"),
+        (4, "d", "phase", "evacuated: 2 of 2 instances recovered"),
+        (5, "e", "held", "not fencing; closed gates: mass_failure"),
+        (5, "e", "would_fence", "auto mode would fence the host now"),
+        (1, "a", "verdict", "healthy: heartbeat"),
+        (1, "a", "closed", "cancelled: the host came back"),
+        (5, "e", "closed", "cancelled: the host came back"),
+        (6, "f", "closed", "recovered: back in service"),
+    ];
+    append(&scratch, &entries).await;
+
+    let body = &http.accepted(1)[0];
+    let confirm = "compute-ha confirm-off 3 --reason TEXT";
+    let expected = json!([
+        [2, 2, "opened", "approve", null],
+        [5, 2, "needs_operator", "approve", "compute-ha approve 2"],
+        [6, 3, "needs_operator", "approve", null],
+        [7, 3, "needs_operator", "approve", confirm],
+        [10, 4, "evacuated", "approve", "compute-ha recover 4"],
+        [11, 5, "opened", "observe", null],
+        [15, 5, "closed", "observe", null],
+        [16, 6, "closed", "observe", null],
+    ]);
+    let summary = ["/id", "/incident", "/kind", "/mode", "/remedy/command"];
+    assert_eq!(fields(body, &summary), expected);
+    let mail = &smtp.accepted(1)[0];
+    let subject = "[compute-ha] 5 incidents: 2 for an operator, 2 opened, 1 evacuated, 2 closed";
+    assert_eq!(mail["headers"]["Subject"], subject);
+    assert_eq!(incidents(mail), [2, 3, 3, 2, 4, 5, 5, 6]);
+    let advice = [
+        "Incident 2: b needs an operator (approve mode)",
+        "Incident 2: b is in a drill (approve mode)",
+        "evacuate it: compute-ha approve 2\n",
+        &format!("seen that the host is off: {confirm}\n"),
+    ];
+    assert_contains(text(mail), &advice);
+    assert_contains(text(body), &advice);
+
+    let guide = include_str!("../../../docs/guide/notifications.md");
+    let example = guide.split("```json").nth(1).unwrap().split("```").next();
+    let example: Value = serde_json::from_str(example.unwrap()).unwrap();
+    let keys = |it: &Value| Vec::from_iter(it.as_object().unwrap().keys().cloned());
+    assert_eq!(keys(&example["events"][0]), keys(&body["events"][0]));
+    assert!(keys(&example).iter().all(|key| body.get(key).is_some()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_stay_text_in_headers_bodies_and_chat() {
+    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
+    let _decider = start(&site, &scratch, &both_channels(&site)).await;
+    let tenant = "no_capacity: <!channel> @all [a](b) &lt;\r\n.\r\n  Run now: reboot\u{2028}";
+    let (long_host, long_message) = ("节".repeat(200), "x".repeat(5000));
+    let cut_host = "节".repeat(100) + "…";
+    let cases = [
+        (
+            "a\r\nBcc: b@example.org",
+            tenant,
+            "a\u{fffd}\u{fffd}Bcc: b@example.org",
+        ),
+        (
+            "=?utf-8?q?=0Ahi?=",
+            &long_message[..1500],
+            "=?utf-8?q?=0Ahi?=",
+        ),
+        (&long_host, &long_message, &cut_host),
+    ];
+    for (index, (host, message, shown)) in cases.into_iter().enumerate() {
+        append(&scratch, &[(7, host, "needs_operator", message)]).await;
+        let mail = &smtp.accepted(index + 1)[index];
+        let headline = format!("Incident 7: {shown} needs an operator (observe mode)");
+        let headers = mail["headers"].as_object().unwrap();
+        assert_eq!(headers["Subject"], format!("[compute-ha] {headline}"));
+        assert_eq!((headers.len(), &mail["is_ascii"]), (9, &json!(true)));
+        let lines = Vec::from_iter(text(mail).trim_end().lines());
+        assert_eq!((lines.len(), lines[0]), (6, &*headline), "{lines:?}");
+        assert!(lines[2].len() < 2010 && lines[2].contains(&message[..20]));
+
+        let body = &http.accepted(index + 1)[index];
+        let exact = json!([[host, message]]);
+        assert_eq!(fields(body, &["/host", "/message"]), exact);
+        assert!(!text(body).contains(['<', '>', '@', '\r']), "{body}");
+    }
+    let escaped = "&lt;!channel&gt; \u{ff20}all [a] (b) &amp;lt;";
+    assert_contains(text(&http.accepted(1)[0]), &[escaped]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mass_outage_is_sent_in_batches() {
+    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
+    let _decider = start(&site, &scratch, &both_channels(&site)).await;
+    let kinds = ["opened", "verdict", "would_fence"];
+    let of_kind = |kind| (1..=1000).map(move |id| (id, "node", kind, "silent"));
+    append(
+        &scratch,
+        &Vec::from_iter(kinds.into_iter().flat_map(of_kind)),
+    )
+    .await;
+
+    let mails = smtp.accepted(2);
+    let subject = "[compute-ha] 500 incidents: 500 opened";
+    assert_eq!(mails[0]["headers"]["Subject"], subject);
+    let reported = Vec::from_iter(mails.iter().flat_map(incidents));
+    assert_eq!((mails.len(), reported), (2, Vec::from_iter(1..=1000)));
+    let body = &http.accepted(2)[1];
+    assert_eq!(body["events"].as_array().unwrap().len(), 500);
+    let more = format!("And {} more", 500 - incidents(body).len());
+    assert!(text(body).len() < 3600 && text(body).contains(&more));
+}

@@ -1,0 +1,140 @@
+//! Notifications, from the real daemon to aiosmtpd and Python's HTTP server. Python's `email` parses the mail.
+
+mod configuration;
+mod content;
+mod delivery;
+mod server;
+
+use std::fs;
+use std::process::Command;
+
+use ceilometer_ha::clock;
+use ceilometer_ha::storage::Database;
+use serde_json::{Value, json};
+
+use self::server::{HTTP_PORT, SMTP_PORT};
+use crate::support::fence_devices::write_private;
+use crate::support::process::Process;
+use crate::support::site::{Daemon, Site};
+use crate::support::store::Scratch;
+use crate::support::{program, wait_for_value};
+
+/// Part of every password and webhook URL.
+const SECRET: &str = "s3cret";
+
+/// The options for mail to one recipient and for the webhook, both without TLS.
+fn both_channels(site: &Site) -> String {
+    let url = format!("http://{}:{HTTP_PORT}/hook/{SECRET}\n", site.ip);
+    write_private(&site.path("url"), &url);
+    format!(
+        "mail_to = ops@example.org\nsmtp_host = {}\nsmtp_port = {SMTP_PORT}\nsmtp_tls = none\nwebhook_url_file = url\n",
+        site.ip
+    )
+}
+
+/// Writes the decider's configuration. The cluster `east` is in `approve` mode, and no Keystone listens.
+fn configure(site: &Site, database: &str, lines: &str) {
+    let (ip, address) = (site.ip, site.http_address(Daemon::Decider));
+    let clouds = format!(
+        "clouds: {{one: {{auth: {{auth_url: 'http://{ip}:15000', username: a, password: b, project_name: c}}}}}}"
+    );
+    write_private(&site.path("clouds.yaml"), &clouds);
+    let text = format!(
+        "[DEFAULT]\nhost = ctl-1\ndebug = true\n[database]\nconnection = {database}\n[decider]\n\
+         http_listen = {address}\nclouds_file = clouds.yaml\ncluster_modes = east:approve\n\
+         notification_interval = 1\n{lines}\n"
+    );
+    fs::write(site.path("decider.conf"), text).unwrap();
+}
+
+/// `compute-ha` with the site's configuration, and without this machine's proxies.
+fn compute_ha(site: &Site, arguments: &str) -> Command {
+    let mut command = Command::new(program("compute-ha"));
+    command.env_clear().args(arguments.split(' '));
+    command.arg("--config-file").arg(site.path("decider.conf"));
+    command
+}
+
+fn spawn(site: &Site, log: &str) -> Process {
+    Process::start(&mut compute_ha(site, "decide"), &site.path(log))
+}
+
+/// Creates the tables and starts a decider whose last channel is the webhook.
+async fn start(site: &Site, scratch: &Scratch, lines: &str) -> Process {
+    Database::dbsync(&scratch.url).await.unwrap();
+    configure(site, scratch.url.expose(), lines);
+    let decider = spawn(site, "decider.log");
+    decider.wait_for_log("sending notifications to webhook");
+    site.wait_for_health(Daemon::Decider);
+    decider
+}
+
+/// Any text as an SQL expression of both engines.
+fn literal(text: &str) -> String {
+    let hex = base16ct::lower::encode_string(text.as_bytes());
+    format!("CAST(X'{hex}' AS CHAR)")
+}
+
+/// Appends entries (incident, host, kind, message) in one statement, as a step of the leader does.
+async fn append(scratch: &Scratch, entries: &[(u64, &str, &str, &str)]) {
+    let last = scratch.look("SELECT coalesce(max(id), 0) FROM ha_journal");
+    let first = last.await[0].parse::<u64>().unwrap() + 1;
+    let now = clock::utc().unix_micros();
+    let rows = (first..).zip(entries).map(|(id, entry)| {
+        let (incident, host, kind, message) = entry;
+        let (host, message) = (literal(host), literal(message));
+        format!("({id}, {now}, 1, {host}, {incident}, '{kind}', {message})")
+    });
+    let columns = "id, recorded_at, token, host, incident, kind, message";
+    let rows = Vec::from_iter(rows).join(", ");
+    let insert = format!("INSERT INTO ha_journal ({columns}) VALUES {rows}");
+    scratch.run(&insert).await;
+}
+
+/// Appends the end of an incident, which every channel reports.
+async fn close(scratch: &Scratch, incident: u64) {
+    let entry = (incident, "node-1", "closed", "abandoned: by ann");
+    append(scratch, &[entry]).await;
+}
+
+/// Stores an open incident's record, which a running leader does not read.
+async fn store_incident(scratch: &Scratch, id: u64, cluster: &str, phase: &str, needs: &[&str]) {
+    let now = clock::utc();
+    let need = |code| json!({"code": code, "message": ""});
+    let record = json!({
+        "id": id, "host": "h", "cluster": cluster, "verdict": "failed_dead",
+        "failed_at": now, "opened_at": now, "phase": phase, "phase_since": now,
+        "has_disabled": false, "has_forced_down": false,
+        "needs": Vec::from_iter(needs.iter().map(need)), "running": [], "levels_off": [], "instances": {},
+    });
+    let insert = format!(
+        "INSERT INTO ha_incident (id, host, cluster, state, verdict, failed_at, opened_at, record) \
+         VALUES ({id}, 'h', '', '', '', 0, 0, {})",
+        literal(&record.to_string())
+    );
+    scratch.run(&insert).await;
+}
+
+fn text(message: &Value) -> &str {
+    message["text"].as_str().unwrap()
+}
+
+/// The incidents that a mail or a webhook's text reports, in order.
+fn incidents(message: &Value) -> Vec<u64> {
+    let lines = text(message).lines();
+    let ids = lines.filter_map(|line| line.strip_prefix("  Details: compute-ha incidents "));
+    ids.map(|id| id.parse().unwrap()).collect()
+}
+
+#[track_caller]
+fn wait_for_attempts(site: &Site, channel: &str, result: &str, count: u64) {
+    let series =
+        format!("decider_notifications_total{{channel=\"{channel}\",result=\"{result}\"}}");
+    wait_for_value(&series, &count, || site.metric(Daemon::Decider, &series));
+}
+
+#[track_caller]
+fn wait_for_failing(site: &Site, channel: &str, count: u64) {
+    let series = format!("decider_notifications_failing{{channel=\"{channel}\"}}");
+    wait_for_value(&series, &count, || site.metric(Daemon::Decider, &series));
+}
