@@ -157,9 +157,13 @@ impl World {
         self.daemons.iter().position(holds)
     }
 
-    /// The leader's step, between [`World::decide`] and [`World::act`].
+    /// The leader's step, between [`World::decide`] and [`World::act`], unless the leader is stalled.
     pub(crate) fn pending(&self) -> Option<&Pending> {
-        self.daemons[self.leader()?].pending.as_ref()
+        let leader = &self.daemons[self.leader()?];
+        leader
+            .pending
+            .as_ref()
+            .filter(|_| self.now() >= leader.idle_until)
     }
 
     /// Advances the cloud by a second, and lets every decider take a step.
