@@ -8,7 +8,9 @@ use ceilometer_ha::decider::{Action, InstanceState, NeedCode, Phase};
 use stateright::{Checker, Model, Property};
 
 use super::world::cloud::timed_out;
+use super::world::faults::HostFault;
 use super::world::invariants::Rule;
+use super::world::machine::Run;
 use super::world::trace::Trace;
 use super::world::{Call, CrashPoint, Seconds, World, seconds};
 
@@ -168,7 +170,10 @@ impl Model for Check {
         if pending.is_journalled() {
             moves.extend(CrashPoint::ALL.map(|point| Move::Interrupt(point, CRASH)));
             moves.extend(CrashPoint::ALL.map(|point| Move::Interrupt(point, STALL)));
-            moves.extend(CHANGES.map(|line| Move::Interrupt(CrashPoint::AfterActions, line)));
+            let changes = CHANGES
+                .into_iter()
+                .filter(|line| !is_unstoppable(&node.world, line));
+            moves.extend(changes.map(|line| Move::Interrupt(CrashPoint::AfterActions, line)));
         }
         for request in &pending.actions {
             let mishaps: &[CallMishap] = match &request.action {
@@ -223,6 +228,15 @@ impl Model for Check {
             }),
         ]
     }
+}
+
+/// Whether a change leaves the host booting with a BMC that ignores `off`. The decider can then only alert; see the
+/// scenario `limit-power-returns-and-bmc-fails`.
+fn is_unstoppable(world: &World, change: &str) -> bool {
+    let machine = &world.cloud.machines["n1"];
+    let is_booting = matches!(machine.run, Run::Booting { .. }) || change.contains("power-on");
+    is_booting
+        && (machine.faults.has(HostFault::BmcIgnoresOff) || change.contains("bmc-ignores-off"))
 }
 
 fn make_move(world: &mut World, chosen: Move, trace: &mut Trace) {
