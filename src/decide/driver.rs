@@ -261,6 +261,7 @@ impl Driver {
         for request in requests {
             term.spawn(request, &self.executor, &mut leadership.effects);
         }
+        term.publish_previews(&leadership.journal).await;
         match hands_over {
             true => leadership.hand_over().await,
             false => Ok(()),

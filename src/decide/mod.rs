@@ -15,6 +15,7 @@
 //! | `executor` | runs actions; makes no choices |
 //! | `guard` | the checks before each effect: lease and stop file |
 //! | `notify` | sends journal entries by mail and webhook |
+//! | `live` | publishes pending fences for the dashboard |
 //! | `setup` | the settings that a reload replaces |
 //! | `health`, `telemetry` | health endpoints, metrics and log lines |
 
@@ -24,6 +25,7 @@ mod executor;
 mod guard;
 mod health;
 mod leadership;
+pub(crate) mod live;
 mod notify;
 mod setup;
 mod telemetry;
@@ -37,6 +39,7 @@ use tokio::task::JoinHandle;
 
 use self::driver::Driver;
 use self::health::DeciderHealth;
+pub use self::live::PreviewPublisher;
 pub use self::notify::test_notification;
 use self::setup::Setup;
 pub(crate) use self::setup::print_plan;

@@ -8,8 +8,11 @@ use tokio::task::JoinSet;
 
 use super::executor::Executor;
 use super::guard::Permit;
+use super::live::PreviewPublisher;
 use super::telemetry;
-use crate::decider::{self, Decision, Facts, Policy, Reply, Report, Request, State, Stored};
+use crate::decider::{
+    self, Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored,
+};
 use crate::model::UtcTime;
 use crate::storage::journal::{Journal, JournalError};
 
@@ -26,6 +29,9 @@ pub(super) struct Term {
     sender: UnboundedSender<Reply>,
     receiver: UnboundedReceiver<Reply>,
     replies: Vec<Reply>,
+    /// The latest step's previews.
+    previews: Vec<Preview>,
+    publisher: PreviewPublisher,
 }
 
 impl Term {
@@ -40,6 +46,8 @@ impl Term {
             sender,
             receiver,
             replies: Vec::new(),
+            previews: Vec::new(),
+            publisher: PreviewPublisher::default(),
         }
     }
 
@@ -78,6 +86,7 @@ impl Term {
                     report.events.iter().for_each(telemetry::log_event);
                     telemetry::show_leader(facts, &report, state.stored());
                     (self.state, self.relied_on) = (Some(state), report.relied_on);
+                    self.previews = report.previews;
                     return Ok(actions);
                 }
                 Err(JournalError::CommandWithdrawn(id))
@@ -111,6 +120,12 @@ impl Term {
             // The receiver is gone if the term has ended.
             let _ = sender.send(Reply { id, result });
         });
+    }
+
+    /// Publishes the latest step's previews. This follows the start of its actions, so that it cannot delay them.
+    pub(super) async fn publish_previews(&mut self, journal: &Journal) {
+        let previews = std::mem::take(&mut self.previews);
+        self.publisher.publish(journal, self.token, previews).await;
     }
 
     async fn commit(&self, journal: &Journal, report: &Report) -> Result<(), JournalError> {
