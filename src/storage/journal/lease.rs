@@ -100,6 +100,16 @@ impl Journal {
         })
     }
 
+    /// Whether any decider has ever held the lease.
+    pub async fn has_had_leader(&self) -> Result<bool, JournalError> {
+        let text = "SELECT count(*) FROM ha_lease WHERE token > 0";
+        let rows: i64 = query!(self.reader, |session| {
+            let operation = "failed to read the lease";
+            Ok(session.ask_one(operation, text, vec![]).await?)
+        })?;
+        Ok(rows > 0)
+    }
+
     /// Makes the open transaction conditional on the lease, and extends the lease. Returns its new row.
     pub(super) async fn hold(
         &self,
