@@ -21,10 +21,11 @@ use crate::model::{UtcTime, parse_time_range};
 use crate::status::i18n::Language;
 use crate::status::{Event, FleetStatus, HostDetails, HostView, PlacedInstanceView, text};
 
-/// Read-only API for the data shown by `compute-ha status` and `compute-ha events`.
+/// Read-only API for the data shown by `compute-ha status`, `events` and `incidents`.
 #[derive(OpenApi)]
 #[openapi(
-    paths(fleet, hosts, host, instances, events, follow_events, agents),
+    paths(fleet, hosts, host, instances, events, follow_events, agents,
+        super::failover::api::deciders, super::failover::api::incidents, super::failover::api::incident),
     info(title = "compute-ha"),
     security((), ("token" = [])),
     modifiers(&Token)
@@ -357,7 +358,7 @@ fn unless_known(
     Ok(([(ETAG, mark.as_str()), (CACHE_CONTROL, "no-cache")], answer).into_response())
 }
 
-fn json(value: &impl Serialize) -> Result<Response, ApiError> {
+pub(super) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
     let text = text::json(value);
     let text =
         text.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))?;
@@ -365,7 +366,7 @@ fn json(value: &impl Serialize) -> Result<Response, ApiError> {
 }
 
 impl ApiError {
-    fn new(status: StatusCode, detail: &str) -> Self {
+    pub(super) fn new(status: StatusCode, detail: &str) -> Self {
         ApiError {
             title: status.canonical_reason().unwrap_or_default(),
             status: status.as_u16(),

@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::context::Context;
+use super::failover::{FailoverResult, open_incidents, overview};
 use super::layout::{
     self, NaturalKey, advice, badge, class_of, escaped, host_link, host_path, lasting,
     maintenance_badge, natural_key, state_label, table,
@@ -43,12 +44,19 @@ pub(super) struct Filter {
     problem: String,
 }
 
-pub(super) fn page(cx: Context, snapshot: &FleetSnapshot, filter: &Filter) -> Markup {
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
+    filter: &Filter,
+) -> Markup {
+    let open = open_incidents(failover);
     let view = &snapshot.view;
     let shown = filter.hosts(view);
     let main = html! {
-        h1 { (heading(cx, snapshot)) }
+        h1 { (heading(cx, snapshot, open)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
+        (overview(cx, failover, None))
         (incidents(cx, snapshot))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
@@ -61,6 +69,7 @@ pub(super) fn page(cx: Context, snapshot: &FleetSnapshot, filter: &Filter) -> Ma
     };
     // It is all that a tab in the background shows.
     let title = match urgent(cx, snapshot) {
+        0 if open > 0 => tr!(cx.language, "incident-count", count = open),
         0 => cx.text("page-fleet"),
         urgent => tr!(cx.language, "fleet-urgent-title", count = urgent),
     };
@@ -75,7 +84,7 @@ fn urgent(cx: Context, snapshot: &FleetSnapshot) -> usize {
 }
 
 /// What somebody wants to know first.
-fn heading(cx: Context, snapshot: &FleetSnapshot) -> String {
+fn heading(cx: Context, snapshot: &FleetSnapshot, open: usize) -> String {
     let hosts = tr!(
         cx.language,
         "fleet-hosts",
@@ -83,6 +92,9 @@ fn heading(cx: Context, snapshot: &FleetSnapshot) -> String {
     );
     let count = urgent(cx, snapshot);
     let key = match (count, snapshot.view.problems.len()) {
+        (0, _) if open > 0 => {
+            return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open);
+        }
         (0, 0) if snapshot.view.hosts.is_empty() => "fleet-empty",
         (0, _) if snapshot.is_partial => "fleet-loading",
         (0, 0) => "fleet-healthy",

@@ -5,6 +5,7 @@
 use maud::{Markup, html};
 
 use super::context::Context;
+use super::failover::{FailoverResult, overview};
 use super::layout::{
     self, advice, badge, host_link, lasting, maintenance_badge, natural_key, table,
 };
@@ -21,6 +22,7 @@ const LISTED_MAX: usize = 500;
 pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
     host: &HostView,
     history: &History,
 ) -> Markup {
@@ -37,6 +39,7 @@ pub(super) fn page(
             @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
             @if let Some(details) = details { (facts(cx, details)) }
         }
+        (overview(cx, failover, Some(&host.host)))
         @if !problems.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @for problem in problems {

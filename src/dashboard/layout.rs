@@ -22,8 +22,9 @@ static ASSET_VERSION: LazyLock<u64> =
     LazyLock::new(|| BuildHasherDefault::<DefaultHasher>::new().hash_one((STYLE, SCRIPT)));
 
 /// The pages that the navigation leads to, by path and name.
-const PAGES: [(&str, &str); 3] = [
+const PAGES: [(&str, &str); 4] = [
     ("", "page-fleet"),
+    ("incidents", "page-incidents"),
     ("events", "page-events"),
     ("pipeline", "page-pipeline"),
 ];
@@ -36,7 +37,17 @@ pub(super) fn page(
     title: &str,
     main: &Markup,
 ) -> Markup {
-    let now = snapshot.view.now;
+    page_at(cx, snapshot.view.now, path, title, main)
+}
+
+/// A page of data that was read at `now`.
+pub(super) fn page_at(
+    cx: Context,
+    now: UtcTime,
+    path: Option<&str>,
+    title: &str,
+    main: &Markup,
+) -> Markup {
     let clock =
         html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (clock(now)) } };
     frame(cx, path, title, &clock, main)
@@ -97,6 +108,19 @@ fn clock(at: UtcTime) -> String {
 /// When something happened.
 pub(super) fn moment(at: UtcTime) -> Markup {
     html! { time datetime=(iso(at)) data-moment { (clock(at)) } }
+}
+
+/// The same without the date.
+pub(super) fn time_of_day(at: UtcTime) -> Markup {
+    let text = at.to_second_text();
+    let time = text.split_once(' ').map_or(&*text, |(_, time)| time);
+    html! { time datetime=(iso(at)) title=(clock(at)) data-time { (time) } }
+}
+
+/// The whole seconds until `end`. The script goes on counting.
+pub(super) fn countdown(now: UtcTime, end: UtcTime) -> Markup {
+    let seconds = end.seconds_since(now).max(0.0).ceil();
+    html! { time datetime=(iso(end)) data-countdown { (format!("{seconds} s")) } }
 }
 
 /// How long something has lasted, with when it began behind it. The script goes on counting.

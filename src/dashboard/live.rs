@@ -27,20 +27,25 @@ pub(super) async fn changes(
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, StatusCode> {
     let place = FOLLOWERS.try_acquire();
     let place = place.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
-    let begin = (cache.follow(), None, place);
-    let changes = unfold(begin, async |(mut cache, known, place)| {
+    let begin = (cache.follow(), cache.failover.follow(), None, place);
+    let changes = unfold(begin, async |(mut cache, mut failover, known, place)| {
         loop {
-            cache.changed().await.ok()?;
-            let mark = match &*cache.borrow_and_update() {
+            tokio::select! {
+                changed = cache.changed() => changed.ok()?,
+                changed = failover.changed() => changed.ok()?,
+            }
+            let fleet_mark = match &*cache.borrow_and_update() {
                 Some(Ok(snapshot)) => snapshot.mark,
                 // The page then says why there is nothing to see.
                 _ => 0,
             };
+            let failover_mark = failover.borrow_and_update().as_ref().map(|it| it.mark);
+            let mark = fleet_mark ^ failover_mark.unwrap_or(0);
             if known != Some(mark) {
                 let event = Event::default()
                     .event("change")
                     .data(format!("{mark:016x}"));
-                return Some((Ok(event), (cache, Some(mark), place)));
+                return Some((Ok(event), (cache, failover, Some(mark), place)));
             }
         }
     });

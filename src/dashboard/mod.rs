@@ -9,6 +9,7 @@ mod axis;
 mod chart;
 mod context;
 mod events;
+mod failover;
 mod fleet;
 mod host;
 mod layout;

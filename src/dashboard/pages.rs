@@ -35,13 +35,16 @@ pub(super) async fn fleet(
     State(cache): State<Arc<SnapshotCache>>,
     Query(filter): Query<Filter>,
 ) -> Response {
-    let snapshot = match filter == Filter::default() {
-        true => cache.soon().await,
-        // Filters need instances and problems, which a partial snapshot lacks.
-        false => cache.latest().await,
+    let snapshot = async {
+        match filter == Filter::default() {
+            true => cache.soon().await,
+            // Filters need instances and problems, which a partial snapshot lacks.
+            false => cache.latest().await,
+        }
     };
+    let (snapshot, failover) = tokio::join!(snapshot, cache.failover.soon());
     // Ten thousand hosts take tens of milliseconds.
-    let render = || snapshot.map(|snapshot| fleet::page(cx, &snapshot, &filter));
+    let render = || snapshot.map(|snapshot| fleet::page(cx, &snapshot, &failover, &filter));
     respond(cx, tokio::task::block_in_place(render))
 }
 
@@ -57,7 +60,9 @@ pub(super) async fn host(
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };
         let history = history(cx, &cache, &snapshot, view, query.span).await?;
-        Ok((StatusCode::OK, host::page(cx, &snapshot, view, &history)))
+        let failover = cache.failover.soon().await;
+        let page = host::page(cx, &snapshot, &failover, view, &history);
+        Ok((StatusCode::OK, page))
     };
     respond(cx, page.await)
 }
@@ -92,7 +97,7 @@ pub(super) async fn pipeline(cx: Context, State(cache): State<Arc<SnapshotCache>
 }
 
 /// The page, or an error page if the database could not be read.
-fn respond(cx: Context, page: Result<impl IntoResponse, Arc<str>>) -> Response {
+pub(super) fn respond(cx: Context, page: Result<impl IntoResponse, Arc<str>>) -> Response {
     let page = page.map_err(|error| {
         (
             StatusCode::SERVICE_UNAVAILABLE,

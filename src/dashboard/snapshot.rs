@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
 use tokio::time::timeout;
 
+use super::failover::FailoverCache;
 use crate::clock;
 use crate::log::Chain;
 use crate::model::{
@@ -74,6 +75,7 @@ pub(super) type SnapshotResult = Result<Arc<FleetSnapshot>, Arc<str>>;
 
 /// The newest snapshot.
 pub(super) struct SnapshotCache {
+    pub(super) failover: FailoverCache,
     connection: Secret,
     database: OnceCell<Database>,
     /// Another connection: the first one is busy for seconds where the fleet is large.
@@ -90,6 +92,7 @@ impl SnapshotCache {
     /// Leaves connecting to the first snapshot.
     pub(super) fn new(connection: &Secret) -> Self {
         SnapshotCache {
+            failover: FailoverCache::new(connection),
             connection: connection.clone(),
             database: OnceCell::new(),
             news: OnceCell::new(),
@@ -105,6 +108,7 @@ impl SnapshotCache {
         tokio::select! {
             never = self.read_whole() => never,
             never = self.read_news() => never,
+            never = self.failover.read() => never,
         }
     }
 

@@ -168,6 +168,23 @@ mod tests {
             .collect()
     }
 
+    /// The keys that the dashboard derives from the decider's codes.
+    #[cfg(feature = "decider")]
+    fn decider_keys() -> Vec<String> {
+        use crate::decider::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
+        let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
+        let keys = failures.map(|name| format!("verdict-{name}"));
+        keys.chain(Mode::ALL.map(|name| format!("mode-{name}")))
+            .chain(Phase::ALL.map(|name| format!("phase-{name}")))
+            .chain(Ending::ALL.map(|name| format!("phase-{name}")))
+            .chain(["needs_operator"].map(|name| format!("phase-{name}")))
+            .chain(Gate::ALL.map(|name| format!("gate-{name}")))
+            .chain(NeedCode::ALL.map(|name| format!("need-{name}")))
+            .chain(InstanceState::ALL.map(|name| format!("evacuation-{name}")))
+            .chain(["evacuable", "excluded", "reported"].map(|name| format!("evacuation-{name}")))
+            .collect()
+    }
+
     #[test]
     fn catalogues_have_the_same_keys_and_arguments() {
         let mut english = BTreeSet::from_iter(catalogue(Language::English));
@@ -190,6 +207,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "decider")]
     fn the_code_uses_exactly_the_keys_of_the_catalogue() {
         let keys = BTreeSet::from_iter(catalogue(Language::English).into_keys());
         let groups = BTreeSet::from_iter(keys.iter().map(|key| key.split_once('-').unwrap().0));
@@ -200,7 +218,8 @@ mod tests {
         };
         let kinds = ProblemKind::ALL.iter().map(code_name);
         let mut used = BTreeSet::from_iter(kinds.map(|name| format!("problem-{name}")));
-        for folder in ["src/status", "src/dashboard"] {
+        used.extend(decider_keys());
+        for folder in ["src/status", "src/dashboard", "src/dashboard/failover"] {
             let files = std::fs::read_dir(folder)
                 .unwrap()
                 .map(|file| file.unwrap().path());

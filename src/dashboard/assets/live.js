@@ -27,6 +27,13 @@ function count() {
   for (const time of document.querySelectorAll("time[data-age]")) {
     time.textContent = age(Math.max(0, (now - Date.parse(time.dateTime)) / 1000));
   }
+  const secondsUntil = end => Math.max(0, (Date.parse(end) - now) / 1000);
+  for (const time of document.querySelectorAll("time[data-countdown]")) {
+    time.textContent = Math.ceil(secondsUntil(time.dateTime)) + " s";
+  }
+  for (const bar of document.querySelectorAll("progress[data-until]")) {
+    bar.value = secondsUntil(bar.dataset.until);
+  }
 }
 
 // Made once: that takes longer than a thousand times use it.
@@ -54,10 +61,15 @@ function localise() {
   for (const time of document.querySelectorAll("time[data-age]")) {
     time.title = local(time) + " (" + time.title + ")";
   }
+  for (const time of document.querySelectorAll("time[data-time]")) {
+    time.title = local(time) + " (" + time.title + ")";
+    time.textContent = timeOfDay.format(new Date(time.dateTime));
+  }
   localiseCharts();
 }
 
 const hourAndMinute = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+const timeOfDay = new Intl.DateTimeFormat(undefined, { ...hourAndMinute, second: "2-digit" });
 const tickFormats = {
   time: new Intl.DateTimeFormat(undefined, hourAndMinute),
   date: new Intl.DateTimeFormat(undefined, { month: "numeric", day: "numeric", ...hourAndMinute }),
@@ -111,6 +123,7 @@ async function refresh() {
     document.getElementById("clock").innerHTML = page.getElementById("clock").innerHTML;
     if (focused) main.querySelector(`a[href="${CSS.escape(focused)}"]`)?.focus();
     localise();
+    count();
   } catch {
     // The page says that it is old.
     document.body.classList.add("cut-off");

@@ -205,6 +205,7 @@ state-count = { $count } { $state }
 ## All pages
 
 page-fleet = Fleet
+page-incidents = Incidents
 page-events = Events
 page-pipeline = Pipeline
 page-as-of = As of
@@ -251,6 +252,14 @@ column-rejected = Rejected since startup
 column-offset = Clock offset
 column-key = Key
 column-needs-key = Hosts that need a new key
+column-incident = Incident
+column-cause = Cause
+column-failed-at = Failed at
+column-progress = Progress
+column-outcome = Outcome
+column-detail = Details
+column-after = After
+column-gate = Gate
 
 ## Fleet page
 
@@ -271,6 +280,11 @@ fleet-urgent =
        *[other] { $count } urgent problems in a fleet of { $hosts }
     }
 fleet-urgent-title = { $count } urgent
+fleet-incidents =
+    { $count ->
+        [one] { $count } open incident in a fleet of { $hosts }
+       *[other] { $count } open incidents in a fleet of { $hosts }
+    }
 fleet-advice = What to do
 fleet-by-state = Hosts by state
 fleet-by-cluster = Hosts by cluster
@@ -361,3 +375,153 @@ pipeline-clocks = Hosts with clock skew
 pipeline-behind = { $age } behind
 pipeline-ahead = { $age } ahead
 pipeline-old-keys = Superseded keys still in use
+
+## The decider's status
+
+decider-never = Monitoring only: no decider has run, so failed hosts are not recovered automatically.
+decider-none = No decider is running, so failed hosts are not recovered.
+decider-no-leader = No decider holds the lease at the moment; a standby should take over within seconds.
+decider-unreadable = Incidents cannot be shown: { $error }
+decider-mode = Failover mode:
+decider-cluster-mode = Cluster { $cluster }:
+decider-leader = Leader: { $host }
+decider-standbys = Standby: { $hosts }
+decider-stopped = The stop file suspends all actions
+decider-missing = Facts that the decider lacks: { $facts }
+mode-observe = (changes nothing)
+mode-approve = (fences after approval)
+mode-auto = (fences automatically)
+
+## The decider's codes
+
+verdict-failed_storage = storage lost
+verdict-failed_powered_off = powered off
+verdict-failed_dead = host down
+verdict-hung = host hung
+phase-failed = failed
+phase-fencing = fencing
+phase-fenced = fenced
+phase-evacuating = evacuating
+phase-evacuated = evacuated
+phase-recovering = recovering
+phase-releasing = releasing
+phase-needs_operator = needs operator
+phase-cancelled = cancelled
+phase-recovered = recovered
+phase-abandoned = abandoned
+gate-startup = Startup
+gate-self_check = Self-check
+gate-identity = Identity
+gate-mass_failure = Mass failure
+gate-converged_role = Converged role
+gate-flapping = Flapping
+gate-foreign_change = Foreign change
+gate-benefit = Benefit
+gate-operator = Operator
+need-approval = Approval:
+need-identity = Unverified identity:
+need-own_host = Decider's own host:
+need-fence_failed = Fencing failed:
+need-nova_refuses = Nova refuses:
+need-no_capacity = No capacity:
+need-instance_blocked = Instance blocked:
+need-evacuation_unanswered = Evacuation unanswered:
+need-evacuation_failed = Evacuation failed:
+need-instances_left = Instances left:
+need-not_running = Not running:
+need-recovery_stalled = Recovery stalled:
+need-suspended = Suspended:
+evacuation-evacuable = can be evacuated
+evacuation-excluded = would stay down
+evacuation-reported = last seen here
+evacuation-planned = planned
+evacuation-requested = requested
+evacuation-moving = moving
+evacuation-moved = moved
+evacuation-recovered = recovered
+evacuation-no_capacity = no capacity
+evacuation-refused = refused
+evacuation-unanswered = unanswered
+evacuation-failed = failed
+evacuation-ineligible = ineligible
+evacuation-opted_out = opted out
+evacuation-deleted = deleted
+
+## Where an incident stands. A countdown follows the messages that end in "in".
+
+situation-fencing-in = Unless the host recovers, it will be fenced in
+situation-observing-in = Observe mode changes nothing. The grace period ends in
+situation-held-in = A closed gate will hold the fence back. The grace period ends in
+situation-held = The host is not being fenced. Closed gates: { $gates }
+situation-due = The grace period has ended; checking the evidence once more
+situation-would-fence = Observe mode changes nothing; auto mode would have fenced the host after { $age }
+situation-unassessed = The host has failed and is not fenced; there is no current assessment
+situation-inconclusive = The evidence no longer shows a failure, so the host is not being fenced
+situation-returned = The host came back by itself after { $age }; the incident closes if it stays healthy
+situation-fencing = Powering the host off; nothing is evacuated until that is confirmed
+situation-fenced = The host is off; forcing its Nova service down
+situation-listing = The host is off; listing its instances
+situation-evacuating = The host is off; evacuating its instances, { $count } of { $total } recovered so far
+situation-evacuated = Instances recovered: { $count } of { $total }. The host stays off until it is returned to service
+situation-recovering = Powering the host on, and waiting for its storage to be stable
+situation-releasing = Returning the host to service in Nova
+situation-cancelled = The host came back by itself and was not fenced
+situation-recovered = The host is back in service. Instances recovered elsewhere: { $count } of { $total }
+situation-abandoned = An operator abandoned the incident; the host's power and Nova service were left as they were
+outcome-would-fence = auto mode would have fenced after { $age }
+outcome-fenced = fenced after { $age }
+outcome-returned = came back by itself after { $age }
+outcome-closed = closed after { $age }
+
+## Incident pages
+
+incident-count =
+    { $count ->
+        [0] No open incidents
+        [one] { $count } open incident
+       *[other] { $count } open incidents
+    }
+incident-open = Open incidents
+incident-all-open = Show all { $count } open incidents
+incident-open-truncated = First { $shown } of { $count } open incidents
+incident-closed = Closed incidents
+incident-closed-truncated = Newest { $shown } closed incidents; choose a host to see older ones
+incident-closed-since = Closed since (UTC)
+incident-none-closed = No incident was closed in this time range.
+incident-number = Incident { $id }
+incident-title = Incident { $id } on { $host }: { $cause }
+incident-not-found = Incident { $id } not found
+incident-not-found-detail = It does not exist, or has expired from the journal.
+incident-list-all = List incidents
+incident-evidence = Evidence: { $evidence }
+incident-host = Host:
+incident-failed-at = Failed at:
+incident-grace = Grace period: { $seconds } s
+incident-approved = Approved by { $user } until
+incident-needs = Needs an operator
+incident-next = Next step
+incident-instances-truncated = First { $shown } of { $count } instances, those with problems first
+incident-gates-now = Gates: all must be open for a fence
+incident-gates-then = Gates, as recorded { $age } after the failure
+incident-gate-open = open
+incident-gate-closed = closed
+incident-gate-remedy = To open it: { $remedy }
+incident-timeline = Timeline
+incident-first-evidence = first evidence of the failure
+incident-entries-omitted = Entries omitted: { $count }
+step-failed = Failure
+step-detected = Detected
+step-would-fence = Would be fenced
+step-returned = Came back
+step-fenced = Fenced
+step-recovered = Instances recovered
+step-closed = Closed
+step-after = after { $age }
+step-pending = not yet
+command-approve = Allows the decider to power the host off and evacuate it. Check the closed gates first.
+command-confirm-identity = States that the configured fence devices control this host and no other.
+command-confirm-off = Only after you have seen that the host is off. If it is running, two hosts will write to the same disks.
+command-retry = Retries the evacuations, once you have fixed the cause.
+command-inspect = Shows what Nova did with this instance. Check before evacuating it by hand.
+command-recover = Powers the host on and returns it to service, once you have repaired it.
+command-abandon = Closes the incident, and leaves the host's power and Nova as they are.

@@ -132,6 +132,7 @@ state-count = { $count } 台{ $state }
 ## All pages
 
 page-fleet = 总览
+page-incidents = 故障事件
 page-events = 事件
 page-pipeline = 数据管道
 page-as-of = 截至
@@ -178,6 +179,14 @@ column-rejected = 启动以来拒绝的消息
 column-offset = 时钟偏差
 column-key = 密钥
 column-needs-key = 需要新密钥的主机
+column-incident = 故障事件
+column-cause = 原因
+column-failed-at = 故障时间
+column-progress = 进展
+column-outcome = 结果
+column-detail = 详情
+column-after = 故障后
+column-gate = 门控
 
 ## Fleet page
 
@@ -190,6 +199,7 @@ fleet-healthy = { $hosts }一切正常
 fleet-warnings = { $hosts }没有紧急问题
 fleet-urgent = { $hosts }中有 { $count } 个紧急问题
 fleet-urgent-title = { $count } 个紧急问题
+fleet-incidents = { $hosts }中有 { $count } 个未结束的故障事件
 fleet-advice = 如何处理
 fleet-by-state = 按状态统计的主机
 fleet-by-cluster = 按集群分组的主机
@@ -276,6 +286,151 @@ pipeline-clocks = 存在时钟偏差的主机
 pipeline-behind = 慢 { $age }
 pipeline-ahead = 快 { $age }
 pipeline-old-keys = 仍在使用的旧密钥
+
+## The decider's status
+
+decider-never = 仅监控：决策器从未运行，故障主机不会自动恢复。
+decider-none = 没有正在运行的决策器，故障主机不会得到恢复。
+decider-no-leader = 目前没有决策器持有租约；备用决策器应在几秒内接管。
+decider-unreadable = 无法显示故障事件：{ $error }
+decider-mode = 故障转移模式：
+decider-cluster-mode = 集群 { $cluster }：
+decider-leader = 主决策器：{ $host }
+decider-standbys = 备用：{ $hosts }
+decider-stopped = 停止文件已暂停所有操作
+decider-missing = 决策器缺少的信息：{ $facts }
+mode-observe = （不做任何更改）
+mode-approve = （批准后隔离）
+mode-auto = （自动隔离）
+
+## The decider's codes
+
+verdict-failed_storage = 存储中断
+verdict-failed_powered_off = 已断电
+verdict-failed_dead = 主机宕机
+verdict-hung = 主机挂起
+phase-failed = 故障
+phase-fencing = 隔离中
+phase-fenced = 已隔离
+phase-evacuating = 疏散中
+phase-evacuated = 已疏散
+phase-recovering = 恢复中
+phase-releasing = 恢复服务中
+phase-needs_operator = 需要人工处理
+phase-cancelled = 已取消
+phase-recovered = 已恢复
+phase-abandoned = 已放弃
+gate-startup = 启动
+gate-self_check = 自检
+gate-identity = 身份
+gate-mass_failure = 大规模故障
+gate-converged_role = 融合角色
+gate-flapping = 反复故障
+gate-foreign_change = 外部更改
+gate-benefit = 收益
+gate-operator = 运维人员
+need-approval = 批准：
+need-identity = 身份未验证：
+need-own_host = 决策器所在主机：
+need-fence_failed = 隔离失败：
+need-nova_refuses = Nova 拒绝：
+need-no_capacity = 容量不足：
+need-instance_blocked = 实例受阻：
+need-evacuation_unanswered = 疏散请求无应答：
+need-evacuation_failed = 疏散失败：
+need-instances_left = 仍有实例未疏散：
+need-not_running = 未运行：
+need-recovery_stalled = 恢复停滞：
+need-suspended = 已暂停：
+evacuation-evacuable = 可疏散
+evacuation-excluded = 不会疏散
+evacuation-reported = 最近在此主机
+evacuation-planned = 已计划
+evacuation-requested = 已请求
+evacuation-moving = 迁移中
+evacuation-moved = 已迁移
+evacuation-recovered = 已恢复
+evacuation-no_capacity = 容量不足
+evacuation-refused = 被拒绝
+evacuation-unanswered = 无应答
+evacuation-failed = 失败
+evacuation-ineligible = 无法疏散
+evacuation-opted_out = 已排除
+evacuation-deleted = 已删除
+
+## Where an incident stands. A countdown follows the messages that end in "in".
+
+situation-fencing-in = 若主机未恢复，距离隔离还有
+situation-observing-in = 观察模式不做任何更改。距离宽限期结束还有
+situation-held-in = 已关闭的门控将阻止隔离。距离宽限期结束还有
+situation-held = 暂不隔离该主机。已关闭的门控：{ $gates }
+situation-due = 宽限期已结束，正在再次核对证据
+situation-would-fence = 观察模式不做任何更改；自动模式会在 { $age } 后隔离该主机
+situation-unassessed = 主机已故障且尚未隔离；目前没有最新的评估
+situation-inconclusive = 证据不再表明存在故障，因此暂不隔离该主机
+situation-returned = 主机在 { $age } 后自行恢复；若保持正常，故障事件将结束
+situation-fencing = 正在关闭主机电源；确认断电之前不会疏散实例
+situation-fenced = 主机已断电，正在将其 Nova 服务标记为宕机
+situation-listing = 主机已断电，正在列出其实例
+situation-evacuating = 主机已断电，正在疏散实例：已恢复 { $count }/{ $total }
+situation-evacuated = 已恢复的实例：{ $count }/{ $total }。主机在恢复服务之前保持断电
+situation-recovering = 正在为主机上电，并等待其存储稳定
+situation-releasing = 正在 Nova 中恢复该主机的服务
+situation-cancelled = 主机已自行恢复，未被隔离
+situation-recovered = 主机已恢复服务。在其他主机上恢复的实例：{ $count }/{ $total }
+situation-abandoned = 运维人员已放弃该故障事件；主机电源和 Nova 服务保持原状
+outcome-would-fence = 自动模式会在 { $age } 后隔离
+outcome-fenced = { $age } 后隔离
+outcome-returned = { $age } 后自行恢复
+outcome-closed = { $age } 后结束
+
+## Incident pages
+
+incident-count = { $count } 个未结束的故障事件
+incident-open = 未结束的故障事件
+incident-all-open = 显示全部 { $count } 个未结束的故障事件
+incident-open-truncated = { $count } 个未结束的故障事件中的前 { $shown } 个
+incident-closed = 已结束的故障事件
+incident-closed-truncated = 最近 { $shown } 个已结束的故障事件；指定主机可查看更早的记录
+incident-closed-since = 结束时间不早于（UTC）
+incident-none-closed = 此时间范围内没有已结束的故障事件。
+incident-number = 故障事件 { $id }
+incident-title = { $host } 的故障事件 { $id }：{ $cause }
+incident-not-found = 未找到故障事件 { $id }
+incident-not-found-detail = 它不存在，或已从日志中过期删除。
+incident-list-all = 列出故障事件
+incident-evidence = 证据：{ $evidence }
+incident-host = 主机：
+incident-failed-at = 故障时间：
+incident-grace = 宽限期：{ $seconds } 秒
+incident-approved = 由 { $user } 批准，有效期至
+incident-needs = 需要人工处理
+incident-next = 下一步
+incident-instances-truncated = { $count } 个实例中的前 { $shown } 个，有问题的在前
+incident-gates-now = 门控：全部打开才会隔离
+incident-gates-then = 门控（故障后 { $age } 的记录）
+incident-gate-open = 打开
+incident-gate-closed = 关闭
+incident-gate-remedy = 打开条件：{ $remedy }
+incident-timeline = 时间线
+incident-first-evidence = 故障的最早证据
+incident-entries-omitted = 已省略 { $count } 条记录
+step-failed = 故障
+step-detected = 已发现
+step-would-fence = 本应隔离
+step-returned = 自行恢复
+step-fenced = 已隔离
+step-recovered = 实例已恢复
+step-closed = 已结束
+step-after = { $age } 后
+step-pending = 尚未完成
+command-approve = 允许决策器关闭主机电源并疏散实例。请先查看已关闭的门控。
+command-confirm-identity = 确认所配置的隔离设备控制的正是这台主机。
+command-confirm-off = 仅在亲自确认主机已断电后执行。若主机仍在运行，两台主机将同时写入相同的磁盘。
+command-retry = 排除原因后，重试疏散。
+command-inspect = 查看 Nova 对该实例做了什么。手动疏散之前请先检查。
+command-recover = 修复主机后，为其上电并恢复服务。
+command-abandon = 结束该故障事件，主机电源和 Nova 保持原状。
 
 ## Gateway statuses and pollster failure reasons, by code name
 

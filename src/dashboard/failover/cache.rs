@@ -1,0 +1,215 @@
+//! Polls the journal for the deciders and the open incidents while there are clients, who all share the result.
+//!
+//! This is separate from the fleet's snapshot, so that a missing or slow journal cannot break the other pages.
+
+use std::convert::Infallible;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, watch};
+
+use crate::clock;
+use crate::decide::live::{self, LivePreview};
+use crate::decider::{Incident, Phase};
+use crate::log::Chain;
+use crate::model::{Secret, UtcTime};
+use crate::storage::journal::{
+    DeciderStatus, IncidentFilter, Journal, JournalError, LEASE_DURATION, RunningDecider,
+};
+
+/// The pause between two reads.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The pause is at least this many times as long as the read, so that a mass outage does not keep the database busy.
+const PAUSE_SHARE: u32 = 4;
+/// The pause while no decider has ever run, or after a failure, which costs a new connection.
+const IDLE_PAUSE: Duration = Duration::from_secs(2);
+/// How long the fleet and host pages wait for the journal.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// For how long they then show the previous result.
+const OVERDUE_MAX: Duration = Duration::from_secs(10);
+
+/// The decider's state at one moment.
+#[derive(Debug)]
+pub(in crate::dashboard) struct Failover {
+    pub(in crate::dashboard) now: UtcTime,
+    /// Whether any decider has ever held the lease.
+    pub(super) has_run: bool,
+    /// The leader comes first.
+    pub(super) deciders: Vec<RunningDecider>,
+    /// Those that need an operator come first, then the newest.
+    pub(super) open: Vec<Incident>,
+    /// Only those of a leader that is still publishing.
+    previews: Vec<LivePreview>,
+    last_entry: u64,
+}
+
+/// The decider's state, or why it could not be read.
+pub(in crate::dashboard) type FailoverResult = Result<Arc<Failover>, Arc<str>>;
+
+/// The result of one read.
+#[derive(Debug, Clone)]
+pub(in crate::dashboard) struct Poll {
+    result: FailoverResult,
+    /// Changes when open pages should be refreshed.
+    pub(in crate::dashboard) mark: u64,
+    /// When the next read begins, if there are clients.
+    next_at: Instant,
+}
+
+/// The latest [`Failover`].
+pub(in crate::dashboard) struct FailoverCache {
+    /// An error if the database's URL is invalid.
+    journal: Result<Journal, Arc<str>>,
+    newest: watch::Sender<Option<Poll>>,
+    wanted: Notify,
+}
+
+impl FailoverCache {
+    pub(in crate::dashboard) fn new(connection: &Secret) -> Self {
+        FailoverCache {
+            journal: Journal::new(connection).map_err(|error| Chain(&error).to_string().into()),
+            newest: watch::Sender::new(None),
+            wanted: Notify::new(),
+        }
+    }
+
+    /// Polls until the runtime ends.
+    pub(in crate::dashboard) async fn read(&self) -> Infallible {
+        loop {
+            if self.newest.receiver_count() == 0 {
+                self.wanted.notified().await;
+            }
+            let began = clock::now();
+            let result = self.load().await;
+            let pause = match &result {
+                Ok(failover) if failover.has_run => PAUSE_MIN,
+                _ => IDLE_PAUSE,
+            };
+            let next_at = clock::now() + pause.max((clock::now() - began) * PAUSE_SHARE);
+            self.newest.send_replace(Some(Poll {
+                mark: result.as_ref().map_or(0, |failover| failover.mark()),
+                result,
+                next_at,
+            }));
+            tokio::time::sleep_until(next_at.into()).await;
+        }
+    }
+
+    /// The latest state if it is recent, or else the next one.
+    pub(in crate::dashboard) async fn latest(&self) -> FailoverResult {
+        let mut newest = self.newest.subscribe();
+        let known = newest.borrow_and_update().clone();
+        if let Some(poll) = known.filter(|poll| clock::now() < poll.next_at) {
+            return poll.result;
+        }
+        self.wanted.notify_one();
+        // The sender outlives this call.
+        let _ = newest.changed().await;
+        let poll = newest.borrow().clone();
+        poll.map_or_else(|| Err("the server is shutting down".into()), |it| it.result)
+    }
+
+    /// The same for a page that is useful without it.
+    pub(in crate::dashboard) async fn soon(&self) -> FailoverResult {
+        if let Ok(latest) = tokio::time::timeout(WAIT_MAX, self.latest()).await {
+            return latest;
+        }
+        let known = self.newest.borrow().clone();
+        let known = known.filter(|poll| clock::now() < poll.next_at + OVERDUE_MAX);
+        known.map_or_else(
+            || Err("the database has not answered yet".into()),
+            |it| it.result,
+        )
+    }
+
+    /// Every poll from now on, for as long as the receiver is kept.
+    pub(in crate::dashboard) fn follow(&self) -> watch::Receiver<Option<Poll>> {
+        self.wanted.notify_one();
+        self.newest.subscribe()
+    }
+
+    pub(in crate::dashboard) fn journal(&self) -> Result<&Journal, Arc<str>> {
+        self.journal.as_ref().map_err(Arc::clone)
+    }
+
+    async fn load(&self) -> FailoverResult {
+        let journal = self.journal()?;
+        let mut failover = Failover {
+            now: journal.now().await.map_err(|error| describe(&error))?,
+            has_run: false,
+            deciders: Vec::new(),
+            open: Vec::new(),
+            previews: Vec::new(),
+            last_entry: 0,
+        };
+        or_empty(failover.fill(journal).await)?;
+        Ok(Arc::new(failover))
+    }
+}
+
+impl Failover {
+    async fn fill(&mut self, journal: &Journal) -> Result<(), JournalError> {
+        self.deciders = journal.deciders().await?;
+        self.has_run = !self.deciders.is_empty() || journal.has_had_leader().await?;
+        if !self.has_run {
+            return Ok(());
+        }
+        self.last_entry = journal.last_entry_id().await?;
+        let open = IncidentFilter {
+            host: None,
+            closed_since: self.now,
+            closed_max: 0,
+        };
+        self.open = journal.incidents(open).await?;
+        self.open.sort_by_key(|incident| incident.needs.is_empty());
+        if self.leader().is_some() && self.open.iter().any(|it| it.phase == Phase::Failed) {
+            let (now, lifetime) = (self.now, LEASE_DURATION.as_secs_f64());
+            self.previews = live::read(journal).await?;
+            self.previews
+                .retain(|it| now.seconds_since(it.preview.at).abs() < lifetime);
+        }
+        Ok(())
+    }
+
+    pub(super) fn leader(&self) -> Option<&RunningDecider> {
+        self.deciders.first().filter(|decider| decider.is_leader)
+    }
+
+    pub(super) fn leader_status(&self) -> Option<&DeciderStatus> {
+        self.leader()?.status.as_ref()
+    }
+
+    /// The leader's current view of an incident that awaits its fence.
+    pub(super) fn preview(&self, incident: &Incident) -> Option<&LivePreview> {
+        let is_pending = incident.phase == Phase::Failed && incident.closed.is_none();
+        let mut previews = self.previews.iter();
+        previews.find(|it| is_pending && it.preview.incident == incident.id)
+    }
+
+    fn mark(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        let previews = live::outline(self.previews.iter().map(|it| &it.preview));
+        (self.has_run, self.last_entry, &self.open, previews).hash(&mut hasher);
+        for decider in &self.deciders {
+            let status = decider.status.as_ref();
+            let status = status.map(|it| (it.mode, &it.cluster_modes, it.is_stopped));
+            (&decider.host, decider.is_leader, status).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+}
+
+/// A journal's answer. A database without the decider's tables counts as one with empty tables.
+pub(in crate::dashboard) fn or_empty<T: Default>(
+    result: Result<T, JournalError>,
+) -> Result<T, Arc<str>> {
+    match result {
+        Err(JournalError::NotMigrated) => Ok(T::default()),
+        result => result.map_err(|error| describe(&error)),
+    }
+}
+
+fn describe(error: &JournalError) -> Arc<str> {
+    Chain(error).to_string().into()
+}

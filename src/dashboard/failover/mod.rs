@@ -1,0 +1,22 @@
+//! Shows the decider's work: its status and its incidents.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `cache` | polls the deciders and the open incidents for all clients |
+//! | `details` | reads one incident with its gates, instances and timeline |
+//! | `commands` | the command for each pending decision |
+//! | `summary` | the decider's status and incident summaries, which several pages show |
+//! | `list`, `incident` | the incident pages |
+//! | `handlers`, `api` | their requests, and the JSON under `/v1` |
+
+pub(super) mod api;
+mod cache;
+mod commands;
+mod details;
+pub(super) mod handlers;
+mod incident;
+mod list;
+mod summary;
+
+pub(super) use self::cache::{FailoverCache, FailoverResult};
+pub(super) use self::summary::{open_incidents, overview};

@@ -1,0 +1,215 @@
+//! Renders the decider's status and the summary of an incident, which several pages show.
+//!
+//! Pure: no I/O and no clock.
+
+use maud::{Markup, html};
+
+use super::cache::{Failover, FailoverResult};
+use crate::dashboard::context::Context;
+use crate::dashboard::layout::{countdown, iso};
+use crate::decider::{Assessment, Ending, Incident, InstanceState, Mode, Opener, Phase, Preview};
+use crate::model::UtcTime;
+use crate::status::i18n::tr;
+use crate::status::text::{age, printable};
+use crate::storage::journal::DeciderStatus;
+
+/// The most incidents on the fleet page; a link leads to the others.
+const CARDS_MAX: usize = 5;
+
+/// The decider's status and the open incidents, of one host or of all.
+pub(in crate::dashboard) fn overview(
+    cx: Context,
+    failover: &FailoverResult,
+    host: Option<&str>,
+) -> Markup {
+    let failover = match failover {
+        Ok(failover) => failover,
+        Err(error) => {
+            return html! { p .decider.silent { (tr!(cx.language, "decider-unreadable", error = &**error)) } };
+        }
+    };
+    let open = failover.open.iter();
+    let open = Vec::from_iter(open.filter(|it| host.is_none_or(|host| it.host == host)));
+    html! {
+        @if host.is_none() || !open.is_empty() { (decider_status(cx, failover)) }
+        @if !open.is_empty() {
+            ul .failovers aria-label=(cx.text("incident-open")) {
+                @for incident in open.iter().take(CARDS_MAX) { (card(cx, failover, incident)) }
+                @if open.len() > CARDS_MAX {
+                    li { a href=(cx.url("incidents")) { (tr!(cx.language, "incident-all-open", count = open.len())) } }
+                }
+            }
+        }
+    }
+}
+
+/// The number of open incidents; 0 if it is unknown.
+pub(in crate::dashboard) fn open_incidents(failover: &FailoverResult) -> usize {
+    failover.as_ref().map_or(0, |failover| failover.open.len())
+}
+
+/// One line with the mode and the leader, or with why there is none.
+pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
+    let Some(leader) = failover.leader() else {
+        return match (failover.has_run, failover.deciders.is_empty()) {
+            (false, _) => html! { p .decider.faint { (cx.text("decider-never")) } },
+            (true, true) => html! { p .decider.lost { strong { (cx.text("decider-none")) } } },
+            (true, false) => html! { p .decider.silent { (cx.text("decider-no-leader")) } },
+        };
+    };
+    let standbys = failover.deciders.iter().skip(1);
+    let standbys = cx.language.list(standbys.map(|it| printable(&it.host)));
+    html! {
+        ul .decider.facts {
+            @if let Some(status) = failover.leader_status() { (modes(cx, status)) }
+            li { (tr!(cx.language, "decider-leader", host = printable(&leader.host))) }
+            @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
+        }
+    }
+}
+
+fn modes(cx: Context, status: &DeciderStatus) -> Markup {
+    let meaning = |mode: Mode| label(cx, "mode", mode.as_str());
+    html! {
+        li { (cx.text("decider-mode")) " " strong { (status.mode) } " " span .faint { (meaning(status.mode)) } }
+        @for (cluster, mode) in &status.cluster_modes {
+            li { (tr!(cx.language, "decider-cluster-mode", cluster = printable(cluster))) " " strong title=(meaning(*mode)) { (mode) } }
+        }
+        @if status.is_stopped { li .lost { strong { (cx.text("decider-stopped")) } } }
+    }
+}
+
+fn card(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+    html! {
+        li .card.(tone(incident)) {
+            a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
+            p { (situation(cx, failover, incident)) }
+        }
+    }
+}
+
+pub(super) fn link(cx: Context, incident: &Incident) -> String {
+    cx.url(&format!("incidents/{}", incident.id))
+}
+
+pub(super) fn title(cx: Context, incident: &Incident) -> String {
+    let (host, cause) = (printable(&incident.host), cause(cx, incident));
+    tr!(
+        cx.language,
+        "incident-title",
+        id = incident.id.to_string(),
+        host = host,
+        cause = cause
+    )
+}
+
+pub(super) fn cause(cx: Context, incident: &Incident) -> String {
+    label(cx, "verdict", incident.verdict.as_str())
+}
+
+/// The display name of one of the decider's codes.
+pub(super) fn label(cx: Context, group: &str, code: &str) -> String {
+    cx.language.code(group, code, code)
+}
+
+/// The class that colours an incident.
+pub(super) fn tone(incident: &Incident) -> &'static str {
+    match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
+        (Some(Ending::Recovered), _) => "good",
+        (Some(_), _) => "neutral",
+        _ if !incident.needs.is_empty() => "urgent",
+        (_, Phase::Failed) if incident.returned_at.is_none() => "urgent",
+        (_, Phase::Evacuated) => "good",
+        _ => "busy",
+    }
+}
+
+pub(super) fn badge(cx: Context, incident: &Incident) -> Markup {
+    let class = match tone(incident) {
+        "urgent" => "lost",
+        "busy" => "silent",
+        "good" => "reachable",
+        _ => "unknown",
+    };
+    html! { span .badge.(class) { (label(cx, "phase", incident.state())) } }
+}
+
+/// The time from the failure to a later moment, to the second for the first hour.
+pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
+    let seconds = at.seconds_since(incident.failed_at).max(0.0).round();
+    match seconds {
+        ..120.0 => format!("{seconds} s"),
+        ..3600.0 => format!("{} min {} s", (seconds / 60.0).floor(), seconds % 60.0),
+        _ => age(seconds),
+    }
+}
+
+/// When the grace period ends, while it runs.
+pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
+    let remaining = preview.assessment.grace.as_ref()?.remaining_seconds;
+    let micros = i64::try_from(remaining).ok()?.checked_mul(1_000_000)?;
+    let end = preview.at.unix_micros().checked_add(micros)?;
+    (remaining > 0).then(|| UtcTime::from_unix_micros(end))
+}
+
+/// One sentence on where the incident stands, with a bar while the grace period runs.
+pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+    let instances = || incident.instances.values();
+    let total = instances().filter(|it| it.state != InstanceState::Deleted);
+    let recovered = instances().filter(|it| it.state == InstanceState::Recovered);
+    let (total, count) = (total.count(), recovered.count());
+    let key = match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
+        (Some(Ending::Cancelled), _) => "situation-cancelled",
+        (Some(Ending::Recovered), _) => "situation-recovered",
+        (Some(Ending::Abandoned), _) => "situation-abandoned",
+        (None, Phase::Failed) => return before_fence(cx, failover, incident),
+        (None, Phase::Fencing) => "situation-fencing",
+        (None, Phase::Fenced) => "situation-fenced",
+        (None, Phase::Evacuating) if total == 0 => "situation-listing",
+        (None, Phase::Evacuating) => "situation-evacuating",
+        (None, Phase::Evacuated) => "situation-evacuated",
+        (None, Phase::Recovering) => "situation-recovering",
+        (None, Phase::Releasing) => "situation-releasing",
+    };
+    html! { (tr!(cx.language, key, count = count, total = total)) }
+}
+
+fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+    let after = |key, at| html! { (tr!(cx.language, key, age = elapsed(incident, at))) };
+    if let Some(at) = incident.returned_at {
+        return after("situation-returned", at);
+    }
+    let Some(preview) = failover.preview(incident).map(|live| &live.preview) else {
+        return html! { (cx.text("situation-unassessed")) };
+    };
+    let assessment = &preview.assessment;
+    let Some(grace) = &assessment.grace else {
+        return html! { (cx.text("situation-inconclusive")) };
+    };
+    if let Some(end) = grace_end(preview) {
+        let left = end.seconds_since(failover.now).max(0.0);
+        return html! {
+            (cx.text(countdown_key(assessment))) " " strong { (countdown(failover.now, end)) }
+            progress max=(grace.seconds) value=(left) data-until=(iso(end)) aria-hidden="true" {}
+        };
+    }
+    let closed = assessment.closed_gates();
+    let closed = cx
+        .language
+        .list(closed.map(|it| label(cx, "gate", it.gate.as_str())));
+    match incident.would_fence_at {
+        Some(at) if assessment.mode == Mode::Observe => after("situation-would-fence", at),
+        _ if closed.is_empty() => html! { (cx.text("situation-due")) },
+        _ => html! { (tr!(cx.language, "situation-held", gates = closed)) },
+    }
+}
+
+/// Promises a fence only if nothing but time stands in its way.
+fn countdown_key(assessment: &Assessment) -> &'static str {
+    let mut openers = assessment.closed_gates().map(|gate| gate.opened_by);
+    match assessment.mode {
+        Mode::Observe => "situation-observing-in",
+        _ if openers.all(|opener| opener == Some(Opener::Waiting)) => "situation-fencing-in",
+        _ => "situation-held-in",
+    }
+}
