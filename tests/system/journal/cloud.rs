@@ -1,8 +1,11 @@
 //! A leader for the command tests: the real core and journal, over five scripted hosts.
 
+mod working;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use ceilometer_ha::decide::PreviewPublisher;
 use ceilometer_ha::decider::{
     Action, Decider, Devices, Facts, Failure, FailureKind, Gateway, Guest, GuestState, Heartbeat,
     Host, Inventory, LevelCheck, Mode, Outcome, Policy, Power, Reply, Request, Server, Service,
@@ -11,6 +14,7 @@ use ceilometer_ha::decider::{
 use ceilometer_ha::storage::journal::DeciderStatus;
 use tokio::task::JoinHandle;
 
+use self::working::Equipment;
 use super::*;
 use crate::support::store::{EPOCH, reading_of};
 
@@ -18,7 +22,7 @@ use crate::support::store::{EPOCH, reading_of};
 const INSTANCE_NAME: &str = "web\u{1b}[2J\n🔥";
 
 /// `node-1.example` to `node-5.example`. All but the last have a fence device, which cannot switch them off.
-pub struct Cloud {
+pub(crate) struct Cloud {
     world: Arc<Mutex<World>>,
     leader: JoinHandle<()>,
 }
@@ -26,6 +30,7 @@ pub struct Cloud {
 struct World {
     hosts: BTreeMap<String, Host>,
     services: BTreeMap<String, Service>,
+    equipment: Option<Equipment>,
 }
 
 fn name(node: u8) -> String {
@@ -33,12 +38,23 @@ fn name(node: u8) -> String {
 }
 
 impl Cloud {
-    pub async fn start(scratch: &Scratch, mode: Mode) -> Cloud {
+    pub(crate) async fn start(scratch: &Scratch, mode: Mode) -> Cloud {
+        let policy = Policy {
+            mode,
+            grace: Duration::ZERO,
+            startup: Duration::ZERO,
+            cancel_after: Duration::ZERO,
+            ..Policy::default()
+        };
+        Cloud::start_with(scratch, policy, None).await
+    }
+
+    async fn start_with(scratch: &Scratch, policy: Policy, equipment: Option<Equipment>) -> Cloud {
         let readings = Vec::from_iter((1..=5).map(|node| reading_of(&name(node), EPOCH, 1)));
         scratch.open().await.store(&readings).await.unwrap();
         let journal = journal(&scratch.url);
         let status = DeciderStatus {
-            mode,
+            mode: policy.mode,
             cluster_modes: BTreeMap::new(),
             is_stopped: false,
             missing: Vec::new(),
@@ -48,12 +64,13 @@ impl Cloud {
         let world = Arc::new(Mutex::new(World {
             hosts: (1..=5).map(|node| (name(node), healthy())).collect(),
             services: (1..=5).map(|node| (name(node), service(node))).collect(),
+            equipment,
         }));
-        let leader = tokio::spawn(lead(journal, status, Arc::clone(&world)));
+        let leader = tokio::spawn(lead(journal, policy, status, Arc::clone(&world)));
         Cloud { world, leader }
     }
 
-    pub fn lose_storage(&self, node: u8) {
+    pub(crate) fn lose_storage(&self, node: u8) {
         self.change(node, |host| {
             host.gateways[0].up_since = None;
             host.storage = Storage::Lost {
@@ -64,19 +81,19 @@ impl Cloud {
         });
     }
 
-    pub fn power_off(&self, node: u8) {
+    pub(crate) fn power_off(&self, node: u8) {
         self.change(node, |host| {
             host.heartbeat = Heartbeat::Silent { since: ago(20) };
             host.storage = Storage::Unknown;
         });
     }
 
-    pub fn heal(&self, node: u8) {
+    pub(crate) fn heal(&self, node: u8) {
         self.change(node, |host| *host = healthy());
     }
 
     /// Stops answering, like a decider that hangs.
-    pub async fn freeze(&mut self) {
+    pub(crate) async fn freeze(&mut self) {
         self.leader.abort();
         assert!((&mut self.leader).await.unwrap_err().is_cancelled());
     }
@@ -126,14 +143,7 @@ fn service(node: u8) -> Service {
     }
 }
 
-async fn lead(journal: Journal, status: DeciderStatus, world: Arc<Mutex<World>>) {
-    let policy = Policy {
-        mode: status.mode,
-        grace: Duration::ZERO,
-        startup: Duration::ZERO,
-        cancel_after: Duration::ZERO,
-        ..Policy::default()
-    };
+async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Arc<Mutex<World>>) {
     let devices = Devices {
         levels: vec!["bmc".to_owned()],
         has_kdump: false,
@@ -141,6 +151,7 @@ async fn lead(journal: Journal, status: DeciderStatus, world: Arc<Mutex<World>>)
     let devices = BTreeMap::from_iter((1..=4).map(|node| (name(node), devices.clone())));
     let mut state = State::restore(journal.load(1).await.unwrap());
     let (mut replies, continuous_since) = (Vec::new(), ago(3600));
+    let mut publisher = PreviewPublisher::default();
     loop {
         tokio::time::sleep(Duration::from_millis(50)).await;
         journal.announce("ctl-1", &status).await.unwrap();
@@ -167,6 +178,9 @@ async fn lead(journal: Journal, status: DeciderStatus, world: Arc<Mutex<World>>)
         };
         let decision = step(&policy, state, &facts, now);
         journal.commit(1, &decision.report).await.unwrap();
+        publisher
+            .publish(&journal, 1, decision.report.previews)
+            .await;
         state = decision.state;
         let reply = |request: &Request| Reply {
             id: request.id,
@@ -178,6 +192,9 @@ async fn lead(journal: Journal, status: DeciderStatus, world: Arc<Mutex<World>>)
 
 impl World {
     fn execute(&mut self, request: &Request) -> Result<Outcome, Failure> {
+        if let Some(outcome) = self.operate(request) {
+            return Ok(outcome);
+        }
         let service = self.services.get_mut(&request.host);
         match (&request.action, service) {
             (Action::ListServices, _) => return Ok(Outcome::Services(self.services.clone())),

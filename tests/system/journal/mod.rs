@@ -1,6 +1,6 @@
 //! The decider's lease, journal and command queue on each engine, and the commands that use them.
 
-mod cloud;
+pub(crate) mod cloud;
 mod commands;
 mod galera;
 mod lease;
