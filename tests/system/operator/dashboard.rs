@@ -13,10 +13,10 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST as NODE, Site, reading, signed};
 use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 
-const PORT: u16 = 8780;
+pub(super) const PORT: u16 = 8780;
 
 /// Serves the database of a collector's configuration.
-fn serve(mut command: Command, config: &Path, address: &str, log: &Path) -> Process {
+pub(super) fn serve(mut command: Command, config: &Path, address: &str, log: &Path) -> Process {
     command
         .args(["serve", "--config-file"])
         .arg(config)
@@ -45,7 +45,7 @@ fn a_browser_sees_a_loss_without_loading_the_page_again() {
         .arg(root.join("tests/browser/look.py"))
         .arg(format!("http://127.0.0.1:{PORT}"))
         .args(["No problems", "no storage connectivity"])
-        .args(["/", &host, "/events", "/pipeline"])
+        .args(["/", &host, "/incidents", "/events", "/pipeline"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -223,7 +223,7 @@ fn a_certificate_makes_it_speak_tls_alone_and_followers_hear_what_happens() {
 }
 
 /// What an address answers: its status, and the body.
-fn get(url: &str, arguments: &[&str]) -> (u16, String) {
+pub(super) fn get(url: &str, arguments: &[&str]) -> (u16, String) {
     let mut curl = Command::new("curl");
     let curl = curl.args([
         "-s",
@@ -351,12 +351,17 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
     assert_eq!(reversed.status.code(), Some(1));
 }
 
-/// Prometheus finds the agent by the API, reads it and the collector, and then each panel of docs/grafana.json has something to show.
+/// Prometheus finds the agent by the API, reads it, the collector and the decider, and then each panel of docs/grafana.json has something to show.
 #[test]
 fn prometheus_finds_agents_by_the_api_and_fills_every_panel() {
     let site = Site::new();
     let _collector = site.collector();
     let _agent = site.agent();
+    let mut decide = Command::new(program("compute-ha"));
+    decide
+        .args(["decide", "--config-file"])
+        .arg(site.path("collector.conf"));
+    let _decider = Process::start(decide.envs(site.environment()), &site.path("decider.log"));
     let command = Command::new(program("compute-ha"));
     let ip = site.ip.to_string();
     let config = site.path("collector.conf");
@@ -371,12 +376,15 @@ fn prometheus_finds_agents_by_the_api_and_fills_every_panel() {
 
     // No resolver knows the test's node.
     let collector = site.http_address(Daemon::Collector);
+    let decider = site.http_address(Daemon::Decider);
     let port = site.http_address(Daemon::Agent).port();
     let scrape = format!(
         "global: {{scrape_interval: 1s}}
 scrape_configs:
   - job_name: collector
     static_configs: [{{targets: ['{collector}']}}]
+  - job_name: decider
+    static_configs: [{{targets: ['{decider}']}}]
   - job_name: agents
     http_sd_configs: [{{url: 'http://{ip}:{PORT}/v1/agents?port={port}', refresh_interval: 1s}}]
     relabel_configs:

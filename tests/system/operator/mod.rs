@@ -3,7 +3,9 @@
 mod dashboard;
 mod doctor;
 mod first_run;
+mod incidents;
 mod long;
 mod released_interfaces;
+mod served;
 mod times;
 mod tools;

@@ -1,0 +1,314 @@
+//! Incidents on the dashboard and in the API, from reports of the real core.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use ceilometer_ha::clock;
+use ceilometer_ha::decider::{Mode, Report, Write};
+use ceilometer_ha::model::{Secret, UtcTime, Volume, meters};
+use ceilometer_ha::storage::journal::Journal;
+use serde_json::{Value as Json, json};
+
+use super::served::{Served, script};
+use crate::journal::cloud::Cloud;
+use crate::support::process::Process;
+use crate::support::site::{Daemon, Site, reading, signed};
+use crate::support::store::{EPOCH, Scratch, on_each_engine, reading_of};
+use crate::support::{program, wait_until};
+
+/// Starts a dashboard with an account that can only read, where the engine has accounts.
+fn serve_read_only(scratch: &mut Scratch) -> Served {
+    if scratch.is_sqlite() {
+        return Served::start(&scratch.url);
+    }
+    scratch.server().sql(
+        "CREATE USER viewer@localhost IDENTIFIED BY 'view'; GRANT SELECT ON ceilometer.* TO viewer@localhost",
+    );
+    let (_, server) = scratch.url.expose().split_once("@localhost").unwrap();
+    Served::start(&Secret::new(format!(
+        "mysql://viewer:view@localhost{server}"
+    )))
+}
+
+/// Waits until an incident offers a command, and runs it until the decider accepts it.
+#[track_caller]
+fn obey(scratch: &Scratch, served: &Served, id: u64, purpose: &str) {
+    served.wait_for(&format!("/v1/incidents/{id}"), "/incident/id", id);
+    wait_until(&format!("{purpose} in incident {id}"), || {
+        let incident = &served.json(&format!("/v1/incidents/{id}"))["incident"];
+        let mut commands = incident["commands"].as_array().unwrap().iter();
+        let command = commands.find(|it| it["purpose"] == purpose);
+        let command = command.ok_or(incident.to_string())?["command"]
+            .as_str()
+            .unwrap();
+        served.shows(
+            &format!("/incidents/{id}"),
+            &[&format!(">{command}</code>")],
+        );
+        compute_ha(scratch, command)
+    });
+}
+
+/// Runs a command line through a shell, against the test's database.
+fn compute_ha(scratch: &Scratch, command: &str) -> Result<(), String> {
+    let folder = tempfile::tempdir().unwrap();
+    let config = folder.path().join("ha.conf");
+    let text = format!("[database]\nconnection = {}\n", scratch.url.expose());
+    std::fs::write(&config, text).unwrap();
+    let line = format!(r#"compute-ha() {{ "$PROGRAM" --config-file "$CONFIG" "$@"; }}; {command}"#);
+    let mut shell = Command::new("bash");
+    shell
+        .env("PROGRAM", program("compute-ha"))
+        .env("CONFIG", &config);
+    let output = shell.args(["-c", &line]).output().unwrap();
+    output
+        .status
+        .success()
+        .then_some(())
+        .ok_or(format!("{output:?}"))
+}
+
+on_each_engine! {
+    async fn the_commands_on_the_page_take_incidents_to_their_end(scratch: Scratch) {
+        let mut scratch = scratch;
+        let mut cloud = Cloud::start(&scratch, Mode::Approve).await;
+        let served = serve_read_only(&mut scratch);
+        served.shows("/", &["<strong>approve</strong>", "Leader: ctl-1"]);
+
+        cloud.lose_storage(1);
+        obey(&scratch, &served, 1, "confirm_identity");
+        served.wait_for("/v1/incidents/1", "/assessment/gates/2/is_open", true);
+        let held = served.wait_for("/v1/incidents/1", "/instances/0/state", "evacuable");
+        assert_eq!(held["assessment"]["is_live"], true);
+        let card = ["href=\"../incidents/1\"", "Incident 1 on node-1.example: storage lost", "Closed gates: Operator"];
+        served.shows("/hosts/node-1", &card);
+        served.shows("/", &card[1..]);
+        assert!(!served.shows("/hosts/node-2", &["node-2"]).contains("Incident 1"));
+        served.shows("/incidents/1", &["1 of 5 hosts failed", "can be evacuated", "web\u{fffd}[2J\u{fffd}🔥"]);
+        served.validate(&["200:/v1/incidents/1", "200:/v1/deciders"]);
+
+        obey(&scratch, &served, 1, "approve");
+        served.wait_for("/v1/incidents/1", "/incident/phase", "fencing");
+        cloud.power_off(1);
+        obey(&scratch, &served, 1, "confirm_off");
+        let fenced = served.wait_for("/v1/incidents/1", "/incident/phase", "evacuating");
+        let gates = fenced["assessment"]["gates"].as_array().unwrap();
+        assert!(gates.len() == 9 && gates.iter().all(|gate| gate["is_open"] == true), "{fenced:#}");
+        assert_eq!(fenced["assessment"]["verdict"], "failed_storage");
+        assert!(UtcTime::parse(fenced["incident"]["fenced_at"].as_str().unwrap()).unwrap() < clock::utc());
+        served.shows("/incidents/1", &["0 of 1 recovered", "Gates, as recorded", "first evidence", "powered off by hand"]);
+
+        cloud.lose_storage(2);
+        obey(&scratch, &served, 2, "abandon");
+        served.shows("/incidents", &["1 open incident<", "Incident 1<", "Closed incidents", "abandoned"]);
+        served.wait_for("/v1/incidents?host=NODE-2", "/incidents/0/id", 2);
+        assert_eq!(served.json("/v1/incidents?since=1s&host=node-3")["incidents"], json!([]));
+        served.validate(&["200:/v1/incidents?since=1h", "200:/v1/incidents/1", "200:/v1/incidents/2"]);
+        assert_eq!(scratch.cells("SELECT name FROM ha_decider_data").await.len(), 0);
+
+        cloud.freeze().await;
+        scratch.run("DELETE FROM ha_decider").await;
+        served.shows("/", &["No decider is running", "Incident 1 on"]);
+    }
+
+    async fn pages_work_without_a_decider_and_without_its_tables(scratch: Scratch) {
+        scratch.open().await.store(&[reading_of("node-1", EPOCH, 1)]).await.unwrap();
+        let check = |never: &str| {
+            let served = Served::start(&scratch.url);
+            served.shows("/", &["node-1", never]);
+            served.shows("/hosts/node-1", &["Storage gateways"]);
+            served
+        };
+        let check_all = || {
+            let served = check("Monitoring only");
+            served.shows("/incidents?host=node-1", &["No open incidents", "No incident was closed"]);
+            served.shows("/incidents/1", &["Incident 1 not found"]);
+            served.wait_for("/v1/deciders", "/has_run", false);
+            served.validate(&["200:/v1/incidents", "404:/v1/incidents/1"]);
+        };
+        check_all();
+        scratch.run("DROP TABLE ha_decider").await;
+        let damaged = check("Incidents cannot be shown");
+        damaged.validate(&["503:/v1/deciders", "503:/v1/incidents", "503:/v1/incidents/1"]);
+        for table in ["lease", "decider_record", "decider_data", "incident", "journal", "assessment", "command"] {
+            scratch.run(&format!("DROP TABLE ha_{table}")).await;
+        }
+        scratch.run("DELETE FROM ha_migration WHERE version >= 3").await;
+        check_all();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_browser_follows_an_incident_from_failure_to_recovery_without_a_reload() {
+    let scratch = Scratch::sqlite();
+    let is_real_time = std::env::var_os("SCREENSHOTS").is_some();
+    let cloud = Cloud::start_working(&scratch, is_real_time).await;
+    let served = Served::start(&scratch.url);
+    compute_ha(&scratch, "compute-ha confirm-identity node-1").unwrap();
+    let mut browser = script("incident.py");
+    let browser = browser.arg(&served.url).stdout(Stdio::piped());
+    let mut browser = browser.spawn().unwrap();
+    let mut steps = Vec::new();
+    for step in BufReader::new(browser.stdout.take().unwrap()).lines() {
+        let step = step.unwrap();
+        match step.as_str() {
+            "fail" => cloud.cut_storage(0),
+            "expire" if is_real_time => {}
+            "expire" => cloud.cut_storage(600),
+            _ => obey(&scratch, &served, 1, &step),
+        }
+        steps.push(step);
+    }
+    assert!(browser.wait().unwrap().success());
+    assert_eq!(steps, ["fail", "expire", "recover"]);
+    served.shows("/incidents", &["No open incidents", "fenced after"]);
+    served.validate(&["200:/v1/incidents/1"]);
+}
+
+#[test]
+fn the_daemon_publishes_its_countdown_and_every_route_matches_the_openapi_document() {
+    let site = Site::new();
+    let http = site.http_address(Daemon::Decider);
+    let _collector = site.collector_with(&format!(
+        "[decider]\nhttp_listen = {http}\ngrace_period = 300"
+    ));
+    let _witness = site.agent();
+    site.wait_for_agent(0);
+    let mut decide = Command::new(program("compute-ha"));
+    decide
+        .args(["decide", "--config-file"])
+        .arg(site.path("collector.conf"));
+    let decider = Process::start(&mut decide, &site.path("decider.log"));
+    let served = Served::start(&Secret::new(format!(
+        "sqlite:///{}",
+        site.database().display()
+    )));
+    let mut seq = 0;
+    let counting = wait_until("a countdown", || {
+        report_storage_loss(&site, &mut seq);
+        let list = served.json("/v1/incidents");
+        let is_counting = list["incidents"][0]["grace_ends_at"].is_string();
+        is_counting
+            .then_some(list.clone())
+            .ok_or(format!("{list:#} {}", decider.log()))
+    });
+    let end = counting["incidents"][0]["grace_ends_at"].as_str().unwrap();
+    let left = UtcTime::parse(end).unwrap().seconds_since(clock::utc());
+    // A single witness doubles the grace period.
+    assert!((540.0..=601.0).contains(&left), "{left}");
+    wait_until("the page to count down", || {
+        report_storage_loss(&site, &mut seq);
+        let page = served.shows("/incidents/1", &["Facts that the decider lacks"]);
+        let texts = [
+            "data-countdown",
+            "Observe mode changes nothing",
+            "last seen here",
+            ">web-1 ",
+        ];
+        texts
+            .iter()
+            .all(|text| page.contains(text))
+            .then_some(())
+            .ok_or(page)
+    });
+    served.validate(&[
+        "--all",
+        "200:/v1/fleet",
+        "200:/v1/hosts?limit=5",
+        "200:/v1/hosts/node-1",
+        "404:/v1/hosts/nobody",
+        "200:/v1/instances",
+        "200:/v1/events?since=1h",
+        "400:/v1/events?since=never",
+        "200:/v1/events/stream",
+        "200:/v1/agents",
+        "200:/v1/deciders",
+        "200:/v1/incidents?host=node-2",
+        "400:/v1/incidents?since=never",
+        "200:/v1/incidents/1",
+        "400:/v1/incidents/one",
+        "404:/v1/incidents/18446744073709551615",
+    ]);
+
+    assert!(decider.terminate().success());
+    let stopped = served.wait_for("/v1/incidents/1", "/assessment/is_live", false);
+    assert_eq!(stopped["incident"]["grace_ends_at"], Json::Null);
+    served.shows(
+        "/incidents/1",
+        &["No decider is running", "no current assessment"],
+    );
+}
+
+/// Sends one round of `node-2`, which has an instance and has lost the gateway that the site's agent reaches.
+fn report_storage_loss(site: &Site, seq: &mut u64) {
+    for (meter, resource, volume) in [
+        (meters::HEARTBEAT, "node-2", 1),
+        (meters::STORAGE_CONNECTIVITY, "node-2", 0),
+        (meters::GATEWAY_STATUS, "node-2/127.0.0.1", 1),
+        (meters::INSTANCE_STATE, "uuid-1", 1),
+    ] {
+        *seq += 1;
+        let mut one = reading("node-2", *seq);
+        one.sample.meter = meter;
+        one.sample.resource_id = resource.to_owned();
+        one.sample.volume = Volume::Int(volume);
+        one.sample.metadata.insert("name".into(), "web-1".into());
+        one.sample
+            .metadata
+            .insert("gateway".into(), "127.0.0.1".into());
+        site.send(&signed(&one));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mass_outage_with_markup_in_its_names_yields_short_pages_of_plain_text() {
+    let scratch = Scratch::sqlite();
+    scratch.open().await;
+    let journal = Journal::new(&scratch.url).unwrap();
+    journal.acquire("ctl-1", Duration::ZERO).await.unwrap();
+    let (now, markup) = (clock::utc(), "<img src=x>\u{202e}");
+    let incident = |id: u64| {
+        let closed =
+            (id > 300).then(|| json!({"at": now, "ending": "cancelled", "message": markup}));
+        let needs = (id == 1).then(|| json!({"code": "identity", "message": format!("compute-ha confirm-identity {markup}")}));
+        let record = json!({
+            "id": id, "host": format!("{markup}{id}"), "cluster": markup, "verdict": "failed_dead",
+            "failed_at": now, "opened_at": now, "phase": "failed", "phase_since": now,
+            "has_disabled": false, "has_forced_down": false, "closed": closed,
+            "needs": Vec::from_iter(needs), "running": [], "levels_off": [],
+            "instances": {markup: {
+                "name": markup, "state": "planned", "since": now, "detail": markup,
+                "priority": 0, "refusals": 0, "errors": 0, "migration_floor": 0,
+            }},
+        });
+        Write::Incident(serde_json::from_value(record).unwrap())
+    };
+    let report = Report {
+        writes: (1..=501).map(incident).collect(),
+        ..Report::default()
+    };
+    journal.commit(1, &report).await.unwrap();
+
+    let served = Served::start(&scratch.url);
+    let quoted = r"confirm-identity $'\x3cimg\x20src\x3dx\x3e\xe2\x80\xae1'";
+    for (path, texts, links) in [
+        ("/", ["Incident 1 on", "Show all 300 open"], 5),
+        ("/incidents", ["First 200 of 300", "Newest 200 closed"], 400),
+        ("/incidents/1", [quoted, "&lt;img src=x&gt;\u{fffd}"], 0),
+        (
+            "/incidents/%3Cimg",
+            ["&lt;img not found", "List incidents"],
+            0,
+        ),
+    ] {
+        let page = served.shows(path, &texts);
+        assert!(
+            !page.contains("<img") && !page.contains('\u{202e}'),
+            "{page}"
+        );
+        assert_eq!(page.matches("/incidents/").count(), links, "{path}");
+    }
+    let list = served.wait_for("/v1/incidents", "/is_truncated", true);
+    assert_eq!(list["incidents"].as_array().unwrap().len(), 500);
+}
