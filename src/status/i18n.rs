@@ -173,7 +173,8 @@ mod tests {
     fn decider_keys() -> Vec<String> {
         use crate::decider::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
         let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
-        let keys = failures.map(|name| format!("verdict-{name}"));
+        let causes = failures.chain([Verdict::Drill]);
+        let keys = causes.map(|name| format!("verdict-{name}"));
         keys.chain(Mode::ALL.map(|name| format!("mode-{name}")))
             .chain(Phase::ALL.map(|name| format!("phase-{name}")))
             .chain(Ending::ALL.map(|name| format!("phase-{name}")))

@@ -84,7 +84,7 @@ struct IncidentSummary<'a> {
     state: &'a str,
     /// `failed`, `fencing`, `fenced`, `evacuating`, `evacuated`, `recovering` or `releasing`.
     phase: &'a str,
-    /// `failed_storage`, `failed_powered_off`, `failed_dead` or `hung`.
+    /// `failed_storage`, `failed_powered_off`, `failed_dead`, `hung` or `drill`.
     verdict: &'a str,
     /// The first evidence of the failure.
     failed_at: Time,

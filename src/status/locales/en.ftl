@@ -398,6 +398,7 @@ verdict-failed_storage = storage lost
 verdict-failed_powered_off = powered off
 verdict-failed_dead = host down
 verdict-hung = host hung
+verdict-drill = drill
 phase-failed = failed
 phase-fencing = fencing
 phase-fenced = fenced

@@ -309,6 +309,7 @@ verdict-failed_storage = 存储中断
 verdict-failed_powered_off = 已断电
 verdict-failed_dead = 主机宕机
 verdict-hung = 主机挂起
+verdict-drill = 演练
 phase-failed = 故障
 phase-fencing = 隔离中
 phase-fenced = 已隔离
