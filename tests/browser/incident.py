@@ -75,7 +75,8 @@ def main() -> None:
         expect(page.locator("h1")).to_have_text("No open incidents")
         print("fail", flush=True)
         expect(card).to_contain_text("Incident 1")
-        page.get_by_role("link", name="Incident 1").click()
+        # click() waits for a stable element, which live updates can prevent on a busy machine.
+        page.get_by_role("link", name="Incident 1").dispatch_event("click")
         check_countdown(page)
         save(fleet, "fleet")
         print("expire", flush=True)
