@@ -48,7 +48,18 @@ pub struct Stakes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Exclusion {
     OptedOut,
-    Ineligible(String),
+    Ineligible(Obstacle),
+}
+
+/// Why an instance cannot be evacuated.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("Nova does not evacuate an instance in state {0}")]
+    State(String),
+    #[error("the agent has not reported its disks")]
+    UnreportedDisks,
+    #[error("its disk {0} is not known to be on shared storage")]
+    Disk(String),
 }
 
 /// A survey, read from the point of view of the surveyed host.
@@ -150,14 +161,11 @@ impl<'a> Tenancy<'a> {
             .and_then(|guest| guest.disks.as_ref());
         let reason = match disks.map(|disks| disks.iter().find(|disk| !is_shared(disk))) {
             _ if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) => {
-                format!(
-                    "Nova does not evacuate an instance in state {}",
-                    server.vm_state
-                )
+                Obstacle::State(server.vm_state.clone())
             }
             _ if policy.evacuate_local_disks => return None,
-            None => "the agent has not reported its disks".to_owned(),
-            Some(Some(disk)) => format!("its disk {disk} is not known to be on shared storage"),
+            None => Obstacle::UnreportedDisks,
+            Some(Some(disk)) => Obstacle::Disk(disk.clone()),
             Some(None) => return None,
         };
         Some(Exclusion::Ineligible(reason))
@@ -200,7 +208,7 @@ impl<'a> Tenancy<'a> {
                 .exclusion(server, policy)
                 .map(|exclusion| match exclusion {
                     Exclusion::OptedOut => "its metadata excludes it".to_owned(),
-                    Exclusion::Ineligible(reason) => reason,
+                    Exclusion::Ineligible(reason) => reason.to_string(),
                 }),
         };
         self.residents().map(prospect).collect()

@@ -156,7 +156,9 @@ impl Instance {
             State::Planned | State::Ineligible | State::OptedOut => {
                 match tenancy.exclusion(server, policy) {
                     Some(Exclusion::OptedOut) => Some((State::OptedOut, String::new())),
-                    Some(Exclusion::Ineligible(reason)) => Some((State::Ineligible, reason)),
+                    Some(Exclusion::Ineligible(reason)) => {
+                        Some((State::Ineligible, reason.to_string()))
+                    }
                     None => Some((State::Planned, String::new())),
                 }
             }
