@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::sync::Arc;
 
 use tokio::sync::Mutex;
 
@@ -52,7 +53,7 @@ macro_rules! transaction {
 
 pub(super) use {query, transaction};
 
-/// The decider's tables. Each handle is a different lease holder.
+/// The decider's tables. Each new handle is a different lease holder.
 ///
 /// It connects on first use and after a failure. Methods that only read use a read-only connection. Dropping a
 /// method's future closes its connection, which rolls back what was not yet committed.
@@ -60,7 +61,7 @@ pub struct Journal {
     pub(super) holder: String,
     pub(super) reader: Mutex<ManagedConnection>,
     pub(super) writer: Mutex<ManagedConnection>,
-    pub(super) timers: parking_lot::Mutex<Timers>,
+    pub(super) timers: Arc<parking_lot::Mutex<Timers>>,
 }
 
 impl Journal {
@@ -71,7 +72,16 @@ impl Journal {
             holder: format!("{:016x}{:016x}", random(), random()),
             reader: Mutex::new(ManagedConnection::new(target.clone(), Access::Read)),
             writer: Mutex::new(ManagedConnection::new(target, Access::Write)),
-            timers: parking_lot::Mutex::default(),
+            timers: Arc::default(),
+        })
+    }
+
+    /// A handle for the same lease holder with connections of its own, for use on another runtime.
+    pub fn sibling(&self, connection: &Secret) -> Result<Journal, StoreError> {
+        Ok(Journal {
+            holder: self.holder.clone(),
+            timers: Arc::clone(&self.timers),
+            ..Journal::new(connection)?
         })
     }
 
