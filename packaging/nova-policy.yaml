@@ -19,6 +19,9 @@
 "os_compute_api:servers:show": "rule:project_reader_or_admin or role:evacuator"
 "os_compute_api:os-extended-server-attributes": "role:admin or role:evacuator"
 
+# Let the coverage report see which flavors have a vTPM.
+"os_compute_api:servers:show:flavor-extra-specs": "rule:project_reader_or_admin or role:evacuator"
+
 # Evacuate instances, and start those of a host that rebooted itself.
 "os_compute_api:os-evacuate": "role:admin or role:evacuator"
 "os_compute_api:servers:start": "rule:project_member_or_admin or role:evacuator"

@@ -62,6 +62,9 @@ enum Command {
     /// the decider's user
     TestNotification,
 
+    /// Show which hosts and instances would be recovered if their host died now, and how to close each gap
+    Coverage(failover::CoverageArgs),
+
     /// Show why a host is or is not fenced: the verdict, its evidence and every gate
     Explain(failover::ExplainArgs),
 
@@ -147,6 +150,7 @@ fn main() -> ExitCode {
         Command::Maintenance(args) => maintenance::run(&config, &args),
         Command::Decide => decide::run(&config),
         Command::TestNotification => decide::test_notification(&config),
+        Command::Coverage(args) => failover::coverage(&config, &args),
         Command::Explain(args) => failover::explain(&config, &args),
         Command::Incidents(args) => failover::incidents(&config, &args),
         Command::Approve(args) => failover::approve(&config, &args),

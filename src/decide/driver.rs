@@ -20,7 +20,7 @@ use crate::clock;
 use crate::config::Settings;
 use crate::decider::{Action, Decider, Facts, Order};
 use crate::log::{Chain, now_and_then};
-use crate::model::{HostNames, Resolved, Shared, UtcTime};
+use crate::model::{HostNames, Resolved, Secret, Shared, UtcTime};
 use crate::storage::evidence::Evidence;
 use crate::storage::journal::{Journal, JournalError};
 use crate::storage::{Database, StoreError};
@@ -34,6 +34,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 pub(super) struct Driver {
     setups: Shared<Setup>,
     health: Arc<DeciderHealth>,
+    connection: Secret,
     database: Database,
     survey_database: Arc<Database>,
     evidence: Evidence,
@@ -61,6 +62,7 @@ impl Driver {
         let missing = Some(missing.as_str()).filter(|it| !it.is_empty());
         tracing::info!(mode, missing, "decider started");
         Ok(Driver {
+            connection: connection.clone(),
             database: Database::new(connection, false)?,
             evidence: Evidence::new(setup.topology.clone()),
             continuity: Continuity::default(),
@@ -262,6 +264,10 @@ impl Driver {
             term.spawn(request, &self.executor, &mut leadership.effects);
         }
         term.publish_previews(&leadership.journal).await;
+        if let Some(state) = &term.state {
+            let lease = (&*leadership.journal, term.token);
+            (term.coverage).poll(&self.connection, lease, setup, (state, &self.facts));
+        }
         match hands_over {
             true => leadership.hand_over().await,
             false => Ok(()),

@@ -12,6 +12,7 @@
 //! | `leadership` | acquiring, renewing and releasing the lease |
 //! | `term` | the state that lasts as long as one lease |
 //! | `continuity` | detection of read gaps and clock jumps |
+//! | `coverage` | makes and publishes the coverage report in the background |
 //! | `executor` | runs actions; makes no choices |
 //! | `guard` | the checks before each effect: lease and stop file |
 //! | `notify` | sends journal entries by mail and webhook |
@@ -20,6 +21,7 @@
 //! | `health`, `telemetry` | health endpoints, metrics and log lines |
 
 mod continuity;
+pub mod coverage;
 mod driver;
 mod executor;
 mod guard;
@@ -62,6 +64,7 @@ pub const METRICS: &[Metrics] = &[
     reload::METRICS,
     process_metrics::METRICS,
     telemetry::METRICS,
+    coverage::METRICS,
     notify::METRICS,
 ];
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
+use super::coverage::Schedule;
 use super::executor::Executor;
 use super::guard::Permit;
 use super::live::PreviewPublisher;
@@ -23,7 +24,8 @@ pub(super) struct Term {
     /// The hosts whose evidence the next step needs fresh.
     pub(super) relied_on: BTreeSet<String>,
     /// None after a step that could not be committed.
-    state: Option<State>,
+    pub(super) state: Option<State>,
+    pub(super) coverage: Schedule,
     reads: JoinSet<()>,
     /// Each request sends one reply, so the core's limits bound the channel.
     sender: UnboundedSender<Reply>,
@@ -42,6 +44,7 @@ impl Term {
             permit,
             state: Some(State::restore(stored)),
             relied_on: BTreeSet::new(),
+            coverage: Schedule::default(),
             reads: JoinSet::new(),
             sender,
             receiver,

@@ -22,6 +22,7 @@ mod cloud;
 mod codes;
 mod commands;
 mod context;
+pub mod coverage;
 mod crashes;
 mod drill;
 mod eligibility;

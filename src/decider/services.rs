@@ -156,7 +156,7 @@ pub(super) fn disabled_reason(incident: u64) -> String {
 }
 
 impl Service {
-    fn is_target(&self) -> bool {
+    pub(super) fn is_target(&self) -> bool {
         self.is_enabled && self.is_up && !self.is_forced_down
     }
 

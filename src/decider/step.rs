@@ -214,6 +214,11 @@ fn agenda<'a>(
     for command in &facts.commands {
         match orders::hosts(&command.order, (policy, facts, &state.stored), now) {
             Err(why) => output.responses.push((command.id, Response::Refused(why))),
+            // It concerns no host, so the daemon carries it out.
+            Ok(hosts) if hosts.is_empty() => {
+                let accepted = Response::Done("accepted".to_owned());
+                output.responses.push((command.id, accepted));
+            }
             Ok(hosts) => {
                 for host in hosts {
                     let commands = agenda.entry(host).or_default();
@@ -226,7 +231,7 @@ fn agenda<'a>(
 }
 
 /// Handing the lease to a decider on the same host, or on another failed one, would gain nothing.
-fn with_usable_standbys(facts: &Facts) -> Decider {
+pub(super) fn with_usable_standbys(facts: &Facts) -> Decider {
     let mut decider = facts.decider.clone();
     decider.standbys.retain(|standby| {
         let mut troubled = facts.hosts.iter().filter(|(_, host)| !host.is_healthy());

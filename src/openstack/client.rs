@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use super::auth::{self, Credentials, Project};
 use super::catalog::{self, Endpoint};
 use super::error::Error;
-use super::http::{Api, parse_url, with_version};
+use super::http::{Api, parse_url, to_json, with_version};
 use super::tls::TlsFiles;
 use crate::clock;
 
@@ -91,6 +91,29 @@ impl Client {
         self
     }
 
+    /// The same client with a session of its own.
+    #[cfg(feature = "decider")]
+    pub(super) fn detached(&self) -> Self {
+        Client {
+            headers: self.headers.clone(),
+            ..Client::new(self.settings.clone(), self.timeout)
+        }
+    }
+
+    /// A client with the same credentials, interface and region for a service whose URLs have no version.
+    #[cfg(feature = "decider")]
+    pub(super) fn for_service(&self, service: &'static str) -> Self {
+        let mut settings = self.settings.clone();
+        settings.endpoint = Endpoint {
+            service,
+            version: "",
+            url: None,
+            url_option: "another region_name",
+            ..settings.endpoint
+        };
+        Client::new(settings, self.timeout)
+    }
+
     /// When an operation that starts now has to end, however many requests it makes.
     pub(crate) fn deadline(&self) -> Instant {
         clock::now() + self.timeout
@@ -100,6 +123,15 @@ impl Client {
     ///
     /// The request is sent again only if a token from an earlier call gets a 401, which precedes any processing.
     pub(crate) async fn call(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
+        Ok(to_json(&self.call_raw(call, deadline).await?))
+    }
+
+    /// Like [`Client::call`], without parsing the body.
+    pub(super) async fn call_raw(
+        &self,
+        call: &Call<'_>,
+        deadline: Instant,
+    ) -> Result<Vec<u8>, Error> {
         let started_at = clock::now();
         let session = self.session(deadline).await?;
         match self.send(&session, call, deadline).await {
@@ -132,12 +164,14 @@ impl Client {
         session: &Arc<Session>,
         call: &Call<'_>,
         deadline: Instant,
-    ) -> Result<Value, Error> {
+    ) -> Result<Vec<u8>, Error> {
         let mut headers = self.headers.clone();
         headers.insert("x-auth-token", session.token.clone());
         let (api, method) = (&session.service, call.method.clone());
         let url = api.url(call.path, call.query);
-        let result = api.send(method, url, headers, call.body, deadline).await;
+        let result = api
+            .send_raw(method, url, headers, call.body, deadline)
+            .await;
         let is_stale = match &result {
             // The endpoint may have moved, or its CA changed.
             Err(Error::Connect { .. } | Error::NoResponse { .. }) => true,

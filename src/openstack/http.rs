@@ -19,10 +19,10 @@ use crate::clock;
 const BODY_BYTES_MAX: usize = 16 << 20;
 
 /// A 2xx response.
-pub(super) struct Response {
+pub(super) struct Response<Body = Value> {
     pub(super) headers: HeaderMap,
-    /// Null unless it is JSON.
-    pub(super) body: Value,
+    /// As a `Value`, it is null unless it is JSON.
+    pub(super) body: Body,
 }
 
 /// The root URL of one API.
@@ -88,7 +88,7 @@ impl Api {
     pub(super) fn url(&self, path: &[&str], query: &[(&str, &str)]) -> Url {
         let mut url = self.root.clone();
         if let Ok(mut segments) = url.path_segments_mut() {
-            segments.extend(path);
+            segments.pop_if_empty().extend(path);
         }
         if !query.is_empty() {
             url.query_pairs_mut().extend_pairs(query);
@@ -104,6 +104,20 @@ impl Api {
         body: Option<&Value>,
         deadline: Instant,
     ) -> Result<Response, Error> {
+        let Response { headers, body } =
+            self.send_raw(method, url, headers, body, deadline).await?;
+        let body = to_json(&body);
+        Ok(Response { headers, body })
+    }
+
+    pub(super) async fn send_raw(
+        &self,
+        method: Method,
+        url: Url,
+        headers: HeaderMap,
+        body: Option<&Value>,
+        deadline: Instant,
+    ) -> Result<Response<Vec<u8>>, Error> {
         let request = self.client.request(method, url.clone());
         let mut request = request
             .timeout(deadline.saturating_duration_since(clock::now()))
@@ -130,13 +144,21 @@ impl Api {
         let status = response.status();
         match read_body(response).await {
             Ok(body) if status.is_success() => Ok(Response { headers, body }),
-            Ok(body) => Err(Error::Status { url, status, body }),
+            Ok(body) => {
+                let body = to_json(&body);
+                Err(Error::Status { url, status, body })
+            }
             Err(source) => Err(Error::NoResponse { url, source }),
         }
     }
 }
 
-async fn read_body(mut response: reqwest::Response) -> Result<Value, Cause> {
+/// Null unless the body is JSON.
+pub(super) fn to_json(body: &[u8]) -> Value {
+    serde_json::from_slice(body).unwrap_or_default()
+}
+
+async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, Cause> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(cause)? {
         if bytes.len() + chunk.len() > BODY_BYTES_MAX {
@@ -144,7 +166,7 @@ async fn read_body(mut response: reqwest::Response) -> Result<Value, Cause> {
         }
         bytes.extend_from_slice(&chunk);
     }
-    Ok(serde_json::from_slice(&bytes).unwrap_or_default())
+    Ok(bytes)
 }
 
 /// The innermost error. The outer ones only name the library's layers.

@@ -6,9 +6,13 @@ mod client;
 #[cfg(feature = "decider")]
 mod clouds;
 mod error;
+#[cfg(feature = "decider")]
+mod fleet;
 mod http;
 #[cfg(feature = "decider")]
 mod nova;
+#[cfg(feature = "decider")]
+mod placement;
 #[cfg(feature = "decider")]
 mod records;
 #[cfg(feature = "decider")]

@@ -34,7 +34,7 @@ const REASON_CHARS_MAX: usize = 255;
 
 /// The compute API of one cloud. Each method ends within the timeout, including any login.
 pub struct Nova {
-    client: Client,
+    pub(super) client: Client,
 }
 
 impl Nova {
@@ -190,7 +190,7 @@ impl Nova {
     }
 
     /// Converts the items under `key` on every page.
-    async fn list<T>(
+    pub(super) async fn list<T>(
         &self,
         path: &[&str],
         query: &[(&str, &str)],

@@ -1,5 +1,6 @@
 //! The commands that inspect and direct the decider: `explain`, `incidents`, `approve` and others.
 
+mod coverage;
 mod drill;
 mod explain;
 mod incident;
@@ -8,6 +9,7 @@ mod leader;
 mod orders;
 mod page;
 
+pub use self::coverage::{CoverageArgs, coverage};
 pub use self::drill::{DrillArgs, drill};
 pub use self::explain::{ExplainArgs, explain};
 pub use self::incidents::{IncidentsArgs, incidents};

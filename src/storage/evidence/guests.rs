@@ -9,7 +9,7 @@ use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, FromRow, SqlRow};
 
-const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
+pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone'";
 
 #[derive(Default, Deserialize)]

@@ -204,7 +204,7 @@ impl HostRows {
         self.agent.ping_failed_at.is_some_and(outlived) || failing_since.is_some_and(outlived)
     }
 
-    fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
+    pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
         let is_down = |it: &&Reading| it.observer == observer && answers(it) == Some(false);
         let down = self.networks.iter().filter(is_down);
         let mut addresses = down.filter_map(|probe| ip(probe.metadata.address.as_ref()));

@@ -6,12 +6,14 @@
 //! | `rows` | reads what is stored about some hosts |
 //! | `host` | turns those rows into a [`Host`] |
 //! | `guests` | reads the agents' reports of instances |
+//! | `coverage` | reads what only the coverage report needs |
 //! | `crashes` | finds crashed guests |
 //!
 //! `ha_present` decides whether each reading is valid. The view `ha_host` is not used, because it groups the probes
 //! of the whole fleet whatever the filter; `host` applies its rules for excuses and probes to single hosts.
 
 mod changes;
+mod coverage;
 mod crashes;
 mod guests;
 mod host;

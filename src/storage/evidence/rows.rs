@@ -108,6 +108,15 @@ pub(super) async fn read(
     session: &mut DbSession,
     names: &[String],
 ) -> Result<BTreeMap<String, HostRows>, StoreError> {
+    read_with(session, names, |probe| probe.value == 0.0).await
+}
+
+/// Like [`read`], with the networks of every host that has such a probe.
+pub(super) async fn read_with(
+    session: &mut DbSession,
+    names: &[String],
+    needs_networks: fn(&Reading) -> bool,
+) -> Result<BTreeMap<String, HostRows>, StoreError> {
     let operation = "failed to read the hosts' current state";
     session.begin_read(operation).await?;
     let read_at = UtcTime::from_unix_micros(session.now().await?);
@@ -127,7 +136,7 @@ pub(super) async fn read(
             rows.own.push(reading);
         }
     }
-    add_probes(session, names, &mut hosts).await?;
+    add_probes(session, names, &mut hosts, needs_networks).await?;
     session.commit(operation).await?;
     Ok(hosts)
 }
@@ -136,6 +145,7 @@ async fn add_probes(
     session: &mut DbSession,
     names: &[String],
     hosts: &mut BTreeMap<String, HostRows>,
+    needs_networks: fn(&Reading) -> bool,
 ) -> Result<(), StoreError> {
     let operation = "failed to read host name aliases";
     let aliases: Vec<(String, String)> = ask_for(session, operation, ALIASES, names).await?;
@@ -150,7 +160,7 @@ async fn add_probes(
     let mut down = Vec::new();
     for probe in readings(session, PROBES, &spellings).await? {
         if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
-            down.extend((probe.value == 0.0).then(|| probe.host.clone()));
+            down.extend(needs_networks(&probe).then(|| probe.host.clone()));
             rows.probes.push(probe);
         }
     }

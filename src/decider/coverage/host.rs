@@ -1,0 +1,149 @@
+//! Finds what would keep a dead host from being fenced.
+//!
+//! The gates decide whether there is a gap; this module only gives it a code.
+//!
+//! Pure: no I/O and no clock.
+
+use super::reasons::{Finding, Reason};
+use super::rehearsal::Rehearsal;
+use crate::decider::{
+    Case, Gate, GateReport, Host, Mode, Stakes, Storage, Verdict, gates, verdict,
+};
+
+pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) -> Vec<Finding> {
+    let input = rehearsal.input;
+    let mut findings = Vec::new();
+    if input.facts.decider.is_stopped {
+        findings.push(Reason::StopFile.because("the stop file suspends all actions"));
+    }
+    if !rehearsal.services.contains_key(name) {
+        let message = "no single nova-compute service has the host's name";
+        findings.push(Reason::NoNovaService.because(message));
+    }
+    let Some(host) = input.facts.hosts.get(name).filter(|host| host.is_compute) else {
+        findings.push(Reason::NoAgent.because("no compute agent reports under the host's name"));
+        return findings;
+    };
+    if let Some(incident) = input.state.stored.incidents.get(name) {
+        let message = format!("incident {} is open ({})", incident.id, incident.state());
+        findings.push(Reason::OpenIncident.because(message));
+        return findings;
+    }
+    if input.policy.mode_of(&host.cluster) == Mode::Approve {
+        findings.push(Reason::ApproveMode.because("the cluster is in approve mode"));
+    }
+    let case = rehearsal.death(name, host, stakes);
+    findings.extend(no_incident(&case));
+    let closed = closed_gates(&case, Verdict::FailedDead);
+    findings.extend(closed.iter().filter_map(|gate| of_gate(&case, gate)));
+    findings.extend(unusable_levels(&case));
+    findings.extend(storage_failure(&case, host, &closed));
+    findings
+}
+
+fn closed_gates(case: &Case, verdict: Verdict) -> Vec<GateReport> {
+    let mut gates = gates::check_all(case, verdict);
+    gates.retain(|gate| !gate.is_open);
+    gates
+}
+
+/// Why the host's death would open no incident.
+fn no_incident(case: &Case) -> Option<Finding> {
+    let found = verdict::find(case);
+    let message = format!("the host is not evaluated: {}", found.evidence);
+    match (found.verdict, case.host.excuse) {
+        (Verdict::NotEvaluated, Some(_)) => Some(Reason::Excused.because(message)),
+        (Verdict::NotEvaluated, None) => Some(Reason::AgentUntrusted.because(message)),
+        _ => (case.record.is_abandoned)
+            .then(|| Reason::Abandoned.because("the host's last incident was abandoned")),
+    }
+}
+
+fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
+    let reason = match gate.gate {
+        // A rehearsal starts after the startup period.
+        Gate::Startup => return None,
+        Gate::SelfCheck => {
+            let message = "the only decider runs on this host and never fences it";
+            return case.is_own_host().then(|| Reason::OwnHost.because(message));
+        }
+        Gate::Identity => identity(case)?,
+        Gate::MassFailure => {
+            let message = format!("with this one, {}", gate.detail);
+            return Some(Reason::MassFailure.because(message));
+        }
+        Gate::ConvergedRole => Reason::ConvergedRole,
+        Gate::Flapping => Reason::Flapping,
+        Gate::ForeignChange => Reason::DisabledInNova,
+        // It also closes if no instance can be evacuated, which the instances' own findings explain.
+        Gate::Benefit => {
+            let message = "no other compute host is up and enabled";
+            return (case.nova.targets == 0).then(|| Reason::NoTargetHost.because(message));
+        }
+        Gate::Operator if case.host.is_agent_stopped => Reason::AgentStopped,
+        Gate::Operator => {
+            let observers = case.unreachable_since().len();
+            let required = case.peers.observers_required.max(1);
+            if observers < required {
+                let message =
+                    format!("{observers} of {required} required observers probe the host");
+                return Some(Reason::TooFewObservers.because(message));
+            }
+            Reason::NoStorageObserver
+        }
+    };
+    Some(reason.because(&gate.detail))
+}
+
+/// None if the gate is closed only for lack of a Nova service.
+fn identity(case: &Case) -> Option<Reason> {
+    let (levels, record) = (&case.devices.levels, &case.record);
+    let has_problem = |level| record.device_problems.contains_key(level);
+    if case.levels().next().is_some() {
+        None
+    } else if levels.is_empty() {
+        Some(Reason::NoFenceDevice)
+    } else if levels.iter().all(|level| record.is_wrong(level)) {
+        Some(Reason::WrongFenceDevice)
+    } else if levels.iter().all(has_problem) {
+        Some(Reason::FenceDeviceFailing)
+    } else {
+        Some(Reason::IdentityUnverified)
+    }
+}
+
+/// The identity gate is open once one level is verified. The fence then fails unless such a level still works.
+fn unusable_levels(case: &Case) -> Vec<Finding> {
+    let problems = &case.record.device_problems;
+    if case.levels().next().is_none() {
+        return Vec::new();
+    }
+    let reason = match case.levels().all(|level| problems.contains_key(level)) {
+        true => Reason::FenceDeviceFailing,
+        false => Reason::FenceLevelUnusable,
+    };
+    let describe = |level: &String| match problems.get(level) {
+        Some(problem) => Some(format!("{level} failed its check: {}", problem.message)),
+        None if case.record.is_verified(level, &case.host) => None,
+        None => Some(format!("{level} is not verified")),
+    };
+    let messages = case.devices.levels.iter().filter_map(describe);
+    messages.map(|message| reason.because(message)).collect()
+}
+
+/// Warns if a loss of storage would be handled worse than a death. `host` is the host as it is now.
+fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
+    let has_benefit = |closed: &[GateReport]| closed.iter().all(|it| it.gate != Gate::Benefit);
+    if host.is_silent() && !host.is_agent_stopped && host.excuse.is_none() {
+        let message = "the agent is silent, so a loss of storage would go unnoticed";
+        Some(Reason::AgentSilent.because(message))
+    } else if host.is_alive() && host.storage == Storage::Unknown {
+        let message = "the agent has no storage reading, so a loss of storage would go unnoticed";
+        Some(Reason::NoStorageReading.because(message))
+    } else if has_benefit(closed) && !has_benefit(&closed_gates(case, Verdict::FailedStorage)) {
+        let message = "a loss of storage would need approval, because fencing stops guests that may not need it";
+        Some(Reason::UnaffectedGuests.because(message))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,50 @@
+//! Defines what a coverage report is computed from.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::decider::{Facts, Guest, Migration, Policy, Server, Service, State};
+
+/// The leader's view after one step, and what was read for the report.
+#[derive(Debug, Clone)]
+pub struct Input {
+    pub policy: Policy,
+    pub state: State,
+    pub facts: Facts,
+    pub cloud: Cloud,
+    /// Every agent's reports of its guests.
+    pub guests: Vec<Guest>,
+    /// By host, the observers that probe it on its storage network.
+    pub storage_observers: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// What Nova and Placement list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cloud {
+    pub services: Vec<Service>,
+    pub workloads: Vec<Workload>,
+    /// The open migrations and the failed evacuations.
+    pub migrations: Vec<Migration>,
+    /// The free resources by provider name, or why they are unknown.
+    pub free: Result<BTreeMap<String, Resources>, String>,
+}
+
+/// An instance, with what only the report needs to know about it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Workload {
+    pub server: Server,
+    pub size: Resources,
+    /// Whether its flavor asks for a vTPM; None if Nova hides the extra specs.
+    pub has_vtpm: Option<bool>,
+    /// Whether it has ever started.
+    pub has_launched: bool,
+}
+
+/// An amount of the resources that the estimate considers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Resources {
+    /// Shared and dedicated ones together.
+    pub cpus: u64,
+    pub memory_mb: u64,
+}

@@ -1,0 +1,146 @@
+//! Predicts, for every host and instance, whether it would be recovered if the host died now.
+//!
+//! The prediction asks the rules of a real failover: it builds the [`Case`](super::Case) of each host as if it had
+//! died but stayed powered, and runs the verdict table, the gates and the eligibility rules on it.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `input`, `rows`, `reasons` | what is read, what is published, and the codes |
+//! | `rehearsal` | the case of a host's death |
+//! | `host`, `instance` | the findings about each |
+//! | `capacity` | the estimate of spare capacity |
+//!
+//! Pure: no I/O and no clock.
+
+mod capacity;
+mod host;
+mod input;
+mod instance;
+mod reasons;
+mod rehearsal;
+mod rows;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::capacity::Spare;
+pub use self::input::*;
+use self::instance::{Reports, Resident};
+use self::reasons::worst;
+pub use self::reasons::{Finding, Protection, Reason};
+use self::rehearsal::Rehearsal;
+pub use self::rows::*;
+use super::{Mode, Service, match_services};
+use crate::model::{HostNames, Resolved};
+
+/// Computes the report, in time proportional to the number of hosts and instances, apart from sorting.
+pub fn assess(input: &Input) -> Coverage {
+    let Input { facts, cloud, .. } = input;
+    let agents = facts.hosts.keys().map(String::as_str);
+    let services = match_services(agents, cloud.services.clone());
+    let mut workloads = by_host(input, &services);
+    let computes = facts.hosts.iter().filter(|(_, host)| host.is_compute);
+    let names = computes.map(|(name, _)| name).chain(services.keys());
+    let names = BTreeSet::from_iter(names.chain(workloads.keys()).cloned());
+
+    let (rehearsal, reports) = (Rehearsal::new(input, &services), Reports::new(input));
+    let (spare, caveat) = Spare::new(cloud, &services);
+    let row = |name: String| {
+        let workloads = workloads.remove(&name).unwrap_or_default();
+        let (mut residents, stakes) = reports.review(&name, &workloads);
+        if let Some(spare) = &spare {
+            spare.place(&name, &mut residents);
+        }
+        let findings = host::findings(&rehearsal, &name, stakes);
+        host_row(input, name, findings, residents)
+    };
+    let hosts = Vec::from_iter(names.into_iter().map(row));
+    Coverage {
+        summary: summarize(input, &hosts, caveat),
+        hosts,
+    }
+}
+
+/// Groups the instances by the name of their host's row.
+fn by_host<'a>(
+    input: &'a Input,
+    services: &BTreeMap<String, Service>,
+) -> BTreeMap<String, Vec<&'a Workload>> {
+    let mut by_nova_name: BTreeMap<String, Vec<&Workload>> = BTreeMap::new();
+    for workload in &input.cloud.workloads {
+        if let Some(host) = &workload.server.host {
+            let group = by_nova_name.entry(host.to_ascii_lowercase());
+            group.or_default().push(workload);
+        }
+    }
+    let mut groups = BTreeMap::new();
+    for (name, service) in services {
+        let group = by_nova_name.remove(&service.host.to_ascii_lowercase());
+        groups.insert(name.clone(), group.unwrap_or_default());
+    }
+    // These hosts have lost their service.
+    let agents = HostNames::from_iter(input.facts.hosts.keys().map(String::as_str));
+    for (name, group) in by_nova_name {
+        let name = match agents.resolve(&name) {
+            Resolved::Host(agent) if !services.contains_key(agent) => agent.to_owned(),
+            _ => name,
+        };
+        groups.entry(name).or_default().extend(group);
+    }
+    groups
+}
+
+fn host_row(
+    input: &Input,
+    host: String,
+    mut findings: Vec<Finding>,
+    residents: Vec<Resident<'_>>,
+) -> HostRow {
+    findings.sort_by_key(|finding| finding.reason);
+    let protection = worst(&findings);
+    let mut instances = Vec::from_iter(residents.into_iter().map(|mut resident| {
+        resident.findings.sort_by_key(|finding| finding.reason);
+        InstanceRow {
+            id: resident.workload.server.id.clone(),
+            name: resident.workload.server.name.clone(),
+            protection: protection.max(worst(&resident.findings)),
+            findings: resident.findings,
+        }
+    }));
+    instances.sort_unstable_by(|a, b| {
+        (Reverse(a.protection), &a.name, &a.id).cmp(&(Reverse(b.protection), &b.name, &b.id))
+    });
+    let agent = input.facts.hosts.get(&host);
+    let cluster = agent.map(|agent| agent.cluster.clone()).unwrap_or_default();
+    HostRow {
+        mode: input.policy.mode_of(&cluster),
+        host,
+        cluster,
+        protection,
+        findings,
+        instances,
+    }
+}
+
+fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>) -> Summary {
+    let workloads = || input.cloud.workloads.iter();
+    let observed = hosts.iter().filter(|row| row.mode == Mode::Observe).count();
+    let observing = (observed > 0).then(|| {
+        Reason::ObserveMode.because(format!(
+            "{observed} of {} hosts are in observe mode, where nothing is recovered; \
+             the report shows what auto mode would do",
+            hosts.len()
+        ))
+    });
+    let hidden = workloads().any(|one| one.has_vtpm.is_none()).then(|| {
+        Reason::FlavorsHidden.because("Nova hides the flavors' extra specs, so no vTPM is detected")
+    });
+    let instances = hosts.iter().flat_map(|row| &row.instances);
+    Summary {
+        at: input.facts.decider.read_at,
+        hosts: hosts.iter().map(|row| row.protection).collect(),
+        instances: instances.map(|row| row.protection).collect(),
+        instances_without_host: workloads().filter(|one| one.server.host.is_none()).count(),
+        findings: Vec::from_iter([observing, capacity_caveat, hidden].into_iter().flatten()),
+    }
+}

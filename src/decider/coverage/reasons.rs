@@ -1,0 +1,140 @@
+//! Defines why a host or an instance is not protected, and what to do about it.
+//!
+//! Pure: no I/O and no clock.
+
+use serde::{Deserialize, Serialize};
+
+use crate::decider::codes::codes;
+
+codes! {
+    /// What would become of an instance if its host died now, from best to worst.
+    Protection {
+        Protected = "protected",
+        NeedsApproval = "needs_approval",
+        Unprotected = "unprotected",
+    }
+
+    /// The stable codes of findings.
+    Reason {
+        StopFile = "stop_file",
+        NoAgent = "no_agent",
+        NoNovaService = "no_nova_service",
+        AgentUntrusted = "agent_untrusted",
+        Excused = "excused",
+        OpenIncident = "open_incident",
+        Abandoned = "abandoned",
+        NoFenceDevice = "no_fence_device",
+        WrongFenceDevice = "wrong_fence_device",
+        FenceDeviceFailing = "fence_device_failing",
+        IdentityUnverified = "identity_unverified",
+        OwnHost = "own_host",
+        NoTargetHost = "no_target_host",
+
+        OptedOut = "opted_out",
+        LocalDisk = "local_disk",
+        UnknownDisk = "unknown_disk",
+        InstanceState = "instance_state",
+        Vtpm = "vtpm",
+        InstanceBlocked = "instance_blocked",
+        NoCapacityEstimated = "no_capacity_estimated",
+
+        ApproveMode = "approve_mode",
+        AgentStopped = "agent_stopped",
+        TooFewObservers = "too_few_observers",
+        NoStorageObserver = "no_storage_observer",
+        DisabledInNova = "disabled_in_nova",
+        MassFailure = "mass_failure",
+        ConvergedRole = "converged_role",
+        Flapping = "flapping",
+
+        ObserveMode = "observe_mode",
+        AgentSilent = "agent_silent",
+        NoStorageReading = "no_storage_reading",
+        UnaffectedGuests = "unaffected_guests",
+        FenceLevelUnusable = "fence_level_unusable",
+        DiskRebuilt = "disk_rebuilt",
+        CapacityUnknown = "capacity_unknown",
+        FlavorsHidden = "flavors_hidden",
+    }
+}
+
+/// One gap or warning. Its text holds no time, so that it changes only with its cause.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Finding {
+    pub reason: Reason,
+    /// The best protection that it leaves. `protected` marks a warning.
+    pub effect: Protection,
+    /// One sentence. It may quote names and errors from other systems.
+    pub message: String,
+    /// What to do.
+    pub remedy: String,
+}
+
+impl Reason {
+    pub(super) fn because(self, message: impl Into<String>) -> Finding {
+        let (effect, remedy) = self.consequence();
+        Finding {
+            reason: self,
+            effect,
+            message: message.into(),
+            remedy: remedy.to_owned(),
+        }
+    }
+
+    /// The best protection that it leaves.
+    pub fn effect(self) -> Protection {
+        self.consequence().0
+    }
+
+    #[rustfmt::skip]
+    fn consequence(self) -> (Protection, &'static str) {
+        use Protection::{NeedsApproval, Protected, Unprotected};
+        match self {
+            Reason::StopFile => (Unprotected, "remove the file named by [decider] stop_file"),
+            Reason::NoAgent => (Unprotected, "run ceilometer-polling-ha on the host, under the host name that Nova uses"),
+            Reason::NoNovaService => (Unprotected, "use the same host name in the agent and in Nova, and check that Nova's cells are up"),
+            Reason::AgentUntrusted => (Unprotected, "run compute-ha doctor and fix what it finds"),
+            Reason::Excused => (Unprotected, "end the maintenance, or wait for the host to return"),
+            Reason::OpenIncident => (Unprotected, "see compute-ha incidents for the next step"),
+            Reason::Abandoned => (Unprotected, "repair the host; it is protected again once it is healthy"),
+            Reason::NoFenceDevice => (Unprotected, "add the host to the fence devices file and reload the decider"),
+            Reason::WrongFenceDevice => (Unprotected, "correct the host's entry in the fence devices file and reload the decider"),
+            Reason::FenceDeviceFailing => (Unprotected, "check the device's address and credentials; the decider checks it again within 5 min"),
+            Reason::IdentityUnverified => (Unprotected, "check that the device controls this host, then run compute-ha confirm-identity HOST"),
+            Reason::OwnHost => (Unprotected, "start a second decider on another host"),
+            Reason::NoTargetHost => (Unprotected, "enable or repair another compute host"),
+
+            Reason::OptedOut => (Unprotected, "if that is not intended, set HA_Enabled=true and remove any evacuable=false"),
+            Reason::LocalDisk => (Unprotected, "move it to shared storage, or accept the loss of the disk with [decider] evacuate_local_disks"),
+            Reason::UnknownDisk => (Unprotected, "check that the host's agent is current and can see libvirt and the disk's path"),
+            Reason::InstanceState => (Unprotected, "resume, unrescue, confirm or delete it, so that it is active or stopped"),
+            Reason::Vtpm => (Unprotected, "resize it to a flavor without hw:tpm_version, or make its application redundant"),
+            Reason::InstanceBlocked => (Unprotected, "wait for the operation to end, or clean up after it"),
+            Reason::NoCapacityEstimated => (Unprotected, "add or free capacity, or raise its ha_priority"),
+
+            Reason::ApproveMode => (NeedsApproval, "switch the cluster to auto mode when you trust its record"),
+            Reason::AgentStopped => (NeedsApproval, "start ceilometer-polling-ha on the host"),
+            Reason::TooFewObservers => (NeedsApproval, "run ceilometer-ha-observer on two controllers, and let the host answer their pings"),
+            Reason::NoStorageObserver => (NeedsApproval, "connect an observer to the storage network, or set [decider] storage_networks"),
+            Reason::DisabledInNova => (NeedsApproval, "enable the service and clear forced_down, or move the instances away"),
+            Reason::MassFailure => (NeedsApproval, "repair the failed hosts; a fenced one counts for 30 min"),
+            Reason::ConvergedRole => (NeedsApproval, "repair the other host"),
+            Reason::Flapping => (NeedsApproval, "find out why the host keeps failing; a fence counts for 24 h"),
+
+            Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),
+            Reason::AgentSilent => (Protected, "check the host and restart ceilometer-polling-ha"),
+            Reason::NoStorageReading => (Protected, "set [compute] storage_server_address on the host, and check its agent's log"),
+            Reason::UnaffectedGuests => (Protected, "keep instances without shared disks on hosts of their own"),
+            Reason::FenceLevelUnusable => (Protected, "repair or verify that level; the others are used meanwhile"),
+            Reason::DiskRebuilt => (Protected, "move it to shared storage if its data matters"),
+            Reason::CapacityUnknown => (Protected, "check Placement, and merge placement-policy.yaml into its policy"),
+            Reason::FlavorsHidden => (Protected, "grant the policy rule os_compute_api:servers:show:flavor-extra-specs"),
+        }
+    }
+}
+
+/// The protection that these findings leave.
+pub(super) fn worst(findings: &[Finding]) -> Protection {
+    let effects = findings.iter().map(|finding| finding.effect);
+    effects.max().unwrap_or(Protection::Protected)
+}

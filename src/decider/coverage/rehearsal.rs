@@ -1,0 +1,149 @@
+//! Builds the case that the decider would face if a host died now and stayed powered.
+//!
+//! That failure needs the most evidence. What waiting alone resolves, such as the startup period, is taken as over.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use super::input::Input;
+use crate::decider::census::Census;
+use crate::decider::step::with_usable_standbys;
+use crate::decider::timer::Timer;
+use crate::decider::{
+    Case, Decider, Facts, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers,
+    Policy, ProbeResult, Service, Stakes, Stored,
+};
+use crate::model::{UtcTime, is_same_host};
+
+/// What the cases of all hosts share.
+pub(super) struct Rehearsal<'a> {
+    pub(super) input: &'a Input,
+    pub(super) services: &'a BTreeMap<String, Service>,
+    /// The mode and the stop file are left out, because a gate reports only its first cause.
+    policy: Policy,
+    decider: Decider,
+    census: Census<'a>,
+    timer: Timer,
+    targets: usize,
+}
+
+impl<'a> Rehearsal<'a> {
+    pub(super) fn new(input: &'a Input, services: &'a BTreeMap<String, Service>) -> Self {
+        let Input { facts, state, .. } = input;
+        let timer = Timer {
+            now: facts.decider.read_at,
+            continuous_since: long_ago(),
+        };
+        Rehearsal {
+            policy: Policy {
+                mode: Mode::Auto,
+                cluster_modes: BTreeMap::new(),
+                ..input.policy.clone()
+            },
+            decider: Decider {
+                continuous_since: long_ago(),
+                is_stopped: false,
+                ..with_usable_standbys(facts)
+            },
+            census: Census::take(facts, &state.stored, &state.watches, timer),
+            targets: services.values().filter(|one| one.is_target()).count(),
+            input,
+            services,
+            timer,
+        }
+    }
+
+    pub(super) fn death(&self, name: &str, host: &Host, stakes: Stakes) -> Case {
+        let Input { facts, state, .. } = self.input;
+        let mut decider = self.decider.clone();
+        if is_same_host(&decider.host, name)
+            && let Some(standby) = decider.standbys.pop()
+        {
+            decider.host = standby;
+        }
+        Case {
+            at: self.timer.now,
+            policy: self.policy.clone(),
+            decider,
+            name: name.to_owned(),
+            host: self.dead(name, host),
+            devices: facts.devices.get(name).cloned().unwrap_or_default(),
+            record: state.stored.hosts.get(name).cloned().unwrap_or_default(),
+            peers: self.peers(name, host),
+            nova: self.nova(name),
+            power: None,
+            answered_at: None,
+            stakes: Some(stakes),
+            kdump: KdumpWait::Over,
+            auto_since: None,
+            incident: None,
+        }
+    }
+
+    fn dead(&self, name: &str, host: &Host) -> Host {
+        let (mut host, since) = (host.clone(), long_ago());
+        host.read_at = self.timer.now;
+        if host.is_alive() {
+            host.heartbeat = Heartbeat::Silent { since };
+        }
+        let observers = self.input.storage_observers.get(name);
+        for probe in &mut host.probes {
+            if probe.result == ProbeResult::Answers {
+                let on_storage = observers.is_some_and(|all| all.contains(&probe.observer));
+                probe.result = ProbeResult::Down { since, on_storage };
+            }
+        }
+        host
+    }
+
+    fn peers(&self, name: &str, host: &Host) -> Peers {
+        let mut peers = self.census.peers(name, host);
+        peers.failed += usize::from(!self.is_counted_as_failed(name, host));
+        peers.witnesses.clear();
+        peers
+    }
+
+    /// Takes a census of this host alone.
+    fn is_counted_as_failed(&self, name: &str, host: &Host) -> bool {
+        let state = &self.input.state;
+        let alone = Facts {
+            decider: self.decider.clone(),
+            hosts: [(name.to_owned(), host.clone())].into(),
+            devices: BTreeMap::new(),
+            replies: Vec::new(),
+            commands: Vec::new(),
+        };
+        let mut stored = Stored::default();
+        let record = state.stored.hosts.get_key_value(name);
+        stored
+            .hosts
+            .extend(record.map(|(name, record)| (name.clone(), record.clone())));
+        let census = Census::take(&alone, &stored, &state.watches, self.timer);
+        census.peers(name, host).failed > 0
+    }
+
+    fn nova(&self, name: &str) -> NovaView {
+        let (service, at) = (self.services.get(name), self.timer.now);
+        NovaView {
+            listing: Some(Listing {
+                id: 0,
+                sent_at: at,
+                at,
+            }),
+            error: None,
+            history: service.map(|service| History {
+                service: service.clone(),
+                still_since: long_ago(),
+                report: None,
+            }),
+            other_report: None,
+            targets: self.targets - usize::from(service.is_some_and(Service::is_target)),
+        }
+    }
+}
+
+/// A time before every waiting period.
+fn long_ago() -> UtcTime {
+    UtcTime::from_unix_micros(0)
+}

@@ -1,0 +1,171 @@
+//! Lists the whole cloud for the coverage report, with no request per host or instance.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
+
+use super::client::Call;
+use super::error::Error;
+use super::nova::Nova;
+use super::placement;
+use super::records::{self, RecordError};
+use crate::decider::coverage::{Cloud, Resources, Workload};
+use crate::decider::{Failure, Migration, Server};
+
+/// Instances per page: Nova's default maximum, and what is tried after such a page was too large or too slow.
+const PAGE_SIZES: [&str; 2] = ["1000", "100"];
+
+/// The most pages of instances. A longer listing fails.
+const PAGES_MAX: usize = 2000;
+
+/// The statuses of an open migration. Nova filters by one at a time, and its whole history would be long.
+const OPEN_STATUSES: [&str; 10] = [
+    "accepted",
+    "queued",
+    "preparing",
+    "running",
+    "pre-migrating",
+    "migrating",
+    "post-migrating",
+    "finished",
+    "confirming",
+    "reverting",
+];
+
+/// Most of a page is not needed, and skipping it is several times faster than building a `Value`.
+#[derive(Deserialize)]
+struct Page {
+    servers: Vec<Fields>,
+    #[serde(default)]
+    servers_links: Value,
+}
+
+#[derive(Deserialize)]
+struct Fields {
+    id: String,
+    name: Option<String>,
+    /// None if Nova hides it.
+    #[serde(rename = "OS-EXT-SRV-ATTR:host", default, deserialize_with = "present")]
+    host: Option<Option<String>>,
+    #[serde(rename = "OS-EXT-STS:vm_state")]
+    vm_state: Option<String>,
+    #[serde(rename = "OS-EXT-STS:task_state")]
+    task_state: Option<String>,
+    #[serde(rename = "OS-SRV-USG:launched_at")]
+    launched_at: Option<IgnoredAny>,
+    metadata: BTreeMap<String, Option<String>>,
+    flavor: Flavor,
+}
+
+/// Empty if the instance has lost its flavor.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Flavor {
+    vcpus: u64,
+    ram: u64,
+    extra_specs: Option<ExtraSpecs>,
+}
+
+#[derive(Deserialize)]
+struct ExtraSpecs {
+    #[serde(rename = "hw:tpm_version")]
+    tpm_version: Option<IgnoredAny>,
+}
+
+impl Nova {
+    /// Lists all services, instances and unresolved migrations, and the free capacity. Each request has the timeout.
+    ///
+    /// It logs in separately, so that it shares nothing with a failover. Placement's errors only lose the capacity.
+    pub async fn cloud(&self) -> Result<Cloud, Failure> {
+        let nova = Nova {
+            client: self.client.detached(),
+        };
+        Ok(Cloud {
+            services: nova.services().await?,
+            workloads: nova.workloads().await?,
+            migrations: nova.unresolved_migrations().await?,
+            free: placement::free(&self.client).await.map_err(|it| it.message),
+        })
+    }
+
+    async fn workloads(&self) -> Result<Vec<Workload>, Failure> {
+        let [mut limit, smaller] = PAGE_SIZES;
+        let (mut all, mut marker) = (Vec::new(), None::<String>);
+        for _ in 0..PAGES_MAX {
+            let mut query = vec![("all_tenants", "1"), ("limit", limit)];
+            query.extend(marker.as_deref().map(|marker| ("marker", marker)));
+            let call = Call::get(&["servers", "detail"], &query);
+            let page: Page = match self.client.call_raw(&call, self.client.deadline()).await {
+                Ok(body) => parse("page", &body)?,
+                Err(error) if limit != smaller && may_be_too_large(&error) => {
+                    limit = smaller;
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            for fields in page.servers {
+                all.push(workload(fields)?);
+            }
+            marker = records::next_marker(&json!({"links": page.servers_links}), "servers")?;
+            if marker.is_none() {
+                return Ok(all);
+            }
+        }
+        let why = format!("servers exceed {PAGES_MAX} pages");
+        Err(RecordError::Malformed("listing", why).into())
+    }
+
+    async fn unresolved_migrations(&self) -> Result<Vec<Migration>, Failure> {
+        let open = OPEN_STATUSES.map(|status| vec![("status", status)]);
+        let failed = vec![("status", "failed"), ("migration_type", "evacuation")];
+        let mut all = Vec::new();
+        for query in open.into_iter().chain([failed]) {
+            let (path, deadline) = (["os-migrations"], self.client.deadline());
+            let rows = self.list(&path, &query, "migrations", records::migration, deadline);
+            all.extend(rows.await?);
+        }
+        Ok(all)
+    }
+}
+
+/// A load balancer reports its own timeout as a 5xx.
+fn may_be_too_large(error: &Error) -> bool {
+    matches!(error, Error::NoResponse { .. })
+        || error.status().is_some_and(|it| it.is_server_error())
+}
+
+fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, RecordError> {
+    serde_json::from_slice(body)
+        .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
+}
+
+fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+fn workload(fields: Fields) -> Result<Workload, RecordError> {
+    let host = fields.host.ok_or(RecordError::MissingRight(
+        "hides the hosts of instances",
+        "os-extended-server-attributes",
+    ))?;
+    let metadata = fields.metadata.into_iter();
+    Ok(Workload {
+        server: Server {
+            id: fields.id,
+            name: fields.name.unwrap_or_default(),
+            host,
+            vm_state: fields.vm_state.unwrap_or_default(),
+            task_state: fields.task_state,
+            metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
+            evacuation_started_at: None,
+        },
+        size: Resources {
+            cpus: fields.flavor.vcpus,
+            memory_mb: fields.flavor.ram,
+        },
+        has_vtpm: (fields.flavor.extra_specs).map(|specs| specs.tpm_version.is_some()),
+        has_launched: fields.launched_at.is_some(),
+    })
+}
