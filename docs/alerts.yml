@@ -286,3 +286,19 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot reach Keystone or Nova'
           description: 'No host is fenced until both respond. The decider log shows the error.'
+      - alert: CeilometerHaDeciderCoverageGap
+        expr: 'max by (reason) (sum by (instance, reason) (ceilometer_ha_decider_coverage_gaps{mode!="observe",reason!~"opted_out|approve_mode|excused|open_incident"})) > 0'
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Instances with the coverage gap {{ $labels.reason }}: {{ $value }}'
+          description: 'They would not be recovered automatically if their host failed. Run `compute-ha coverage`.'
+      - alert: CeilometerHaDeciderCoverageFailing
+        expr: 'max(ceilometer_ha_decider_coverage_failing) > 0'
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The coverage report is out of date'
+          description: 'New gaps go unnoticed. `compute-ha coverage` shows the error.'
