@@ -68,7 +68,8 @@ fn packages_have_the_expected_files_and_dependencies() {
         "/etc/ceilometer/decider drwxr-x--- root:compute-ha-decider
          /usr/lib/systemd/system/compute-ha-decider.service -rw-r--r-- root:root
          /usr/share/doc/compute-ha-decider/examples/fence_devices.yaml -rw-r--r-- root:root d
-         /usr/share/doc/compute-ha-decider/examples/nova-policy.yaml -rw-r--r-- root:root d",
+         /usr/share/doc/compute-ha-decider/examples/nova-policy.yaml -rw-r--r-- root:root d
+         /usr/share/doc/compute-ha-decider/examples/placement-policy.yaml -rw-r--r-- root:root d",
     );
     assert!(!query("compute-ha", "--list").contains("compute-ha-decider.service"));
     let version = query(COMMON, "--qf=%{VERSION}-%{RELEASE}");
