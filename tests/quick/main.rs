@@ -19,6 +19,7 @@ mod config_sources;
 mod config_transport;
 mod config_typos;
 mod config_variants;
+mod coverage;
 mod decider;
 mod docs;
 mod fuzz;

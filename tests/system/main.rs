@@ -16,6 +16,7 @@ mod support;
 mod agent;
 mod broker;
 mod collector;
+mod coverage;
 mod daemons;
 mod decide;
 mod failover;

@@ -1,0 +1,203 @@
+//! Measures one coverage report of 1,000 hosts and 50,000 instances: at most 2 s beyond the API's own time.
+//!
+//! `cargo bench --bench coverage -- mariadb` uses MariaDB instead of SQLite. The time includes the requests, parsing,
+//! reading the database and publishing. The API is a stand-in on loopback, and its own time is that of the same
+//! requests from a bare socket.
+
+// A benchmark measures time and may stop at the first thing that is wrong.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
+
+#[allow(dead_code)] // only the tests change its contents
+#[path = "../tests/system/coverage/fleet.rs"]
+mod fleet;
+#[path = "../tests/support/mod.rs"]
+mod support;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use ceilometer_ha::config::{self, DeciderSettings, Purpose};
+use ceilometer_ha::decide::coverage::Job;
+use ceilometer_ha::decide::{Evidence, Topology};
+use ceilometer_ha::decider::{
+    Decider, Devices, Facts, HostRecord, Lease, Policy, State, Stored, Verification,
+};
+use ceilometer_ha::openstack::Nova;
+use ceilometer_ha::storage::journal::Journal;
+use ceilometer_ha::storage::{CollectorHeartbeat, Database, ListeningCollector};
+use fleet::Fleet;
+use support::openstack::{Request, write_private};
+use support::store::Scratch;
+
+const FLEET: Fleet = Fleet {
+    hosts: 1000,
+    instances_per_host: 50,
+};
+const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RUNS: usize = 4;
+
+#[tokio::main(worker_threads = 1)]
+async fn main() {
+    let scratch = match env::args().any(|argument| argument == "mariadb") {
+        true => Scratch::mariadb(),
+        false => Scratch::sqlite(),
+    };
+    let (url, api) = (&scratch.url, FLEET.serve());
+    FLEET.report(&scratch.open().await).await;
+    let folder = tempfile::tempdir().unwrap();
+    let clouds = folder.path().join("clouds.yaml");
+    write_private(&clouds, api.clouds_yaml());
+    let nova = Arc::new(Nova::from_clouds_yaml(&clouds, None, TIMEOUT).unwrap());
+
+    let journal = Journal::new(url).unwrap();
+    let lease = journal
+        .acquire("ctl-1", TIMEOUT)
+        .await
+        .unwrap()
+        .unwrap()
+        .lease;
+    let collector = scratch.open().await.of_collector("ctl-1");
+    let mut listener = ListeningCollector::new("ctl-1", "ctl-1");
+    prove_listening(&collector, &mut listener).await;
+    let holder = journal.sibling(url).unwrap();
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            holder.renew(lease.token, TIMEOUT).await.unwrap();
+            prove_listening(&collector, &mut listener).await;
+        }
+    });
+    let loaded = config::load(Purpose::Everything, &[], &[], "ctl-1", true).unwrap();
+    let topology = Topology::from(&DeciderSettings::from_draft(&loaded.texts));
+    let (facts, state) = leader(
+        &Database::open_read_only(url).await.unwrap(),
+        &topology,
+        lease,
+    )
+    .await;
+
+    let instances = FLEET.hosts * FLEET.instances_per_host;
+    println!("{} hosts, {instances} instances", FLEET.hosts);
+    let mut digests = None;
+    for run in 0..RUNS {
+        // Every other report is a new leader's, which writes all rows.
+        digests.take_if(|_| run % 2 == 0);
+        let kind = if digests.is_some() {
+            "no row changed"
+        } else {
+            "all rows written"
+        };
+        let (earlier, began) = (api.server.requests("").len(), Instant::now());
+        let job = Job {
+            policy: Policy::default(),
+            topology: topology.clone(),
+            state: state.clone(),
+            facts: facts.clone(),
+            nova: Some(Arc::clone(&nova)),
+            database: Database::open_read_only(url).await.unwrap(),
+            journal: journal.sibling(url).unwrap(),
+            token: lease.token,
+        };
+        let copied = began.elapsed();
+        let coverage = job.run(&mut digests).await.unwrap();
+        let total = began.elapsed();
+        let found = coverage.summary.instances.protected;
+        assert_eq!(found, instances, "{:?}", coverage.hosts[0].reasons());
+        assert_eq!(coverage.summary.findings.len(), 1, "{:?}", coverage.summary);
+
+        let requests = api.server.requests("").split_off(earlier);
+        let (own, bytes) = replay(&api.server.url, &requests);
+        println!(
+            "{kind}: {:.2?} beyond the API's {own:.2?} (limit {LIMIT:?}); {} requests, {} MB; {copied:.1?} in the step",
+            total.saturating_sub(own),
+            requests.len(),
+            bytes / 1_000_000,
+        );
+    }
+    let load = fs::read_to_string("/proc/loadavg").unwrap();
+    println!("load average: {}", load.split(' ').next().unwrap());
+}
+
+/// The facts and state of a leader that has verified one fence level of every host.
+async fn leader(database: &Database, topology: &Topology, lease: Lease) -> (Facts, State) {
+    let (mut evidence, mut hosts) = (Evidence::new(topology.clone()), BTreeMap::new());
+    let pass = evidence.read(database, &mut hosts, BTreeSet::new());
+    let at = pass.await.unwrap().began_at;
+    let (by, system_uuid) = (None, None);
+    let record = HostRecord {
+        verified: [(
+            "bmc".to_owned(),
+            Verification {
+                at,
+                by,
+                system_uuid,
+            },
+        )]
+        .into(),
+        ..HostRecord::default()
+    };
+    let devices = Devices {
+        levels: vec!["bmc".to_owned()],
+        has_kdump: false,
+    };
+    let stored = Stored {
+        hosts: hosts
+            .keys()
+            .map(|name| (name.clone(), record.clone()))
+            .collect(),
+        ..Stored::default()
+    };
+    let facts = Facts {
+        decider: Decider {
+            host: "ctl-1".to_owned(),
+            lease: Some(lease),
+            standbys: Vec::new(),
+            read_at: at,
+            continuous_since: at,
+            is_stopped: false,
+            has_nova: true,
+        },
+        devices: hosts
+            .keys()
+            .map(|name| (name.clone(), devices.clone()))
+            .collect(),
+        hosts,
+        replies: Vec::new(),
+        commands: Vec::new(),
+    };
+    (facts, State::restore(stored))
+}
+
+async fn prove_listening(database: &Database, listener: &mut ListeningCollector) {
+    let heartbeat = CollectorHeartbeat {
+        age: Duration::ZERO,
+        lost: None,
+        clocks_off: Vec::new(),
+        refused: BTreeMap::new(),
+    };
+    database.prove_listening(listener, heartbeat).await.unwrap();
+}
+
+/// Sends the requests again and discards the responses. Returns the time and their size.
+fn replay(url: &str, requests: &[Request]) -> (Duration, u64) {
+    let (began, mut bytes) = (Instant::now(), 0);
+    for request in requests {
+        let mut stream = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
+        let text = format!("{}{}", request.head, request.body);
+        stream.write_all(text.as_bytes()).unwrap();
+        bytes += io::copy(&mut stream, &mut io::sink()).unwrap();
+    }
+    (began.elapsed(), bytes)
+}

@@ -1,0 +1,458 @@
+//! The coverage report: one planted gap at a time in a healthy cloud of four hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ceilometer_ha::decider::coverage::Protection::{NeedsApproval, Protected, Unprotected};
+use ceilometer_ha::decider::coverage::{
+    Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, Workload, assess,
+};
+use ceilometer_ha::decider::{
+    Decider, DeviceProblem, Devices, Excuse, Facts, Guest, GuestState, Heartbeat, Host, HostRecord,
+    Lease, Migration, Mode, PastFence, Policy, Probe, ProbeResult, Server, Service, State, Storage,
+    Stored, Verification,
+};
+use ceilometer_ha::model::UtcTime;
+use serde_json::json;
+
+const HOSTS: [&str; 4] = ["a", "b", "c", "d"];
+const OBSERVERS: [&str; 2] = ["ctl-1", "ctl-2"];
+const SIZE: Resources = Resources {
+    cpus: 2,
+    memory_mb: 4096,
+};
+
+/// Each host runs two instances, such as `a1` and `a2`. Gaps are planted in `a` and `a1`.
+struct Site {
+    input: Input,
+    stored: Stored,
+}
+
+fn now() -> UtcTime {
+    UtcTime::from_unix_micros(1_900_000_000_000_000)
+}
+
+fn per_host<T>(make: impl Fn(&str) -> T) -> BTreeMap<String, T> {
+    HOSTS.map(|name| (name.to_owned(), make(name))).into()
+}
+
+fn per_instance<T>(make: impl Fn(&str, String) -> T) -> Vec<T> {
+    let both = |host| [1, 2].map(|number| make(host, format!("{host}{number}")));
+    HOSTS.into_iter().flat_map(both).collect()
+}
+
+fn healthy_host(_: &str) -> Host {
+    let probe = |observer: &str| Probe {
+        observer: observer.to_owned(),
+        result: ProbeResult::Answers,
+    };
+    Host {
+        read_at: UtcTime::from_unix_micros(now().unix_micros() - 40_000_000),
+        cluster: "east".to_owned(),
+        is_compute: true,
+        domains: Vec::new(),
+        roles: Vec::new(),
+        heartbeat: Heartbeat::Alive,
+        excuse: None,
+        is_agent_stopped: false,
+        boot_id: None,
+        system_uuid: None,
+        storage: Storage::Reachable { since: now() },
+        gateways: Vec::new(),
+        probes: OBSERVERS.map(probe).into(),
+    }
+}
+
+fn service(host: &str) -> Service {
+    Service {
+        id: host.to_owned(),
+        host: format!("{host}.cloud"),
+        is_enabled: true,
+        disabled_reason: None,
+        is_forced_down: false,
+        is_up: true,
+        updated_at: None,
+    }
+}
+
+fn workload(host: &str, id: String) -> Workload {
+    Workload {
+        server: Server {
+            name: id.clone(),
+            id,
+            host: Some(format!("{host}.cloud")),
+            vm_state: "active".to_owned(),
+            ..Server::default()
+        },
+        size: SIZE,
+        has_vtpm: Some(false),
+        has_launched: true,
+    }
+}
+
+fn guest(host: &str, instance: String) -> Guest {
+    Guest {
+        instance,
+        host: host.to_owned(),
+        state: GuestState::Running,
+        is_current: true,
+        since: now(),
+        disks: Some(vec!["rbd:vms".to_owned()]),
+    }
+}
+
+fn migration(kind: &str, status: &str, source: &str) -> Migration {
+    Migration {
+        id: 7,
+        instance: "a1".to_owned(),
+        kind: kind.to_owned(),
+        status: status.to_owned(),
+        source: Some(source.to_owned()),
+        destination: Some("b.cloud".to_owned()),
+    }
+}
+
+fn verification() -> Verification {
+    Verification {
+        at: now(),
+        by: None,
+        system_uuid: None,
+    }
+}
+
+impl Site {
+    fn healthy() -> Site {
+        let decider = Decider {
+            host: "ctl-1".to_owned(),
+            lease: Some(Lease {
+                token: 1,
+                settled_at: now(),
+            }),
+            standbys: Vec::new(),
+            read_at: now(),
+            continuous_since: now(),
+            is_stopped: false,
+            has_nova: true,
+        };
+        let devices = |_: &str| Devices {
+            levels: vec!["bmc".to_owned()],
+            has_kdump: false,
+        };
+        let record = |_: &str| HostRecord {
+            verified: [("bmc".to_owned(), verification())].into(),
+            ..HostRecord::default()
+        };
+        let input = Input {
+            policy: Policy {
+                mode: Mode::Auto,
+                ..Policy::default()
+            },
+            state: State::default(),
+            facts: Facts {
+                decider,
+                hosts: per_host(healthy_host),
+                devices: per_host(devices),
+                replies: Vec::new(),
+                commands: Vec::new(),
+            },
+            cloud: Cloud {
+                services: HOSTS.map(service).into(),
+                workloads: per_instance(workload),
+                migrations: Vec::new(),
+                free: Ok(per_host(|_| SIZE)),
+            },
+            guests: per_instance(guest),
+            storage_observers: per_host(|_| ["ctl-2".to_owned()].into()),
+        };
+        let stored = Stored {
+            hosts: per_host(record),
+            ..Stored::default()
+        };
+        Site { input, stored }
+    }
+
+    fn host(&mut self, name: &str) -> &mut Host {
+        self.input.facts.hosts.get_mut(name).unwrap()
+    }
+
+    fn record(&mut self) -> &mut HostRecord {
+        self.stored.hosts.get_mut("a").unwrap()
+    }
+
+    fn server(&mut self) -> &mut Server {
+        &mut self.input.cloud.workloads[0].server
+    }
+
+    fn tag(&mut self, key: &str, value: &str) {
+        self.server().metadata.insert(key.into(), value.into());
+    }
+
+    fn disk(&mut self, disk: &str) {
+        let disks = self.input.guests[0].disks.as_mut().unwrap();
+        disks.push(disk.to_owned());
+    }
+
+    fn silence(&mut self, name: &str) {
+        self.host(name).heartbeat = Heartbeat::Silent { since: now() };
+    }
+
+    fn break_device(&mut self, is_wrong_device: bool) {
+        let problem = DeviceProblem {
+            message: "wrong password".to_owned(),
+            is_wrong_device,
+        };
+        self.record().device_problems.insert("bmc".into(), problem);
+    }
+
+    fn add_level(&mut self) {
+        let devices = self.input.facts.devices.get_mut("a").unwrap();
+        devices.levels.push("pdu".to_owned());
+    }
+
+    /// Leaves room for this many instances on `b`, and none on `c` and `d`. That on `a` must not count.
+    fn leave_room(&mut self, instances: u64) {
+        let room = |count| Resources {
+            cpus: SIZE.cpus * count,
+            memory_mb: SIZE.memory_mb * 100,
+        };
+        let free = per_host(|name| match name {
+            "a" => room(100),
+            "b" => room(instances),
+            _ => room(0),
+        });
+        self.input.cloud.free = Ok(free);
+    }
+
+    fn open_incident(&mut self) {
+        let incident = json!({
+            "id": 4, "host": "a", "cluster": "east", "verdict": "failed_dead", "failed_at": now(),
+            "opened_at": now(), "phase": "evacuated", "phase_since": now(), "needs": [], "running": [],
+            "has_disabled": true, "has_forced_down": true, "levels_off": [], "instances": {},
+        });
+        let incident = serde_json::from_value(incident).unwrap();
+        self.stored.incidents.insert("a".to_owned(), incident);
+    }
+}
+
+fn report(plant: impl FnOnce(&mut Site)) -> Coverage {
+    let mut site = Site::healthy();
+    plant(&mut site);
+    site.input.state = State::restore(site.stored);
+    assess(&site.input)
+}
+
+fn row<'a>(coverage: &'a Coverage, host: &str) -> &'a HostRow {
+    let mut rows = coverage.hosts.iter();
+    rows.find(|row| row.host == host).unwrap()
+}
+
+fn codes(findings: &[Finding]) -> String {
+    Vec::from_iter(findings.iter().map(|it| it.reason.as_str())).join(" ")
+}
+
+/// The protection and reasons of `a1`, with those of its host before a colon.
+fn outcome(coverage: &Coverage) -> (Protection, String) {
+    let mut rows = coverage.hosts.iter();
+    let found = rows.find_map(|row| Some((row, row.instances.iter().find(|it| it.id == "a1")?)));
+    let (host, instance) = found.unwrap();
+    let reasons = format!("{}:{}", codes(&host.findings), codes(&instance.findings));
+    (instance.protection, reasons)
+}
+
+type Plant = fn(&mut Site);
+
+#[rustfmt::skip]
+const GAPS: &[(Protection, &str, Plant)] = &[
+    (Protected, ":", |_| {}),
+    (Unprotected, "stop_file:", |site| site.input.facts.decider.is_stopped = true),
+    (Unprotected, "no_agent:unknown_disk", |site| { site.input.facts.hosts.remove("a"); site.input.guests.clear(); }),
+    (Unprotected, "no_agent:", |site| site.host("a").is_compute = false),
+    (Unprotected, "no_nova_service:", |site| drop(site.input.cloud.services.remove(0))),
+    (Unprotected, "agent_untrusted:", |site| site.host("a").heartbeat = Heartbeat::Unusable { reason: "legacy_agent".into() }),
+    (Unprotected, "excused:", |site| site.host("a").excuse = Some(Excuse::Maintenance)),
+    (Unprotected, "open_incident:", Site::open_incident),
+    (Unprotected, "abandoned:", |site| site.record().is_abandoned = true),
+    (Unprotected, "no_fence_device:", |site| drop(site.input.facts.devices.remove("a"))),
+    (Unprotected, "identity_unverified:", |site| site.record().verified.clear()),
+    (Unprotected, "identity_unverified:", |site| {
+        site.record().verified.get_mut("bmc").unwrap().system_uuid = Some("old".into());
+        site.host("a").system_uuid = Some("new".into());
+    }),
+    (Unprotected, "wrong_fence_device:", |site| { site.record().verified.clear(); site.break_device(true); }),
+    (Unprotected, "fence_device_failing:", |site| site.break_device(false)),
+    (Unprotected, "fence_device_failing:", |site| { site.record().verified.clear(); site.break_device(false); }),
+    (Protected, "fence_level_unusable:", Site::add_level),
+    (Protected, "fence_level_unusable:", |site| {
+        site.add_level();
+        site.record().verified.insert("pdu".into(), verification());
+        site.break_device(false);
+    }),
+    (Unprotected, "own_host:", |site| site.input.facts.decider.host = "a.cloud".into()),
+    (Unprotected, "own_host:", |site| { site.input.facts.decider.host = "a".into(); site.input.facts.decider.standbys = vec!["a".into()]; }),
+    (Protected, ":", |site| { site.input.facts.decider.host = "a".into(); site.input.facts.decider.standbys = vec!["b".into()]; }),
+    (Unprotected, "no_target_host:no_capacity_estimated", |site| site.input.cloud.services[1..].iter_mut().for_each(|it| it.is_up = false)),
+
+    (NeedsApproval, "approve_mode:", |site| { site.input.policy.cluster_modes.insert("east".into(), Mode::Approve); }),
+    (NeedsApproval, "agent_stopped:", |site| { site.silence("a"); site.host("a").is_agent_stopped = true; }),
+    (NeedsApproval, "too_few_observers:", |site| site.host("a").probes.clear()),
+    (NeedsApproval, "too_few_observers:", |site| site.host("a").probes[0].result = ProbeResult::Unknown),
+    (NeedsApproval, "no_storage_observer:", |site| site.input.storage_observers.clear()),
+    (NeedsApproval, "disabled_in_nova:", |site| site.input.cloud.services[0].is_enabled = false),
+    (NeedsApproval, "disabled_in_nova:", |site| site.input.cloud.services[0].is_forced_down = true),
+    (Protected, ":", |site| {
+        site.input.cloud.services[0].is_enabled = false;
+        site.input.cloud.services[0].disabled_reason = Some("AUTO: libvirt is down".into());
+    }),
+    (NeedsApproval, "mass_failure:", |site| site.silence("b")),
+    (NeedsApproval, "mass_failure converged_role:", |site| {
+        for name in ["a", "b"] { site.host(name).roles = vec!["storage".into()]; }
+        site.silence("b");
+    }),
+    (NeedsApproval, "flapping:", |site| site.record().fences = vec![PastFence { at: now(), was_off: false }; 2]),
+    (Protected, "agent_silent:", |site| site.silence("a")),
+    (Protected, "no_storage_reading:", |site| site.host("a").storage = Storage::Unknown),
+    (Protected, "unaffected_guests:", |site| site.input.guests[1].disks = Some(vec!["local:vda".into()])),
+    (Protected, "unaffected_guests:", |site| {
+        site.input.guests.extend(["x", "y"].map(|id| Guest { disks: None, ..guest("a", id.into()) }));
+    }),
+
+    (Unprotected, ":opted_out", |site| site.tag("HA_Enabled", "false")),
+    (Unprotected, ":opted_out", |site| site.input.policy.opt_in = true),
+    (Protected, ":", |site| { site.input.policy.opt_in = true; site.tag("evacuable", "yes"); }),
+    (Unprotected, ":local_disk", |site| site.disk("local:vdb")),
+    (Unprotected, ":unknown_disk", |site| site.disk("unknown:file")),
+    (Unprotected, ":unknown_disk", |site| drop(site.input.guests.remove(0))),
+    (Protected, ":disk_rebuilt", |site| { site.disk("local:vdb"); site.input.policy.evacuate_local_disks = true; }),
+    (Unprotected, ":instance_state", |site| site.server().vm_state = "paused".into()),
+    (Protected, ":", |site| site.server().vm_state = "stopped".into()),
+    (Unprotected, ":instance_state", |site| { site.server().vm_state = "error".into(); site.input.cloud.workloads[0].has_launched = false; }),
+    (Unprotected, ":vtpm", |site| site.input.cloud.workloads[0].has_vtpm = Some(true)),
+    (Unprotected, ":instance_blocked", |site| site.input.guests.push(guest("b", "a1".into()))),
+    (Unprotected, ":instance_blocked", |site| site.input.cloud.migrations.push(migration("live-migration", "running", "a.cloud"))),
+    (Protected, ":", |site| site.input.cloud.migrations.push(migration("live-migration", "running", "c.cloud"))),
+    (Unprotected, ":instance_blocked", |site| {
+        site.server().vm_state = "error".into();
+        site.input.cloud.migrations.push(migration("evacuation", "failed", "a.cloud"));
+    }),
+    (Unprotected, ":no_capacity_estimated", |site| site.leave_room(0)),
+    (Unprotected, ":no_capacity_estimated", |site| site.input.cloud.workloads[0].size.memory_mb += 1),
+    (Protected, ":", |site| site.leave_room(1)),
+    (Unprotected, ":no_capacity_estimated", |site| { site.leave_room(1); site.tag("ha_priority", "-1"); }),
+    (Protected, ":", |site| {
+        site.leave_room(1);
+        site.tag("ha_priority", "-1");
+        site.input.cloud.workloads[1].has_vtpm = Some(true);
+    }),
+    (Unprotected, "no_fence_device approve_mode no_storage_observer:local_disk vtpm", |site| {
+        site.input.facts.devices.clear();
+        site.input.policy.mode = Mode::Approve;
+        site.input.storage_observers.clear();
+        site.disk("local:vdb");
+        site.input.cloud.workloads[0].has_vtpm = Some(true);
+    }),
+];
+
+#[test]
+fn each_gap_has_its_reason_and_effect() {
+    let mut wrong = Vec::new();
+    for (number, (protection, reasons, plant)) in GAPS.iter().enumerate() {
+        let found = outcome(&report(plant));
+        if found != (*protection, (*reasons).to_owned()) {
+            wrong.push(format!("{number}: {found:?}, not {protection} {reasons}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn every_reason_is_tested_and_documented() {
+    let tested = GAPS.iter().flat_map(|gap| gap.1.split([' ', ':']));
+    let tested =
+        BTreeSet::from_iter(tested.chain(["observe_mode", "capacity_unknown", "flavors_hidden"]));
+    let guide = include_str!("../../docs/guide/coverage.md");
+    for reason in Reason::ALL.map(Reason::as_str) {
+        assert!(tested.contains(reason), "{reason} is not tested");
+        assert!(
+            guide.contains(&format!("`{reason}`")),
+            "{reason} is not in the guide"
+        );
+    }
+}
+
+#[test]
+fn a_gap_leaves_other_instances_and_hosts_protected() {
+    let coverage = report(|site| {
+        site.tag("evacuable", "false");
+        site.input.facts.devices.remove("b");
+        site.input.cloud.services[2].is_enabled = false;
+        site.input.cloud.workloads[7].server.host = None;
+    });
+    let summary = &coverage.summary;
+    let counts = Protection::ALL.map(|it| (summary.hosts.get(it), summary.instances.get(it)));
+    assert_eq!(counts, [(2, 2), (1, 2), (1, 3)]);
+    assert_eq!(summary.instances_without_host, 1);
+    assert_eq!(
+        row(&coverage, "a").reasons(),
+        [(Reason::OptedOut, 1)].into()
+    );
+    assert_eq!(
+        row(&coverage, "b").reasons(),
+        [(Reason::NoFenceDevice, 2)].into()
+    );
+}
+
+#[test]
+fn an_empty_host_is_no_gap_and_an_observer_has_no_row() {
+    let coverage = report(|site| {
+        site.input.cloud.workloads.drain(..2);
+        let mut observer = healthy_host("ctl-1");
+        observer.is_compute = false;
+        site.input.facts.hosts.insert("ctl-1".to_owned(), observer);
+    });
+    assert_eq!(row(&coverage, "a").findings, []);
+    assert_eq!(coverage.hosts.len(), HOSTS.len());
+}
+
+#[test]
+fn observe_mode_is_stated_once_and_shows_what_auto_would_do() {
+    let coverage = report(|site| site.input.policy.mode = Mode::Observe);
+    assert_eq!(codes(&coverage.summary.findings), "observe_mode");
+    assert_eq!(outcome(&coverage), (Protected, ":".to_owned()));
+    assert_eq!(row(&coverage, "a").mode, Mode::Observe);
+}
+
+#[test]
+fn missing_data_loses_only_its_own_check() {
+    let plants: [(&str, Plant); 4] = [
+        ("capacity_unknown", |site| {
+            site.input.cloud.free = Err("403".into())
+        }),
+        ("capacity_unknown", |site| {
+            site.input.cloud.free = Ok(BTreeMap::new())
+        }),
+        ("capacity_unknown", |site| {
+            site.input.cloud.free.as_mut().unwrap().remove("d");
+        }),
+        ("flavors_hidden", |site| {
+            site.input.cloud.workloads[0].has_vtpm = None
+        }),
+    ];
+    for (reason, plant) in plants {
+        let summary = report(plant).summary;
+        assert_eq!(codes(&summary.findings), reason);
+        assert_eq!(summary.instances.protected, 8);
+    }
+}
+
+/// A search of the host's lists for each instance would take minutes.
+#[test]
+fn one_host_with_very_many_instances_takes_linear_time() {
+    let ids = || (0..50_000).map(|number| format!("{number:036}"));
+    let started = ceilometer_ha::clock::now();
+    let coverage = report(|site| {
+        site.leave_room(50);
+        site.input.cloud.workloads = ids().map(|id| workload("a", id)).collect();
+        site.input.guests = ids().map(|id| guest("a", id)).collect();
+    });
+    assert_eq!(coverage.summary.instances.protected, 50);
+    assert!((ceilometer_ha::clock::now() - started).as_secs() < 20);
+}

@@ -1,0 +1,223 @@
+//! `compute-ha coverage` with a real decider and database.
+
+mod fleet;
+
+use std::fs;
+use std::process::Command;
+
+use ceilometer_ha::model::Secret;
+use ceilometer_ha::storage::Database;
+use serde_json::{Value as Json, json};
+
+use self::fleet::{Api, Fleet, instance_id, server};
+use crate::support::openstack::write_private;
+use crate::support::process::Process;
+use crate::support::site::{Daemon, Site};
+use crate::support::{program, query, run, run_unchecked, wait_for, wait_for_value};
+
+/// Three hosts without fence devices, whose instances take two small pages.
+const FLEET: Fleet = Fleet {
+    hosts: 3,
+    instances_per_host: 40,
+};
+
+struct Setup {
+    decider: Option<Process>,
+    _collector: Process,
+    api: Api,
+    site: Site,
+}
+
+impl Setup {
+    /// Returns when a decider with these options leads.
+    fn start(options: &str) -> Setup {
+        let (site, api) = (Site::new(), FLEET.serve());
+        let collector = site.collector();
+        let url = format!("sqlite:///{}", site.database().display());
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let database = Database::open(&Secret::new(url.clone())).await.unwrap();
+            FLEET.report(&database).await;
+            database.close().await;
+        });
+        write_private(&site.path("clouds.yaml"), api.clouds_yaml());
+        let text = format!(
+            "[DEFAULT]\nhost = ctl-1\nstate_path = /nonexistent\n[database]\nconnection = {url}\n\
+             [decider]\nhttp_listen = {}\n{options}\n",
+            site.http_address(Daemon::Decider)
+        );
+        fs::write(site.path("decider.conf"), text).unwrap();
+        let mut setup = Setup {
+            decider: None,
+            _collector: collector,
+            api,
+            site,
+        };
+        let log = setup.site.path("decider.log");
+        setup.decider = Some(Process::start(&mut setup.command("decide"), &log));
+        setup.site.wait_for_health(Daemon::Decider);
+        setup.wait_for_metric("decider_leader", 1);
+        setup
+    }
+
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(program("compute-ha"));
+        command
+            .args(arguments.split_whitespace())
+            .env("COLUMNS", "200");
+        command
+            .arg("--config-file")
+            .arg(self.site.path("decider.conf"));
+        command
+    }
+
+    #[track_caller]
+    fn json(&self, arguments: &str) -> Json {
+        let mut command = self.command(&format!("coverage --format json {arguments}"));
+        serde_json::from_str(&run(&mut command)).unwrap()
+    }
+
+    #[track_caller]
+    fn error(&self, arguments: &str) -> String {
+        let output = run_unchecked(&mut self.command(arguments));
+        assert_eq!(output.status.code(), Some(1));
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    #[track_caller]
+    fn wait_for_metric(&self, series: &str, value: u64) {
+        wait_for_value(series, &value, || self.site.metric(Daemon::Decider, series));
+    }
+
+    fn change_first_instance(&self, change: impl FnOnce(&mut Json)) {
+        let mut first = server(0, "node-0");
+        change(&mut first);
+        self.api.contents.lock().unwrap().servers[0] = first.to_string();
+    }
+
+    fn fail(&self, text: &'static str, status: u16) {
+        self.api.contents.lock().unwrap().fault = Some((text, status));
+    }
+}
+
+const ON_REQUEST: &str = "clouds_file = clouds.yaml\nstartup_period = 300";
+
+#[test]
+fn the_command_shows_gaps_as_a_table_and_as_json_on_sqlite() {
+    let setup = Setup::start(ON_REQUEST);
+    assert!(setup.error("coverage --cached").contains("no report yet"));
+    setup.change_first_instance(|server| {
+        server["name"] = json!("vault\x1b[2J");
+        server["flavor"]["extra_specs"]["hw:tpm_version"] = json!("2.0");
+    });
+    let table = run(&mut setup.command("coverage"));
+    println!("{table}");
+    for expected in [
+        "node-0  0 of 40     no_fence_device, vtpm",
+        "node-0, node-1, node-2: no fence device is configured",
+        "vault\u{fffd}[2J (00000000 on node-0): Nova does not evacuate an instance with a vTPM",
+        "3 of 3 hosts are in observe mode",
+        "120 instances on 3 hosts: 0 protected, 0 after approval, 120 unprotected",
+    ] {
+        assert!(table.contains(expected), "{expected}");
+    }
+    assert!(!table.contains(&instance_id(41)));
+    assert!(run(&mut setup.command("coverage --cached --all")).contains(&instance_id(41)));
+
+    let report = setup.json("--cached --host NODE-1.example.org");
+    assert_eq!(report["hosts"].as_array().unwrap().len(), 1);
+    let findings = report["hosts"][0]["findings"].as_array().unwrap();
+    let reasons = Vec::from_iter(findings.iter().map(|it| &it["reason"]));
+    assert_eq!(reasons, ["no_fence_device"]);
+    assert!(report["warning"].is_null() && report["age_seconds"].as_f64() < Some(60.0));
+    let unknown = setup.error("coverage --cached --host nod-1");
+    assert!(unknown.contains("did you mean node-1"), "{unknown}");
+
+    assert_eq!(setup.api.server.requests("/servers").len(), 1);
+    assert_eq!(
+        query(&setup.site.database(), "SELECT id FROM ha_command").len(),
+        1
+    );
+}
+
+#[test]
+fn only_changed_rows_are_written_and_removed_hosts_disappear_on_sqlite() {
+    let setup = Setup::start(ON_REQUEST);
+    let rows = || {
+        let sql = "SELECT name, updated_at FROM ha_decider_data WHERE kind = 'coverage_host' ORDER BY name";
+        query(&setup.site.database(), sql)
+    };
+    let hosts = || setup.api.contents.lock().unwrap();
+    hosts().hosts.push("node-9".to_owned());
+    let report = setup.json("--host node-9");
+    assert_eq!(report["hosts"][0]["findings"][0]["reason"], "no_agent");
+    let before = rows();
+    hosts().hosts.pop();
+    setup.change_first_instance(|server| server["OS-EXT-STS:vm_state"] = json!("paused"));
+    setup.json("");
+    let after = rows();
+    assert_ne!(after[0], before[0]);
+    assert_eq!(after[1..], before[1..3]);
+}
+
+#[test]
+fn failures_lose_as_little_as_possible_on_sqlite() {
+    let mut setup = Setup::start(ON_REQUEST);
+    setup.fail("limit=1000", 504);
+    assert_eq!(setup.json("")["summary"]["instances"]["unprotected"], 120);
+    assert_eq!(setup.api.server.requests("/servers").len(), 3);
+
+    setup.fail("placement", 403);
+    let summary = setup.json("")["summary"].take();
+    assert_eq!(summary["findings"][1]["reason"], "capacity_unknown");
+    assert_eq!(summary["instances"]["unprotected"], 120);
+
+    let assert_stale = |setup: &Setup, arguments, why| {
+        let report = setup.json(arguments);
+        assert_eq!(report["summary"], summary);
+        assert!(
+            report["warning"].as_str().unwrap().contains(why),
+            "{}",
+            report["warning"]
+        );
+    };
+    setup.change_first_instance(|server| {
+        server
+            .as_object_mut()
+            .unwrap()
+            .remove("OS-EXT-SRV-ATTR:host");
+    });
+    assert_stale(&setup, "", "os-extended-server-attributes");
+    setup.fail("servers", 503);
+    assert_stale(&setup, "", "503");
+    assert_stale(&setup, "--cached", "503");
+    setup.wait_for_metric("decider_coverage_failing", 1);
+    setup.decider.take().unwrap().terminate();
+    assert_stale(&setup, "", "no decider is running");
+}
+
+#[test]
+fn a_slow_listing_delays_no_step_and_fills_the_metrics_on_sqlite() {
+    let setup = Setup::start("clouds_file = clouds.yaml\nmode = auto\nstartup_period = 3");
+    // The stand-in answers nothing while its contents are locked.
+    let contents = setup.api.contents.lock().unwrap();
+    let logins = || setup.api.server.requests("/auth/tokens").len();
+    wait_for("the report's own login", || (logins() >= 2).then_some(()));
+    let passes = || {
+        let series = "decider_pass_duration_seconds_count";
+        setup.site.metric(Daemon::Decider, series)
+    };
+    let before = passes();
+    wait_for("further passes", || (passes() >= before + 4).then_some(()));
+    assert!(setup.error("coverage --cached").contains("no report yet"));
+    drop(contents);
+    let gaps = "decider_coverage_gaps{mode=\"auto\",reason=\"no_fence_device\"}";
+    setup.wait_for_metric(gaps, 120);
+    let hosts = "decider_coverage_hosts{mode=\"auto\",protection=\"unprotected\"}";
+    setup.wait_for_metric(hosts, 3);
+}
+
+#[test]
+fn without_credentials_the_command_says_so_on_sqlite() {
+    let error = Setup::start("clouds_file =").error("coverage");
+    assert!(error.contains("no OpenStack credentials"), "{error}");
+}
