@@ -1,6 +1,7 @@
 //! Times the decider's `step` over 10,000 hosts, and simulates 10,000 host-years of outages and failures.
 //!
-//! `cargo bench --bench decider -- step` or `-- years` runs one part. `SEED` and `HOST_YEARS` change the simulation.
+//! `cargo bench --bench decider -- PART` runs only `step`, `ordinary` or `hostile`.
+//! `SEED` and `HOST_YEARS` change the simulation.
 
 // A benchmark reads a clock, and its simulated cloud fails as a test does.
 #![allow(
@@ -42,7 +43,7 @@ fn main() -> ExitCode {
     );
     let is_wanted = |part: &str| parts.is_empty() || parts.iter().any(|word| word == part);
     let is_fast = !is_wanted("step") || time_steps();
-    let is_sound = !is_wanted("years") || simulate_years();
+    let is_sound = simulate_years(is_wanted);
     ExitCode::from(u8::from(!(is_fast && is_sound)))
 }
 
@@ -170,13 +171,16 @@ fn sorted(times: impl Iterator<Item = f64>) -> Vec<f64> {
 }
 
 /// Returns whether the simulations found no problem. The hostile one runs a tenth of the time.
-fn simulate_years() -> bool {
+fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
     let years = std::env::var("HOST_YEARS").map_or(10_000.0, |text| {
         text.parse().expect("HOST_YEARS is a number")
     });
     let mut is_sound = true;
     for (mix, years) in [(Mix::ORDINARY, years), (Mix::HOSTILE, years / 10.0)] {
+        if !is_wanted(mix.name) {
+            continue;
+        }
         let start = Instant::now();
         let tally = simulate(seed, mix, years);
         println!("{tally}took {:.0?}\n", start.elapsed());

@@ -201,9 +201,9 @@ impl<'a> Episode<'a> {
 
     /// The limit that the scenario `limit-unseen-reboot` shows.
     fn is_unseen_reboot(&self, host: &String) -> bool {
-        let is_back =
-            self.world.cloud.is_in_service(host) && !self.recovery_time.contains_key(host);
-        is_back && self.unwatched.contains(host)
+        let mut instances = self.homes.iter().filter(|(_, home)| home == host);
+        let is_stopped = |id| self.world.cloud.nova.instances[id].server.vm_state == "stopped";
+        self.unwatched.contains(host) && instances.all(|(id, _)| is_stopped(id))
     }
 
     fn judge(&self, is_late: bool, tally: &mut Tally) {

@@ -10,7 +10,7 @@ use super::super::world::trace::Trace;
 use super::mix::KINDS;
 
 /// Only the first problems keep their logs.
-const LOGS_MAX: usize = 5;
+const LOGS_MAX: usize = 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tally {

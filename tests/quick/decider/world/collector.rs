@@ -30,6 +30,8 @@ pub(crate) struct Record {
     /// The later of its last reading and the last second in which no collector listened.
     quiet_since: Seconds,
     boots: u32,
+    /// The announcement stands until a reading shows that the host is back.
+    announced: Option<(Excuse, Seconds)>,
     /// For each entry of `evidence.probes`, the consecutive witnessed polls without a reply.
     missed: Vec<Seconds>,
     guests: BTreeMap<String, (GuestState, UtcTime)>,
@@ -119,6 +121,7 @@ impl Record {
             received_at: moment.now,
             quiet_since: moment.now,
             boots: 0,
+            announced: None,
             missed: vec![0; probes.len()],
             guests: BTreeMap::new(),
             are_guests_current: false,
@@ -165,7 +168,8 @@ impl Record {
             self.evidence.heartbeat = unusable("clock_off");
         }
         self.evidence.is_agent_stopped = machine.faults.has(HostFault::AgentStopped);
-        self.evidence.excuse = match machine.announced {
+        self.announced = machine.announced.or(self.announced);
+        self.evidence.excuse = match self.announced {
             _ if machine.faults.has(HostFault::Maintenance) => Some(Excuse::Maintenance),
             Some((Excuse::Reboot, at)) if now - at > REBOOT_EXCUSE => None,
             announced => announced.map(|(excuse, _)| excuse),
@@ -182,7 +186,7 @@ impl Record {
 
     fn receive(&mut self, machine: &Machine, moment: &Moment) {
         (self.received_at, self.quiet_since) = (moment.now, moment.now);
-        self.evidence.heartbeat = Heartbeat::Alive;
+        (self.evidence.heartbeat, self.announced) = (Heartbeat::Alive, None);
         if self.boots != machine.boots {
             self.boots = machine.boots;
             self.evidence.system_uuid = Some(machine.system_uuid());
