@@ -4,6 +4,7 @@ mod configuration;
 mod evidence;
 mod lifecycle;
 mod observe;
+mod restraint;
 
 use std::fs;
 use std::path::Path;
