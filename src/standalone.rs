@@ -94,11 +94,14 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             never = show(&settings, hints(args, &settings, dashboard, decider_address), is_terminal) => match never {},
         }
         service.stopping();
-        // The decider must not see the others stop.
-        decider.stop().await;
+        // Beside the others, so that a slow disk does not add up their timeouts.
+        let decider_ended = tokio::spawn(decider.stop());
         // The agent first, so that what it still has to say is stored.
         let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;
         collector.stop().await;
+        decider_ended
+            .await
+            .map_err(|error| DaemonError::failed("stopping the decider", error))?;
         agent_ended.map_err(|error| DaemonError::failed("stopping the agent", error))
     })?;
     runtime.shutdown_background();

@@ -19,7 +19,6 @@ use super::term::Term;
 use crate::clock;
 use crate::decider::Decider;
 use crate::log::Chain;
-use crate::program::DRAIN_LIMIT;
 use crate::storage::journal::{DeciderStatus, Journal, JournalError, LEASE_DURATION};
 
 /// How often the lease is renewed and the decider announces itself: two attempts can fail before the lease expires.
@@ -30,6 +29,9 @@ const ACQUIRE_PERIOD: Duration = Duration::from_secs(1);
 
 /// How long a decider that handed the lease over leaves it to the standbys.
 const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
+
+/// How long a leader that steps down waits for its effects. The rest of a shutdown's 5 s is for releasing the lease.
+const EFFECTS_LIMIT: Duration = Duration::from_secs(3);
 
 /// How often expired journal entries are deleted.
 const PRUNE_PERIOD: Duration = Duration::from_secs(3600);
@@ -196,7 +198,7 @@ impl Leadership {
     /// Waits briefly for the effects in flight.
     async fn drain(&mut self) {
         let all = async { while self.effects.join_next().await.is_some() {} };
-        if tokio::time::timeout(DRAIN_LIMIT, all).await.is_err() {
+        if tokio::time::timeout(EFFECTS_LIMIT, all).await.is_err() {
             let requests = self.effects.len();
             tracing::warn!(
                 requests,

@@ -34,7 +34,6 @@ mod telemetry;
 mod term;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -67,9 +66,6 @@ pub const METRICS: &[Metrics] = &[
     coverage::METRICS,
     notify::METRICS,
 ];
-
-/// How long a shutdown waits for the database, besides [`DRAIN_LIMIT`] for effects. After it, the lease expires.
-const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Runs the decider until SIGTERM or SIGINT.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
@@ -142,8 +138,8 @@ impl Decider {
     pub(crate) async fn stop(mut self) {
         // A loop that has ended needs no signal.
         let _ = self.stop.send(());
-        let limit = DRAIN_LIMIT + RELEASE_LIMIT;
-        if tokio::time::timeout(limit, &mut self.driver).await.is_err() {
+        let ended = tokio::time::timeout(DRAIN_LIMIT, &mut self.driver);
+        if ended.await.is_err() {
             tracing::warn!("decider shutdown timed out; its lease will expire");
             // Dropping its tasks kills the fence agents that they run.
             self.driver.abort();
