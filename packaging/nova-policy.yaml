@@ -31,3 +31,6 @@
 "os_compute_api:os-migrations:index:all_projects": "role:admin or role:evacuator"
 "os_compute_api:os-migrations:index:host": "role:admin or role:evacuator"
 "os_compute_api:os-instance-actions:list": "rule:project_reader_or_admin or role:evacuator"
+
+# Only for [decider] crash_restarts_per_hour: restart crashed guests. It allows rebooting any instance.
+# "os_compute_api:servers:reboot": "rule:project_member_or_admin or role:evacuator"

@@ -269,7 +269,7 @@ impl Region {
         Vec::from_iter(rows.iter().filter_map(|row| row["line"].as_str())).join("\n")
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(program("compute-ha"));
         command.args(arguments).args(["--format", "json"]);
         command.arg("--config-file").arg(&self.config);

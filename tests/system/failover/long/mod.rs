@@ -1,5 +1,7 @@
 //! Failovers with further faults. Each takes one to three minutes.
 
+mod crashed_guests;
+mod drill;
 mod times;
 
 use serde_json::{Value as Json, json};
