@@ -21,11 +21,12 @@ use crate::model::{UtcTime, parse_time_range};
 use crate::status::i18n::Language;
 use crate::status::{Event, FleetStatus, HostDetails, HostView, PlacedInstanceView, text};
 
-/// Read-only API for the data shown by `compute-ha status`, `events` and `incidents`.
+/// Read-only API for the data shown by `compute-ha status`, `events`, `incidents` and `coverage`.
 #[derive(OpenApi)]
 #[openapi(
     paths(fleet, hosts, host, instances, events, follow_events, agents,
-        super::failover::api::deciders, super::failover::api::incidents, super::failover::api::incident),
+        super::failover::api::deciders, super::failover::api::incidents, super::failover::api::incident,
+        super::coverage::api::coverage),
     info(title = "compute-ha"),
     security((), ("token" = [])),
     modifiers(&Token)
@@ -89,7 +90,7 @@ pub(super) struct Pagination {
 
 impl Pagination {
     /// The part of a list that is in the order of its names. Those of one name stay together.
-    fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
+    pub(super) fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
         let begin = all.partition_point(|one| !self.after.is_empty() && name(one) <= &*self.after);
         let rest = all.get(begin..).unwrap_or_default();
         let limit = self.limit.and_then(|limit| usize::try_from(limit).ok());

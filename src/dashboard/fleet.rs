@@ -216,7 +216,7 @@ fn form(cx: Context, view: &FleetView, filter: &Filter) -> Markup {
 }
 
 /// A drop-down list of values with their labels.
-fn choice<'o>(
+pub(super) fn choice<'o>(
     cx: Context,
     label_key: &str,
     name: &str,

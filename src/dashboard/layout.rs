@@ -22,9 +22,10 @@ static ASSET_VERSION: LazyLock<u64> =
     LazyLock::new(|| BuildHasherDefault::<DefaultHasher>::new().hash_one((STYLE, SCRIPT)));
 
 /// The pages that the navigation leads to, by path and name.
-const PAGES: [(&str, &str); 4] = [
+const PAGES: [(&str, &str); 5] = [
     ("", "page-fleet"),
     ("incidents", "page-incidents"),
+    ("coverage", "page-coverage"),
     ("events", "page-events"),
     ("pipeline", "page-pipeline"),
 ];

@@ -8,6 +8,7 @@ mod api;
 mod axis;
 mod chart;
 mod context;
+mod coverage;
 mod events;
 mod failover;
 mod fleet;

@@ -26,7 +26,7 @@ use tower_http::compression::CompressionLayer;
 
 use super::access::{self, Access, Peer};
 use super::snapshot::SnapshotCache;
-use super::{api, failover, layout, live, pages, tls};
+use super::{api, coverage, failover, layout, live, pages, tls};
 use crate::config::Settings;
 use crate::model::Secret;
 use crate::program::DaemonError;
@@ -127,6 +127,7 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>) -> Router {
         .route("/hosts/{host}", get(pages::host))
         .route("/incidents", get(failover::handlers::incidents))
         .route("/incidents/{id}", get(failover::handlers::incident))
+        .route("/coverage", get(coverage::page))
         .route("/events", get(pages::events))
         .route("/pipeline", get(pages::pipeline))
         .route("/live", get(live::changes))
@@ -140,6 +141,7 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>) -> Router {
         .route("/v1/deciders", get(failover::api::deciders))
         .route("/v1/incidents", get(failover::api::incidents))
         .route("/v1/incidents/{id}", get(failover::api::incident))
+        .route("/v1/coverage", get(coverage::api::coverage))
         .route("/v1/openapi.json", get(api::description))
         .route("/readyz", get(ready))
         .with_state(Arc::clone(cache))

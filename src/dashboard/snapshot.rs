@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
 use tokio::time::timeout;
 
+use super::coverage::CoverageCache;
 use super::failover::FailoverCache;
 use crate::clock;
 use crate::log::Chain;
@@ -76,6 +77,7 @@ pub(super) type SnapshotResult = Result<Arc<FleetSnapshot>, Arc<str>>;
 /// The newest snapshot.
 pub(super) struct SnapshotCache {
     pub(super) failover: FailoverCache,
+    pub(super) coverage: CoverageCache,
     connection: Secret,
     database: OnceCell<Database>,
     /// Another connection: the first one is busy for seconds where the fleet is large.
@@ -93,6 +95,7 @@ impl SnapshotCache {
     pub(super) fn new(connection: &Secret) -> Self {
         SnapshotCache {
             failover: FailoverCache::new(connection),
+            coverage: CoverageCache::default(),
             connection: connection.clone(),
             database: OnceCell::new(),
             news: OnceCell::new(),

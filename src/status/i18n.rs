@@ -171,6 +171,7 @@ mod tests {
     /// The keys that the dashboard derives from the decider's codes.
     #[cfg(feature = "decider")]
     fn decider_keys() -> Vec<String> {
+        use crate::decider::coverage::Protection;
         use crate::decider::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
         let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
         let causes = failures.chain([Verdict::Drill]);
@@ -183,6 +184,7 @@ mod tests {
             .chain(NeedCode::ALL.map(|name| format!("need-{name}")))
             .chain(InstanceState::ALL.map(|name| format!("evacuation-{name}")))
             .chain(["evacuable", "excluded", "reported"].map(|name| format!("evacuation-{name}")))
+            .chain(Protection::ALL.map(|name| format!("protection-{name}")))
             .collect()
     }
 
@@ -220,7 +222,12 @@ mod tests {
         let kinds = ProblemKind::ALL.iter().map(code_name);
         let mut used = BTreeSet::from_iter(kinds.map(|name| format!("problem-{name}")));
         used.extend(decider_keys());
-        for folder in ["src/status", "src/dashboard", "src/dashboard/failover"] {
+        for folder in [
+            "src/status",
+            "src/dashboard",
+            "src/dashboard/failover",
+            "src/dashboard/coverage",
+        ] {
             let files = std::fs::read_dir(folder)
                 .unwrap()
                 .map(|file| file.unwrap().path());

@@ -18,5 +18,5 @@ mod incident;
 mod list;
 mod summary;
 
-pub(super) use self::cache::{FailoverCache, FailoverResult};
-pub(super) use self::summary::{open_incidents, overview};
+pub(super) use self::cache::{Failover, FailoverCache, FailoverResult, or_empty};
+pub(super) use self::summary::{decider_status, open_incidents, overview};

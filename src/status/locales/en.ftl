@@ -206,6 +206,7 @@ state-count = { $count } { $state }
 
 page-fleet = Fleet
 page-incidents = Incidents
+page-coverage = Coverage
 page-events = Events
 page-pipeline = Pipeline
 page-as-of = As of
@@ -260,6 +261,12 @@ column-outcome = Outcome
 column-detail = Details
 column-after = After
 column-gate = Gate
+column-reason = Reason
+column-effect = Effect
+column-remedy = What to do
+column-protection = Protection
+column-protected = Instances protected
+column-findings = Findings
 
 ## Fleet page
 
@@ -447,6 +454,9 @@ evacuation-failed = failed
 evacuation-ineligible = ineligible
 evacuation-opted_out = opted out
 evacuation-deleted = deleted
+protection-protected = protected
+protection-needs_approval = needs approval
+protection-unprotected = unprotected
 
 ## Where an incident stands. A countdown follows the messages that end in "in".
 
@@ -526,3 +536,22 @@ command-retry = Retries the evacuations, once you have fixed the cause.
 command-inspect = Shows what Nova did with this instance. Check before evacuating it by hand.
 command-recover = Powers the host on and returns it to service, once you have repaired it.
 command-abandon = Closes the incident, and leaves the host's power and Nova as they are.
+
+## Coverage page
+
+coverage-none = No coverage report yet
+coverage-none-advice = The leading decider publishes one every few minutes. It needs OpenStack credentials for that.
+coverage-heading = { $count } of { $total } instances would be recovered automatically
+coverage-heading-observing = { $count } of { $total } instances would be recovered in auto mode
+coverage-age = This is what would happen to each instance if its host failed. Age of the report:
+coverage-failed = The latest check failed: { $error }
+coverage-by-protection = Instances by protection
+coverage-gaps = Gaps and warnings
+coverage-warning = warning
+coverage-hosts-truncated = First { $shown } of { $count } hosts, the least protected first
+coverage-share = { $count } of { $total }
+coverage-instances = Instances with findings of their own: { $count }
+coverage-matching = Matching instances: { $count }
+coverage-first = { $caption } (first { $shown } shown)
+coverage-as-host = as its host
+coverage-unchecked = Not checked: { $items }.

@@ -133,6 +133,7 @@ state-count = { $count } 台{ $state }
 
 page-fleet = 总览
 page-incidents = 故障事件
+page-coverage = 保护范围
 page-events = 事件
 page-pipeline = 数据管道
 page-as-of = 截至
@@ -187,6 +188,12 @@ column-outcome = 结果
 column-detail = 详情
 column-after = 故障后
 column-gate = 门控
+column-reason = 原因
+column-effect = 影响
+column-remedy = 处理方法
+column-protection = 保护状态
+column-protected = 受保护的实例
+column-findings = 检查结果
 
 ## Fleet page
 
@@ -358,6 +365,9 @@ evacuation-failed = 失败
 evacuation-ineligible = 无法疏散
 evacuation-opted_out = 已排除
 evacuation-deleted = 已删除
+protection-protected = 受保护
+protection-needs_approval = 需要批准
+protection-unprotected = 未受保护
 
 ## Where an incident stands. A countdown follows the messages that end in "in".
 
@@ -432,6 +442,25 @@ command-retry = 排除原因后，重试疏散。
 command-inspect = 查看 Nova 对该实例做了什么。手动疏散之前请先检查。
 command-recover = 修复主机后，为其上电并恢复服务。
 command-abandon = 结束该故障事件，主机电源和 Nova 保持原状。
+
+## Coverage page
+
+coverage-none = 尚无保护范围报告
+coverage-none-advice = 主决策器每隔几分钟发布一次报告，为此它需要 OpenStack 凭据。
+coverage-heading = { $total } 个实例中有 { $count } 个可自动恢复
+coverage-heading-observing = 在自动模式下，{ $total } 个实例中有 { $count } 个可恢复
+coverage-age = 以下是每个实例在其主机故障时的结果。报告生成至今：
+coverage-failed = 最近一次检查失败：{ $error }
+coverage-by-protection = 按保护状态统计的实例
+coverage-gaps = 缺口与警告
+coverage-warning = 警告
+coverage-hosts-truncated = { $count } 台主机中的前 { $shown } 台，保护最弱的在前
+coverage-share = { $count }/{ $total } 个
+coverage-instances = 自身存在问题的实例：{ $count }
+coverage-matching = 匹配的实例：{ $count }
+coverage-first = { $caption }（显示前 { $shown } 个）
+coverage-as-host = 与其主机相同
+coverage-unchecked = 未检查：{ $items }。
 
 ## Gateway statuses and pollster failure reasons, by code name
 

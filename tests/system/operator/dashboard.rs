@@ -45,7 +45,14 @@ fn a_browser_sees_a_loss_without_loading_the_page_again() {
         .arg(root.join("tests/browser/look.py"))
         .arg(format!("http://127.0.0.1:{PORT}"))
         .args(["No problems", "no storage connectivity"])
-        .args(["/", &host, "/incidents", "/events", "/pipeline"])
+        .args([
+            "/",
+            &host,
+            "/incidents",
+            "/coverage",
+            "/events",
+            "/pipeline",
+        ])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()

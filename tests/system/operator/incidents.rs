@@ -124,8 +124,9 @@ on_each_engine! {
             let served = check("Monitoring only");
             served.shows("/incidents?host=node-1", &["No open incidents", "No incident was closed"]);
             served.shows("/incidents/1", &["Incident 1 not found"]);
+            served.shows("/coverage", &["No coverage report yet"]);
             served.wait_for("/v1/deciders", "/has_run", false);
-            served.validate(&["200:/v1/incidents", "404:/v1/incidents/1"]);
+            served.validate(&["200:/v1/incidents", "404:/v1/incidents/1", "200:/v1/coverage"]);
         };
         check_all();
         scratch.run("DROP TABLE ha_decider").await;
@@ -229,6 +230,7 @@ fn the_daemon_publishes_its_countdown_and_every_route_matches_the_openapi_docume
         "200:/v1/incidents/1",
         "400:/v1/incidents/one",
         "404:/v1/incidents/18446744073709551615",
+        "200:/v1/coverage",
     ]);
 
     assert!(decider.terminate().success());

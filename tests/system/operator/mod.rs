@@ -1,5 +1,6 @@
 //! The operator's commands and the dashboard.
 
+mod coverage_page;
 mod dashboard;
 mod doctor;
 mod first_run;

@@ -1,0 +1,32 @@
+//! Shows the coverage report that the leading decider publishes.
+
+pub(super) mod api;
+mod cache;
+mod filter;
+mod render;
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::response::Response;
+
+pub(super) use self::cache::CoverageCache;
+use self::filter::CoverageFilter;
+use super::context::Context;
+use super::pages::respond;
+use super::snapshot::SnapshotCache;
+
+/// Handles a request for the coverage page.
+pub(super) async fn page(
+    cx: Context,
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(filter): Query<CoverageFilter>,
+) -> Response {
+    let page = async {
+        let failover = cache.failover.latest().await?;
+        let report = cache.coverage.latest(cache.failover.journal()?).await?;
+        let render = || render::page(cx, &failover, &report, &filter);
+        Ok(tokio::task::block_in_place(render))
+    };
+    respond(cx, page.await)
+}

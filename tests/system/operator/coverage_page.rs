@@ -1,0 +1,133 @@
+//! The coverage page and its route, with a published report of 50,000 instances.
+
+use std::time::Duration;
+
+use ceilometer_ha::clock;
+use ceilometer_ha::decider::Mode;
+use ceilometer_ha::decider::coverage::{
+    Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection, Reason,
+    Summary,
+};
+use ceilometer_ha::storage::journal::Journal;
+use serde_json::json;
+
+use super::served::Served;
+use crate::support::store::Scratch;
+
+/// A finding and its effect if `applies`, or else none.
+fn finding(applies: bool, reason: Reason) -> (Vec<Finding>, Protection) {
+    let finding = Finding {
+        reason,
+        effect: reason.effect(),
+        message: format!("<b>{reason}"),
+        remedy: format!("fix {reason}"),
+    };
+    match applies {
+        true => (vec![finding], reason.effect()),
+        false => (Vec::new(), Protection::Protected),
+    }
+}
+
+/// Host 999 has no fence device. Each host has 50 instances, of which the first has a local disk.
+fn host(number: usize) -> HostRow {
+    let (findings, protection) = finding(number == 999, Reason::NoFenceDevice);
+    let instance = |index: usize| {
+        let (findings, own) = finding(index == 0, Reason::LocalDisk);
+        InstanceRow {
+            id: format!("uuid-{number}-{index}"),
+            name: format!("<b>web-{number}-{index}"),
+            protection: protection.max(own),
+            findings,
+        }
+    };
+    HostRow {
+        host: format!("node-{number}"),
+        cluster: String::new(),
+        mode: Mode::Auto,
+        protection,
+        findings,
+        instances: (0..50).map(instance).collect(),
+    }
+}
+
+async fn publish(journal: &Journal, hosts: &[HostRow], changed: usize, error: Option<&str>) {
+    let rows = Vec::from_iter(hosts[..changed].iter().map(|row| (row.host.clone(), row)));
+    journal.publish(1, HOST_KIND, &rows, &[]).await.unwrap();
+    let instances = hosts.iter().flat_map(|host| &host.instances);
+    let summary = Summary {
+        at: clock::utc(),
+        hosts: hosts.iter().map(|host| host.protection).collect(),
+        instances: instances.map(|instance| instance.protection).collect(),
+        instances_without_host: 0,
+        findings: Vec::new(),
+    };
+    let latest = Latest {
+        attempted_at: summary.at,
+        error: error.map(str::to_owned),
+        summary: Some(summary),
+    };
+    let latest = [(LATEST_NAME.to_owned(), latest)];
+    journal.publish(1, LATEST_KIND, &latest, &[]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_report_yields_a_short_page_that_leads_to_every_gap() {
+    let scratch = Scratch::sqlite();
+    scratch.open().await;
+    let mut hosts = Vec::from_iter((0..1000).map(host));
+    let journal = Journal::new(&scratch.url).unwrap();
+    journal.acquire("ctl-1", Duration::ZERO).await.unwrap();
+    publish(&journal, &hosts, 1000, None).await;
+    let served = Served::start(&scratch.url);
+
+    let gap = "<td>1000</td><td>1000</td><td class=\"wide\">fix local_disk";
+    let texts = [
+        "48951 of 50000 instances",
+        gap,
+        "&lt;b&gt;no_fence_device",
+        "First 200 of 1000 hosts",
+    ];
+    let page = served.shows("/coverage", &texts);
+    assert!(
+        page.len() < 150_000 && !page.contains("<b>"),
+        "{}",
+        page.len()
+    );
+    served.shows(
+        "/coverage?reason=no_fence_device",
+        &["Matching instances: 50<", "1 host<"],
+    );
+    served.shows(
+        "/coverage?protection=unprotected",
+        &["Matching instances: 1049 (first 200"],
+    );
+    served.shows(
+        "/coverage?name=uuid-7-7",
+        &["Matching instances: 1<", "&lt;b&gt;web-7-7"],
+    );
+    served.shows("/coverage?reason=%3Cb", &["invalid reason &quot;&lt;b"]);
+
+    let part = served.json("/v1/coverage?reason=local_disk&limit=2&after=node-1");
+    let [first, second] = &part["hosts"].as_array().unwrap()[..] else {
+        panic!("{part:#}");
+    };
+    assert_eq!([&first["host"], &second["host"]], ["node-10", "node-100"]);
+    assert_eq!(first["instances"].as_array().unwrap().len(), 1);
+    let counts = json!({"protected": 48951, "needs_approval": 0, "unprotected": 1049});
+    assert_eq!(part["summary"]["instances"], counts);
+    served.validate(&[
+        "200:/v1/coverage?name=node-999",
+        "400:/v1/coverage?protection=some",
+    ]);
+
+    // The lease may have expired meanwhile.
+    scratch
+        .run("UPDATE ha_lease SET expires_at = expires_at + 600000000")
+        .await;
+    hosts[0].instances.clear();
+    publish(&journal, &hosts, 1, Some("Nova timed out")).await;
+    served.shows(
+        "/coverage?name=node-0",
+        &["check failed: Nova timed out", "<td>0 of 0</td>"],
+    );
+}
