@@ -139,7 +139,7 @@ impl Machines {
     }
 }
 
-fn domains(guests: &Json) -> String {
+pub(super) fn domains(guests: &Json) -> String {
     guests.as_object().unwrap().iter().map(domain).collect()
 }
 

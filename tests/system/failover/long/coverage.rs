@@ -1,0 +1,122 @@
+//! Checks the coverage report against a real failover.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value as Json, json};
+use tempfile::NamedTempFile;
+
+use crate::failover::hardware::domains;
+use crate::failover::region::{Region, STEP_LIMIT, Setup};
+use crate::support::wait_within;
+
+#[test]
+fn planted_gaps_are_named_and_a_failover_recovers_exactly_the_protected_instances() {
+    let region = Region::start(Setup::default());
+    let lab = &region.lab;
+    let report = region.compute_ha(&["coverage"]);
+    let summary = &report["summary"];
+    assert_eq!(summary["instances"]["protected"], 2, "{report:#}");
+    assert_eq!(summary["findings"][0]["reason"], "capacity_unknown");
+    let policy = include_str!("../../../../packaging/placement-policy.yaml");
+    fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
+
+    let disk = NamedTempFile::new_in("/dev/shm").unwrap();
+    let mut expected = plant_gaps(&region, disk.path());
+    expected.extend(region.instances.clone().map(|id| (id, "")));
+    let report = wait_within(STEP_LIMIT, "the planted gaps", || {
+        let report = region.compute_ha(&["coverage"]);
+        let instances = host(&report, "node-1")["instances"].as_array().unwrap();
+        let is_right = |one: &Json| reasons(one) == expected[one["id"].as_str().unwrap()];
+        match instances.len() == expected.len() && instances.iter().all(is_right) {
+            true => Ok(report),
+            false => Err(format!("{report:#}")),
+        }
+    });
+    assert_eq!(report["summary"]["findings"], json!([]));
+    let of_hosts = ["node-1", "node-2", "node-3"].map(|name| reasons(host(&report, name)));
+    assert_eq!(of_hosts, ["", "", "disabled_in_nova"]);
+
+    region.crash("node-1");
+    let outcomes = wait_within(STEP_LIMIT, "the end of all evacuations", || {
+        let mut incident = region.wait_for_state("node-1", "needs_operator");
+        let instances = incident["instances"].take();
+        let is_open = |one: &Json| {
+            ["planned", "requested", "moving", "moved"].contains(&one["state"].as_str().unwrap())
+        };
+        match instances.as_object().unwrap().values().any(is_open) {
+            true => Err(format!("{instances:#}")),
+            false => Ok(instances),
+        }
+    });
+    for instance in host(&report, "node-1")["instances"].as_array().unwrap() {
+        let id = instance["id"].as_str().unwrap();
+        let state = match expected[id] {
+            "" => "recovered",
+            "opted_out" => "opted_out",
+            "no_capacity_estimated" => "no_capacity",
+            _ => "ineligible",
+        };
+        assert_eq!(outcomes[id]["state"], state, "{instance:#}");
+        let has_moved = lab.server(id)["OS-EXT-SRV-ATTR:host"] != "node-1";
+        assert_eq!(has_moved, instance["protection"] == "protected");
+    }
+    region.assert_evacuated("node-1", &region.instances);
+}
+
+/// Plants four gaps in instances of `node-1`, and a fifth by disabling `node-3`. Returns the reason for each instance.
+fn plant_gaps(region: &Region, disk: &Path) -> BTreeMap<String, &'static str> {
+    let lab = &region.lab;
+    let flavor = json!({"id": "huge", "name": "huge", "ram": 500_000, "vcpus": 1, "disk": 1});
+    lab.nova("POST /flavors", &json!({"flavor": flavor}));
+    let [homeless, _] = lab.create_servers("huge", ["node-1", "node-2"]);
+    let [opted_out, paused, local] = lab.create_servers("small", ["node-1"; 3]);
+
+    let metadata = json!({"metadata": {"HA_Enabled": "False"}});
+    lab.nova(&format!("POST /servers/{opted_out}/metadata"), &metadata);
+    lab.nova(
+        &format!("POST /servers/{paused}/action"),
+        &json!({"pause": null}),
+    );
+    lab.wait_for_server(&paused, "to pause", |server| server["status"] == "PAUSED");
+    let service = format!(
+        "PUT /os-services/{}",
+        lab.service("node-3")["id"].as_str().unwrap()
+    );
+    lab.nova(&service, &json!({"status": "disabled"}));
+
+    for id in [&homeless, &opted_out, &local] {
+        region.wait_until_reported(id);
+    }
+    add_disk(region, &local, disk);
+    BTreeMap::from([
+        (homeless, "no_capacity_estimated"),
+        (opted_out, "opted_out"),
+        (paused, "instance_state"),
+        (local, "local_disk"),
+    ])
+}
+
+/// Adds a disk to a domain. It lasts until the guests of `node-1` change.
+fn add_disk(region: &Region, id: &str, file: &Path) {
+    let file = file.display();
+    let disk = format!(
+        "<disk type='file' device='disk'><source file='{file}'/><target dev='vdb' bus='virtio'/></disk>"
+    );
+    let xml = domains(&region.lab.guests("node-1"));
+    let (before, after) = xml.split_at(xml.find(id).unwrap());
+    let after = after.replacen("</devices>", &format!("{disk}</devices>"), 1);
+    let cloud = &mut region.hardware.machines().cloud;
+    cloud.set_domains("node-1", &format!("{before}{after}"));
+}
+
+fn host<'a>(report: &'a Json, name: &str) -> &'a Json {
+    let mut hosts = report["hosts"].as_array().unwrap().iter();
+    hosts.find(|host| host["host"] == name).unwrap()
+}
+
+fn reasons(row: &Json) -> String {
+    let findings = row["findings"].as_array().unwrap().iter();
+    Vec::from_iter(findings.map(|finding| finding["reason"].as_str().unwrap())).join(" ")
+}
