@@ -3,7 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use super::case::Case;
-use super::report::{Assessment, GateReport};
+use super::explanation::{Assessment, GateReport};
 use super::{gates, grace, verdict};
 
 impl Case {

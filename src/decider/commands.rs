@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::report::{HostReport, Prospect};
+use super::explanation::{HostReport, Prospect};
 use crate::model::UtcTime;
 
 /// An operator's command. The step that receives it answers it, except that `Explain` may wait a few seconds for Nova.

@@ -12,11 +12,12 @@ use super::actions::Action;
 use super::cloud::{GuestState, Server};
 use super::commands::{Command, DrillCheck, DrillOrder, DrillReport, Response};
 use super::eligibility::Tenancy;
+use super::explanation::{Gate, GateReport, Opener};
 use super::failed::disable_service;
 use super::instance_needs::name_list;
 use super::policy::Mode;
 use super::records::{Drill, Incident, Phase, Verdict};
-use super::report::{EventKind, Gate, GateReport, Opener};
+use super::report::EventKind;
 use super::timer::seconds;
 use super::turn::{Pace, Turn};
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::actions::Survey;
 use super::cloud::{Guest, GuestState, Migration, Server};
+use super::explanation::Prospect;
 use super::policy::Policy;
-use super::report::Prospect;
 
 /// The metadata keys that include or exclude an instance: Masakari's and InstanceHA's.
 const ENABLED_KEYS: [&str; 2] = ["HA_Enabled", "evacuable"];

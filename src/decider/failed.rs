@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::actions::{Action, Power};
 use super::case::Case;
+use super::explanation::{Assessment, Gate, GateReport, Opener};
 use super::policy::Mode;
 use super::records::{Ending, Incident, NeedCode, Phase, Verdict};
-use super::report::{Assessment, EventKind, Gate, GateReport, Opener};
+use super::report::EventKind;
 use super::services::disabled_reason;
 use super::timer::{between, seconds};
 use super::turn::{Pace, Turn};

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
+use super::explanation::{Gate, GateReport, Opener};
 use super::facts::{ProbeResult, Storage};
 use super::policy::Mode;
 use super::records::Verdict;
-use super::report::{Gate, GateReport, Opener};
 use super::timer::seconds;
 
 /// A gate returns its numbers, as an error if it is closed. Causes that an approval cannot override come first.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::KDUMP_WAIT;
 use super::case::{Case, KdumpWait};
+use super::explanation::Grace;
 use super::records::Verdict;
-use super::report::Grace;
 use crate::model::UtcTime;
 
 /// The grace period of a failed host.

@@ -1,4 +1,4 @@
-//! Defines a step's explanation: verdicts, gates and journal entries.
+//! Defines what a step reports: journal entries, changed records and answers.
 //!
 //! Pure: no I/O and no clock.
 
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::case::Case;
 use super::codes::codes;
 use super::commands::Answer;
-use super::policy::Mode;
-use super::records::{Incident, Verdict, Write};
+use super::explanation::{Assessment, Preview};
+use super::records::{Verdict, Write};
 use crate::model::UtcTime;
 
 /// What a step found and decided. `events`, `writes` and `answers` must be committed in one transaction, under the
@@ -31,26 +31,6 @@ pub struct Report {
 
 /// The most previews in a report. Further incidents have none, which keeps a mass outage cheap to publish.
 pub const PREVIEWS_MAX: usize = 50;
-
-/// What is about to happen to a failed host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Preview {
-    pub incident: u64,
-    pub host: String,
-    pub at: UtcTime,
-    pub assessment: Assessment,
-    /// Its instances in Nova; empty until they have been listed.
-    pub instances: Vec<Prospect>,
-}
-
-/// What fencing would mean for one instance.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Prospect {
-    pub id: String,
-    pub name: String,
-    /// Why it would not be evacuated.
-    pub exclusion: Option<String>,
-}
 
 /// A journal entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,81 +53,7 @@ pub struct Basis {
     pub assessment: Assessment,
 }
 
-/// The answer to `explain`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostReport {
-    pub host: String,
-    pub at: UtcTime,
-    pub assessment: Assessment,
-    pub incident: Option<Incident>,
-}
-
-/// Why a host is or is not fenced.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assessment {
-    pub mode: Mode,
-    /// The matching row of the verdict table, from 1.
-    pub row: u8,
-    pub verdict: Verdict,
-    /// The evidence for the verdict.
-    pub evidence: String,
-    /// Present for a failed host.
-    pub grace: Option<Grace>,
-    /// All gates, in order.
-    pub gates: Vec<GateReport>,
-    /// The facts that the decider has no source for.
-    pub missing: Vec<String>,
-}
-
-/// The wait before a failed host is fenced.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grace {
-    pub seconds: u64,
-    /// Rounded up; 0 once it has ended.
-    pub remaining_seconds: u64,
-    /// Why it differs from the configured period; empty if it does not.
-    pub detail: String,
-}
-
-/// One gate's result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GateReport {
-    pub gate: Gate,
-    pub is_open: bool,
-    /// Its numbers.
-    pub detail: String,
-    /// For a closed gate, what kind of thing opens it.
-    pub opened_by: Option<Opener>,
-    /// For a closed gate, what would open it.
-    pub remedy: String,
-}
-
 codes! {
-    /// The conditions that a fence needs besides the verdict.
-    Gate {
-        Startup = "startup",
-        SelfCheck = "self_check",
-        Identity = "identity",
-        MassFailure = "mass_failure",
-        ConvergedRole = "converged_role",
-        Flapping = "flapping",
-        ForeignChange = "foreign_change",
-        Benefit = "benefit",
-        Operator = "operator",
-    }
-
-    /// What opens a closed gate.
-    Opener {
-        /// Time, or the recovery of another system.
-        Waiting = "waiting",
-        /// `compute-ha approve`.
-        Approval = "approval",
-        /// Another action of an operator.
-        Operator = "operator",
-        /// Credentials or fence devices that are not configured.
-        Configuration = "configuration",
-    }
-
     /// The kinds of journal entry.
     EventKind {
         /// A host's verdict changed.

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::actions::{Action, Outcome, Power, Survey};
+use super::explanation::Gate;
 use super::records::Verdict;
-use super::report::Gate;
 use super::requests::Finished;
 use crate::model::UtcTime;
 
