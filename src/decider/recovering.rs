@@ -168,6 +168,9 @@ pub(super) fn release(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_restored = turn
         .fresh_service()
         .is_some_and(|service| restore_service(turn, incident, service));
+    if !is_restored || !turn.case.host.is_healthy() {
+        turn.watch.unready_at = Some(turn.timer.now);
+    }
     if !is_restored {
         if waited >= RELEASE_TIMEOUT && turn.may_act() {
             let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
@@ -176,6 +179,8 @@ pub(super) fn release(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     start_guests(turn, incident);
+    let unready_at = turn.watch.unready_at;
+    let waited = unready_at.map_or(waited, |at| waited.min(turn.timer.held(at)));
     let is_waiting = !incident.running.is_empty() && waited < START_TIMEOUT;
     if !is_waiting && turn.may_act() && !turn.requests.has_effect(&incident.host) {
         finish(turn, incident);

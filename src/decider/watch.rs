@@ -43,6 +43,8 @@ pub(super) struct Watch {
     pub(super) targets: Option<usize>,
     /// Since when `explain` has waited for a survey.
     pub(super) explaining_since: Option<UtcTime>,
+    /// When Nova or the host last kept guests from being started. Such time does not count towards giving up.
+    pub(super) unready_at: Option<UtcTime>,
     /// Since when the checks of a drill have been running.
     pub(super) drill_since: Option<UtcTime>,
     pub(super) rights: Option<Finished<Vec<String>>>,
@@ -90,6 +92,7 @@ impl Watch {
             settled_survey: None,
             targets: None,
             explaining_since: None,
+            unready_at: None,
             drill_since: None,
             rights: None,
         }
