@@ -208,3 +208,43 @@ pub(super) fn blocker(server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
         (!tenancy.is_here(server)).then(|| "Nova no longer has it on this host".to_owned())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_instance_has_moved_only_when_migration_host_and_task_agree() {
+        for (status, host, task, expected) in [
+            ("done", "target", None, true),
+            ("completed", "target", None, true),
+            ("pre-migrating", "target", None, false),
+            ("done", "source", None, false),
+            ("done", "third", None, false),
+            ("done", "target", Some("rebuild_spawning"), false),
+        ] {
+            let server = Server {
+                host: Some(host.to_owned()),
+                task_state: task.map(str::to_owned),
+                ..Server::default()
+            };
+            let row = Migration {
+                id: 1,
+                instance: server.id.clone(),
+                kind: "evacuation".to_owned(),
+                status: status.to_owned(),
+                source: Some("source".to_owned()),
+                destination: Some("target".to_owned()),
+            };
+            let tenancy = Tenancy {
+                host: "source",
+                nova_host: "source",
+                servers: &[],
+                migrations: std::slice::from_ref(&row),
+                guests: &[],
+            };
+            let actual = has_moved(&server, Some(&row), tenancy);
+            assert_eq!(actual, expected, "{status} {host} {task:?}");
+        }
+    }
+}

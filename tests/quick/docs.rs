@@ -484,8 +484,8 @@ fn assert_names_metrics(document: &str) {
         };
         let selector = selector.split('}').next().unwrap();
         let selector = selector.rsplit(',').next().unwrap();
-        let (label, value) = selector.split_once('=').unwrap();
-        let value = value.trim_matches(['~', '"']);
+        let (label, value) = selector.split_once(['=', '!']).unwrap();
+        let value = value.trim_matches(['=', '~', '"', '\\']);
         let values = metric.last_label_is.map(|values| values());
         let values = values.filter(|_| metric.labels.last() == Some(&label));
         let values = values.unwrap_or_else(|| panic!("{name} has no closed label {label}"));
