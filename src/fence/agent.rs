@@ -115,7 +115,7 @@ fn invocation<'a>(device: &'a Device, action: &str) -> Invocation<'a> {
             // The agents test only for its presence, so `false` would disable verification.
             ("ssl_insecure", _) if device.flag(name) == Some(false) => {}
             ("ip", ip) if device.is_redfish() && ip.contains(':') => {
-                input += &format!("ip=[{ip}]\n")
+                input += &format!("ip=[{ip}]\n");
             }
             // The agents strip white space, and then one pair of quotes.
             (_, value) if value.starts_with('"') || value.trim() != value => {

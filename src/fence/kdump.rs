@@ -4,6 +4,7 @@
 //! share one socket, which is open only while they wait.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -73,12 +74,12 @@ struct Share {
 impl Share {
     fn open(address: SocketAddr) -> io::Result<Self> {
         let mut listeners = LISTENERS.lock();
-        if !listeners.contains_key(&address) {
+        if let Entry::Vacant(entry) = listeners.entry(address) {
             let socket = std::net::UdpSocket::bind(address)?;
             socket.set_nonblocking(true)?;
             let socket = UdpSocket::from_std(socket)?;
             let sources = broadcast::Sender::new(BACKLOG_MAX);
-            listeners.insert(address, Arc::new(Listener { socket, sources }));
+            entry.insert(Arc::new(Listener { socket, sources }));
         }
         let listener = listeners.get(&address).cloned();
         Ok(Share { address, listener })

@@ -424,16 +424,16 @@ fn observe_mode_is_stated_once_and_shows_what_auto_would_do() {
 fn missing_data_loses_only_its_own_check() {
     let plants: [(&str, Plant); 4] = [
         ("capacity_unknown", |site| {
-            site.input.cloud.free = Err("403".into())
+            site.input.cloud.free = Err("403".into());
         }),
         ("capacity_unknown", |site| {
-            site.input.cloud.free = Ok(BTreeMap::new())
+            site.input.cloud.free = Ok(BTreeMap::new());
         }),
         ("capacity_unknown", |site| {
             site.input.cloud.free.as_mut().unwrap().remove("d");
         }),
         ("flavors_hidden", |site| {
-            site.input.cloud.workloads[0].has_vtpm = None
+            site.input.cloud.workloads[0].has_vtpm = None;
         }),
     ];
     for (reason, plant) in plants {

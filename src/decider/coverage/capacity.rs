@@ -34,7 +34,7 @@ impl<'a> Spare<'a> {
         for (name, service) in services.iter().filter(|(_, one)| one.is_target()) {
             match providers.resolve(&service.host) {
                 Resolved::Host(provider) => {
-                    targets.extend(free.get(provider).map(|it| (&**name, *it)))
+                    targets.extend(free.get(provider).map(|it| (&**name, *it)));
                 }
                 Resolved::Ambiguous(_) | Resolved::Unknown => unmatched.push(name.as_str()),
             }

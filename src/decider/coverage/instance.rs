@@ -161,7 +161,7 @@ fn add(total: &mut Stakes, part: Stakes) {
     total.never_stop += never_stop;
 }
 
-fn index<'a, T>(items: &'a [T], key: fn(&T) -> &String) -> HashMap<&'a str, Vec<&'a T>> {
+fn index<T>(items: &[T], key: fn(&T) -> &String) -> HashMap<&str, Vec<&T>> {
     let mut index: HashMap<&str, Vec<&T>> = HashMap::new();
     for item in items {
         index.entry(key(item)).or_default().push(item);

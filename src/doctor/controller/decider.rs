@@ -19,7 +19,6 @@ use crate::storage::journal::{IncidentFilter, Journal, JournalError, RunningDeci
 const NAMED: usize = 5;
 
 /// What the deciders have stored.
-
 struct Stored {
     deciders: Vec<RunningDecider>,
     incidents: Vec<Incident>,

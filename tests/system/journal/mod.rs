@@ -164,5 +164,6 @@ async fn race_withdrawals(leader: &Journal, operator: &Journal) {
 
 #[track_caller]
 fn assert_deposed<T: std::fmt::Debug>(result: Result<T, JournalError>) {
-    assert!(matches!(result, Err(JournalError::Deposed)), "{result:?}");
+    let error = result.unwrap_err();
+    assert!(matches!(error, JournalError::Deposed), "{error:?}");
 }

@@ -91,7 +91,13 @@ fn run(region: &mut Region, phase: Duration, fail: fn(&mut Region)) -> (f64, Str
     let failed_at = wall_clock();
     fail(region);
     let seconds = region.wait_for_evacuation().at - failed_at;
-    region.wait_for_state("node-1", "evacuated");
+    for id in &region.instances {
+        region
+            .lab
+            .wait_for_server(id, "the end of the evacuation", |server| {
+                server["OS-EXT-SRV-ATTR:host"] != "node-1" && region.lab.migrations(id) == ["done"]
+            });
+    }
     region.assert_evacuated("node-1", &region.instances);
     (seconds, region.journal(failed_at))
 }
