@@ -117,8 +117,12 @@ fn standalone(site: &Site) -> Process {
 
 /// Metrics that a healthy daemon doesn't show: they count what has not happened, or belong to what the
 /// shipped configuration doesn't run.
-const NOT_SHOWN: [&str; 17] = [
+const NOT_SHOWN: [&str; 21] = [
     "ceilometer_ha_broker_connected",
+    "ceilometer_ha_decider_coverage_failing",
+    "ceilometer_ha_decider_coverage_gaps",
+    "ceilometer_ha_decider_coverage_hosts",
+    "ceilometer_ha_decider_coverage_instances",
     "ceilometer_ha_deliveries_acknowledged_total",
     "ceilometer_ha_deliveries_lost_total",
     "ceilometer_ha_deliveries_quarantined_total",

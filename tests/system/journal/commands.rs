@@ -118,7 +118,7 @@ on_each_engine! {
         ann.wait_for("incidents 2", "/incident/needs/1/code", "approval");
         ann.shows("explain node-1", &["failed_storage", "identity open", "To open: compute-ha approve 1", "Incident 1"]);
         ann.fails("approve 1 99", 1, "no incident 99");
-        ann.fails("recover 1", 1, "only an evacuated host");
+        ann.fails("recover 1", 1, "has not been fenced");
         ann.fails("confirm-off 1 --reason guess", 1, "is not off");
         assert_eq!(ann.json("incidents 1")["incident"]["approval"], Value::Null);
 

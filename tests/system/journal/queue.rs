@@ -55,9 +55,9 @@ on_each_engine! {
     async fn a_command_of_a_newer_version_is_refused(scratch: Scratch) {
         let (leader, operator) = (leader(&scratch.url).await, journal(&scratch.url));
         let (ticket, _) = submit(&operator, &leader, "newer").await;
-        scratch.run("UPDATE ha_command SET command = replace(command, 'abandon', 'drill')").await;
+        scratch.run("UPDATE ha_command SET command = replace(command, 'abandon', 'relocate')").await;
         submit(&operator, &leader, "known").await;
         let response = operator.response(ticket).await.unwrap();
-        assert!(matches!(&response, Some(Response::Refused(why)) if why.contains("drill")), "{response:?}");
+        assert!(matches!(&response, Some(Response::Refused(why)) if why.contains("relocate")), "{response:?}");
     }
 }
