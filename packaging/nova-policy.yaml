@@ -1,7 +1,7 @@
 # Nova policy for the role "evacuator": what `compute-ha decide` needs, and nothing else.
 # Merge it into the policy file of every nova-api (usually /etc/nova/policy.yaml).
 #
-# It requires [oslo_policy] enforce_new_defaults = true, the default since 2023.1. With the legacy defaults, or with
+# It requires [oslo_policy] enforce_new_defaults = true, the default in current releases. With the legacy defaults, or with
 # rules of your own that use rule:admin_api or is_admin:True, the role gains administrator rights.
 
 # Nova finds another project's instance only in an admin context. It evaluates this rule once to set is_admin, and
