@@ -22,7 +22,8 @@ fn planted_gaps_are_named_and_a_failover_recovers_exactly_the_protected_instance
     let policy = include_str!("../../../../packaging/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
-    let disk = NamedTempFile::new_in("/dev/shm").unwrap();
+    // Every directory of its path must be on a local disk, which rules out /dev/shm.
+    let disk = NamedTempFile::new().unwrap();
     let mut expected = plant_gaps(&region, disk.path());
     expected.extend(region.instances.clone().map(|id| (id, "")));
     let report = wait_within(STEP_LIMIT, "the planted gaps", || {
