@@ -4,31 +4,14 @@ use std::time::Instant;
 
 use crate::clock;
 use crate::decider::{
-    Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase, Policy, Report,
-    Request, Stored, Verdict,
+    ActionKind, Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase,
+    Policy, Report, Request, Stored, Verdict,
 };
 use crate::log::now_and_then;
 use crate::metrics::{self, Metric as _, metrics};
 
 const NEEDS_OPERATOR: &str = "needs_operator";
 const SUCCEEDED: &str = "succeeded";
-
-/// The values of [`Action::name`](crate::decider::Action::name).
-const ACTIONS: [&str; 13] = [
-    "list_services",
-    "survey",
-    "check_devices",
-    "power_status",
-    "await_kdump",
-    "power_off",
-    "power_on",
-    "disable",
-    "enable",
-    "force_down",
-    "evacuate",
-    "start",
-    "hand_over",
-];
 
 metrics! {
     /// The decider's own metrics.
@@ -70,8 +53,8 @@ metrics! {
 
 /// Starts the series that have two labels, and those of a standby.
 pub(super) fn begin() {
-    for action in ACTIONS {
-        RESULTS.begin(&[("action", action)]);
+    for action in ActionKind::ALL {
+        RESULTS.begin(&[("action", action.as_str())]);
     }
     show_standby();
 }

@@ -114,23 +114,27 @@ impl Action {
 
     /// The variant's name, for logs and metric labels.
     pub fn name(&self) -> &'static str {
+        self.kind().as_str()
+    }
+
+    fn kind(&self) -> ActionKind {
         match self {
-            Action::ListServices => "list_services",
-            Action::Survey { .. } => "survey",
-            Action::CheckDevices => "check_devices",
-            Action::PowerStatus { .. } => "power_status",
-            Action::AwaitKdump => "await_kdump",
-            Action::PowerOff { .. } => "power_off",
-            Action::PowerOn { .. } => "power_on",
-            Action::Disable { .. } => "disable",
-            Action::Enable { .. } => "enable",
-            Action::ForceDown { .. } => "force_down",
-            Action::Evacuate { .. } => "evacuate",
-            Action::Start { .. } => "start",
-            Action::Reboot { .. } => "reboot",
-            Action::ListCrashes => "list_crashes",
-            Action::CheckRights { .. } => "check_rights",
-            Action::HandOver => "hand_over",
+            Action::ListServices => ActionKind::ListServices,
+            Action::Survey { .. } => ActionKind::Survey,
+            Action::CheckDevices => ActionKind::CheckDevices,
+            Action::PowerStatus { .. } => ActionKind::PowerStatus,
+            Action::AwaitKdump => ActionKind::AwaitKdump,
+            Action::PowerOff { .. } => ActionKind::PowerOff,
+            Action::PowerOn { .. } => ActionKind::PowerOn,
+            Action::Disable { .. } => ActionKind::Disable,
+            Action::Enable { .. } => ActionKind::Enable,
+            Action::ForceDown { .. } => ActionKind::ForceDown,
+            Action::Evacuate { .. } => ActionKind::Evacuate,
+            Action::Start { .. } => ActionKind::Start,
+            Action::Reboot { .. } => ActionKind::Reboot,
+            Action::ListCrashes => ActionKind::ListCrashes,
+            Action::CheckRights { .. } => ActionKind::CheckRights,
+            Action::HandOver => ActionKind::HandOver,
         }
     }
 }
@@ -174,6 +178,26 @@ impl fmt::Display for Failure {
 }
 
 codes! {
+    /// The variants of [`Action`], without their fields.
+    ActionKind {
+        ListServices = "list_services",
+        Survey = "survey",
+        CheckDevices = "check_devices",
+        PowerStatus = "power_status",
+        AwaitKdump = "await_kdump",
+        PowerOff = "power_off",
+        PowerOn = "power_on",
+        Disable = "disable",
+        Enable = "enable",
+        ForceDown = "force_down",
+        Evacuate = "evacuate",
+        Start = "start",
+        Reboot = "reboot",
+        ListCrashes = "list_crashes",
+        CheckRights = "check_rights",
+        HandOver = "hand_over",
+    }
+
     /// What a failed action may have changed.
     FailureKind {
         /// The request was never sent.

@@ -89,6 +89,11 @@ fn a_reload_applies_mode_and_files_and_a_bad_one_changes_nothing() {
     let decider = start(&site);
     let mode = |mode| format!("decider_mode{{cluster=\"\",mode=\"{mode}\"}}");
     wait_for_metric(&site, "decider_leader", 1);
+    let metrics = site.scrape(Daemon::Decider);
+    for action in ["power_off", "reboot", "list_crashes", "check_rights"] {
+        let series = format!("actions_total{{action=\"{action}\",result=\"refused\"}} 0");
+        assert!(metrics.contains(&series), "{series} is missing");
+    }
 
     configure(&site, &site.database(), "mode = approve");
     decider.signal(Signal::SIGHUP);
