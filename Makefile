@@ -20,13 +20,13 @@ QUICK_TESTS := $(shell grep -v '^#' .config/quick-tests)
 help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
-run: ## Build the demo and run it: agent and collector in one process on this machine
+run: ## Build the demo and run it: agent, collector and decider in one process on this machine
 	@scripts/install-build-parts
 	@[[ -e target/debug/ceilometer-ha-standalone ]] || echo 'The first build takes about three minutes on two cores.'
 	cargo build --bins
 	@mkdir -p '$(STANDALONE)'
 	@echo
-	@echo 'The agent and the collector are running in one process; press Ctrl-C to stop. See the status with'
+	@echo 'The agent, collector and decider are running in one process; press Ctrl-C to stop. See the status with'
 	@echo '  export OS_DEFAULT__STATE_PATH=$(STANDALONE)'
 	@echo '  target/debug/compute-ha status --config-file ceilometer_ha.conf'
 	@echo 'or in a browser at http://127.0.0.1:8780/'

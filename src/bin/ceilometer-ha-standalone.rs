@@ -1,4 +1,4 @@
-//! The standalone program: agent, collector and dashboard in one process.
+//! The standalone program: agent, collector, decider and dashboard in one process.
 
 use std::process::ExitCode;
 
@@ -6,7 +6,7 @@ use ceilometer_ha::program::{self, ConfigArgs};
 use ceilometer_ha::standalone;
 use clap::Parser;
 
-/// Run the agent, collector and dashboard in one process and show live status.
+/// Run the agent, collector, decider and dashboard in one process and show live status.
 ///
 /// Without a configuration file it uses built-in defaults: it listens on loopback only and keeps its state in
 /// $XDG_STATE_HOME/ceilometer-ha (default ~/.local/state/ceilometer-ha). Query it with

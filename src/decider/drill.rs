@@ -81,7 +81,7 @@ pub(super) fn order(
     Response::Drill(Box::new(report))
 }
 
-/// Reads the devices, the instances and our rights anew. Returns whether all have answered.
+/// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results are in.
 fn gather(turn: &mut Turn<'_>) -> bool {
     if turn.watch.drill_since.is_none() {
         (turn.watch.survey, turn.watch.rights) = (None, None);

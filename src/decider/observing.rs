@@ -21,7 +21,7 @@ const LOG_AFTER: Duration = seconds(10);
 const KDUMP_PAUSE: Duration = seconds(5);
 
 impl Watch {
-    /// Notes the signs of life in this step's facts.
+    /// Records this step's evidence that the host is running.
     pub(super) fn observe(&mut self, host: &Host, now: UtcTime) {
         if host.answers_pings() {
             self.answered_at = Some(now);
@@ -83,7 +83,7 @@ pub(super) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
     remember_guests(turn, incident.as_deref_mut());
     if turn.case.host.excuse.is_some() && incident.is_none() {
-        // Whoever reboots a host on purpose decides what runs on it afterwards.
+        // After a planned reboot, the operator decides which guests run.
         turn.watch.running = None;
         turn.watch
             .survey
