@@ -37,8 +37,9 @@ use ceilometer_ha::openstack::Nova;
 use ceilometer_ha::storage::journal::Journal;
 use ceilometer_ha::storage::{CollectorHeartbeat, Database, ListeningCollector};
 use fleet::Fleet;
-use support::openstack::{Request, write_private};
+use support::openstack::Request;
 use support::store::Scratch;
+use support::write_private;
 
 const FLEET: Fleet = Fleet {
     hosts: 1000,

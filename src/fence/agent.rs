@@ -36,10 +36,7 @@ pub(super) async fn switch(
     power: Power,
     deadline: Deadline,
 ) -> Result<(), Failure> {
-    let action = match power {
-        Power::On => "on",
-        Power::Off => "off",
-    };
+    let action = power.as_str();
     let output = run(device, action, deadline).await?;
     match output.code {
         Some(0) => Ok(()),

@@ -11,6 +11,7 @@ use super::agent::{IPMI_PASSWORD_VARIABLE, ipmitool};
 use super::device::Device;
 use super::process::{self, Deadline, Invocation};
 use crate::log::Chain;
+use crate::model::hyphenated;
 
 /// The largest Redfish document that is read; a system has about 10 kB.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
@@ -42,7 +43,7 @@ pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> 
     });
     bits.ok()
         .filter(|bits| !is_placeholder(*bits))
-        .map(canonical)
+        .map(hyphenated)
 }
 
 /// Sends Get System GUID. `ipmitool mc guid` sends the same command, but reorders the bytes by a guess that differs
@@ -177,14 +178,6 @@ fn parse(text: &str) -> Option<u128> {
     let digits = text.replace(|c: char| c.is_whitespace() || c == '-', "");
     let is_uuid = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     u128::from_str_radix(&digits, 16).ok().filter(|_| is_uuid)
-}
-
-fn canonical(bits: u128) -> String {
-    let mut text = format!("{bits:032x}");
-    for at in [20, 16, 12, 8] {
-        text.insert(at, '-');
-    }
-    text
 }
 
 /// Compares sorted bytes, which covers every byte order.

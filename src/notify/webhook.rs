@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, StatusCode, Url, redirect, retry};
+use reqwest::{Client, StatusCode, Url};
 use serde_json::json;
 
 use super::error::{SendError, invalid};
@@ -11,7 +11,7 @@ use super::message::Notification;
 use crate::config::{NotifySettings as Options, Problem};
 use crate::log::Chain;
 use crate::model::Secret;
-use crate::openstack::{TlsFiles, tls};
+use crate::openstack::{TlsFiles, http, tls};
 
 /// The size at which `text` takes no further events, and counts them instead. Chat servers cut or refuse long messages.
 const TEXT_BYTES_MAX: usize = 3500;
@@ -34,14 +34,9 @@ impl Webhook {
         });
         let unusable = |it: &dyn std::error::Error| invalid(&Options::webhook_ca_file, Chain(it));
         // Unlike the OpenStack client, this one obeys the proxy variables: chat services are often on the internet.
-        let client = Client::builder()
-            .tls_backend_preconfigured(tls::config(files.as_ref()).map_err(|it| unusable(&it))?)
-            .pool_max_idle_per_host(0)
-            .redirect(redirect::Policy::none())
-            .retry(retry::never())
-            .user_agent(concat!("ceilometer-ha/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .map_err(|error| unusable(&error))?;
+        let config = tls::config(files.as_ref()).map_err(|error| unusable(&error))?;
+        let client = http::client_builder(config).build();
+        let client = client.map_err(|error| unusable(&error))?;
         Ok(Webhook { url, client })
     }
 
@@ -64,14 +59,10 @@ impl Webhook {
     }
 
     fn failure(&self, error: reqwest::Error) -> SendError {
-        let error = error.without_url();
-        let mut cause: &dyn std::error::Error = &error;
-        while let Some(source) = cause.source() {
-            cause = source;
-        }
+        let cause = http::innermost(&error.without_url());
         // A certificate error names the host, which for some services is the secret.
         let host = self.url.host_str().unwrap_or("HOST");
-        let cause = cause.to_string().replace(host, "HOST");
+        let cause = cause.replace(host, "HOST");
         SendError::new(&format!("no response from the webhook: {cause}"), false)
     }
 }

@@ -1,7 +1,5 @@
 //! Lists the whole cloud for the coverage report, with no request per host or instance.
 
-use std::collections::BTreeMap;
-
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -10,9 +8,9 @@ use super::client::Call;
 use super::error::Error;
 use super::nova::Nova;
 use super::placement;
-use super::records::{self, RecordError};
+use super::records::{self, RecordError, ServerFields};
 use crate::decider::coverage::{Cloud, Resources, Workload};
-use crate::decider::{Failure, Migration, Server};
+use crate::decider::{Failure, Migration};
 
 /// Instances per page: Nova's default maximum, and what is tried after such a page was too large or too slow.
 const PAGE_SIZES: [&str; 2] = ["1000", "100"];
@@ -37,26 +35,9 @@ const OPEN_STATUSES: [&str; 10] = [
 /// Most of a page is not needed, and skipping it is several times faster than building a `Value`.
 #[derive(Deserialize)]
 struct Page {
-    servers: Vec<Fields>,
+    servers: Vec<ServerFields<Flavor>>,
     #[serde(default)]
     servers_links: Value,
-}
-
-#[derive(Deserialize)]
-struct Fields {
-    id: String,
-    name: Option<String>,
-    /// None if Nova hides it.
-    #[serde(rename = "OS-EXT-SRV-ATTR:host", default, deserialize_with = "present")]
-    host: Option<Option<String>>,
-    #[serde(rename = "OS-EXT-STS:vm_state")]
-    vm_state: Option<String>,
-    #[serde(rename = "OS-EXT-STS:task_state")]
-    task_state: Option<String>,
-    #[serde(rename = "OS-SRV-USG:launched_at")]
-    launched_at: Option<IgnoredAny>,
-    metadata: BTreeMap<String, Option<String>>,
-    flavor: Flavor,
 }
 
 /// Empty if the instance has lost its flavor.
@@ -141,31 +122,15 @@ fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, Reco
         .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
 }
 
-fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
-    Option::deserialize(from).map(Some)
-}
-
-fn workload(fields: Fields) -> Result<Workload, RecordError> {
-    let host = fields.host.ok_or(RecordError::MissingRight(
-        "hides the hosts of instances",
-        "os-extended-server-attributes",
-    ))?;
-    let metadata = fields.metadata.into_iter();
+fn workload(fields: ServerFields<Flavor>) -> Result<Workload, RecordError> {
+    let flavor = &fields.flavor;
     Ok(Workload {
-        server: Server {
-            id: fields.id,
-            name: fields.name.unwrap_or_default(),
-            host,
-            vm_state: fields.vm_state.unwrap_or_default(),
-            task_state: fields.task_state,
-            metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
-            evacuation_started_at: None,
-        },
         size: Resources {
-            cpus: fields.flavor.vcpus,
-            memory_mb: fields.flavor.ram,
+            cpus: flavor.vcpus,
+            memory_mb: flavor.ram,
         },
-        has_vtpm: (fields.flavor.extra_specs).map(|specs| specs.tpm_version.is_some()),
+        has_vtpm: (flavor.extra_specs.as_ref()).map(|specs| specs.tpm_version.is_some()),
         has_launched: fields.launched_at.is_some(),
+        server: fields.into_server()?,
     })
 }

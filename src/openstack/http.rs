@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderMap};
 use reqwest::{Method, Url, redirect, retry};
+use rustls_connector::rustls::ClientConfig;
 use serde_json::Value;
 
 use super::error::{Cause, Error};
@@ -57,6 +58,16 @@ pub(super) fn with_version(mut url: Url, version: &str) -> Url {
     url
 }
 
+/// A client that sends each request once, on a new connection, and follows no redirect.
+pub(crate) fn client_builder(tls: ClientConfig) -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .pool_max_idle_per_host(0)
+        .redirect(redirect::Policy::none())
+        .retry(retry::never())
+        .user_agent(concat!("ceilometer-ha/", env!("CARGO_PKG_VERSION")))
+}
+
 impl Api {
     /// Reads the TLS files if the URL needs them.
     pub(super) async fn open(
@@ -71,14 +82,9 @@ impl Api {
         let files = (root.scheme() == "https").then(|| files.clone());
         let reading = tokio::task::spawn_blocking(move || tls::config(files.as_ref()));
         let config = reading.await.map_err(|error| failed(error.into()))??;
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(config)
-            .pool_max_idle_per_host(0)
-            .redirect(redirect::Policy::none())
-            .retry(retry::never())
+        let client = client_builder(config)
             .no_proxy()
             .connect_timeout(connect_timeout)
-            .user_agent(concat!("ceilometer-ha/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| failed(error.into()))?;
         Ok(Api { root, client })
@@ -132,11 +138,11 @@ impl Api {
         let mut response = match request.send().await {
             Ok(response) => response,
             Err(error) if error.is_connect() => {
-                let source = cause(error);
+                let source = cause(&error);
                 return Err(Error::Connect { url, source });
             }
             Err(error) => {
-                let source = cause(error);
+                let source = cause(&error);
                 return Err(Error::NoResponse { url, source });
             }
         };
@@ -160,7 +166,7 @@ pub(super) fn to_json(body: &[u8]) -> Value {
 
 async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, Cause> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(cause)? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| cause(&error))? {
         if bytes.len() + chunk.len() > BODY_BYTES_MAX {
             return Err(format!("the body exceeds {} MiB", BODY_BYTES_MAX >> 20).into());
         }
@@ -169,17 +175,19 @@ async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, Cause> {
     Ok(bytes)
 }
 
-/// The innermost error. The outer ones only name the library's layers.
-#[allow(clippy::needless_pass_by_value)] // for `map_err`
-fn cause(error: reqwest::Error) -> Cause {
-    if error.is_timeout() {
-        return "timed out".into();
+fn cause(error: &reqwest::Error) -> Cause {
+    match error.is_timeout() {
+        true => "timed out".into(),
+        false => innermost(error).into(),
     }
-    let mut inner: &dyn std::error::Error = &error;
-    while let Some(source) = inner.source() {
-        inner = source;
+}
+
+/// The text of the innermost error. The outer ones only name the library's layers.
+pub(crate) fn innermost(mut error: &dyn std::error::Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
     }
-    inner.to_string().into()
+    error.to_string()
 }
 
 #[cfg(test)]

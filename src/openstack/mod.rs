@@ -8,7 +8,7 @@ mod clouds;
 mod error;
 #[cfg(feature = "decider")]
 mod fleet;
-mod http;
+pub(crate) mod http;
 #[cfg(feature = "decider")]
 mod nova;
 #[cfg(feature = "decider")]

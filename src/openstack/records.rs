@@ -8,13 +8,11 @@ use std::collections::BTreeMap;
 
 use reqwest::Url;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use crate::decider::{Migration, Server, Service};
 use crate::model::UtcTime;
-
-const HOST: &str = "OS-EXT-SRV-ATTR:host";
 
 /// Why a 2xx response cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -48,36 +46,49 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
     })
 }
 
-pub(super) fn server(value: &Value) -> Result<Server, RecordError> {
-    #[derive(Deserialize)]
-    struct Fields {
-        id: String,
-        name: Option<String>,
-        #[serde(rename = "OS-EXT-SRV-ATTR:host")]
-        host: Option<String>,
-        #[serde(rename = "OS-EXT-STS:vm_state")]
-        vm_state: Option<String>,
-        #[serde(rename = "OS-EXT-STS:task_state")]
-        task_state: Option<String>,
-        metadata: BTreeMap<String, Option<String>>,
-    }
-    let fields: Fields = parse("instance", value)?;
-    if value.get(HOST).is_none() {
-        return Err(RecordError::MissingRight(
+/// An instance as Nova lists it. Its flavor is skipped unless a type is given for it.
+#[derive(Deserialize)]
+pub(super) struct ServerFields<Flavor = Option<IgnoredAny>> {
+    id: String,
+    name: Option<String>,
+    /// None if Nova hides it.
+    #[serde(rename = "OS-EXT-SRV-ATTR:host", default, deserialize_with = "present")]
+    host: Option<Option<String>>,
+    #[serde(rename = "OS-EXT-STS:vm_state")]
+    vm_state: Option<String>,
+    #[serde(rename = "OS-EXT-STS:task_state")]
+    task_state: Option<String>,
+    #[serde(rename = "OS-SRV-USG:launched_at")]
+    pub(super) launched_at: Option<IgnoredAny>,
+    metadata: BTreeMap<String, Option<String>>,
+    pub(super) flavor: Flavor,
+}
+
+impl<Flavor> ServerFields<Flavor> {
+    pub(super) fn into_server(self) -> Result<Server, RecordError> {
+        let host = self.host.ok_or(RecordError::MissingRight(
             "hides the hosts of instances",
             "os-extended-server-attributes",
-        ));
+        ))?;
+        let metadata = self.metadata.into_iter();
+        Ok(Server {
+            id: self.id,
+            name: self.name.unwrap_or_default(),
+            host,
+            vm_state: self.vm_state.unwrap_or_default(),
+            task_state: self.task_state,
+            metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
+            evacuation_started_at: None,
+        })
     }
-    let metadata = fields.metadata.into_iter();
-    Ok(Server {
-        id: fields.id,
-        name: fields.name.unwrap_or_default(),
-        host: fields.host,
-        vm_state: fields.vm_state.unwrap_or_default(),
-        task_state: fields.task_state,
-        metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
-        evacuation_started_at: None,
-    })
+}
+
+fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+pub(super) fn server(value: &Value) -> Result<Server, RecordError> {
+    parse::<ServerFields>("instance", value)?.into_server()
 }
 
 /// An instance from the listing of one host.

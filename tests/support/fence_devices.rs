@@ -3,9 +3,8 @@
 //! Both simulators call one shell script to read and set the power, which keeps its state in files.
 
 use std::fs;
-use std::io::Write;
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,7 +12,7 @@ use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 use super::process::Process;
-use super::{run, wait_until};
+use super::{run, wait_until, write_private};
 
 pub const USERNAME: &str = "fencer";
 /// Its punctuation would expose missing quoting.
@@ -179,19 +178,8 @@ pub fn write_devices_file(path: &Path, hosts: &[(&str, &SimulatedBmc)]) {
     };
     write_private(
         path,
-        &format!("hosts:\n{}", hosts.iter().map(entry).collect::<String>()),
+        format!("hosts:\n{}", hosts.iter().map(entry).collect::<String>()),
     );
-}
-
-/// Writes a file that only its owner can read.
-pub fn write_private(path: &Path, text: &str) {
-    let mut options = fs::File::options();
-    let options = options.write(true).create(true).truncate(true).mode(0o600);
-    options
-        .open(path)
-        .unwrap()
-        .write_all(text.as_bytes())
-        .unwrap();
 }
 
 /// Writes an executable file.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -209,12 +208,6 @@ pub fn clouds_yaml(auth_url: &str, user: &str, further: &str) -> String {
         "clouds:\n  lab:\n    auth:\n      auth_url: {auth_url}\n      username: {user}\n      \
          password: {user}\n      project_name: {user}\n    {further}\n"
     )
-}
-
-/// Writes a file that only its owner can read.
-pub fn write_private(path: &Path, text: impl AsRef<[u8]>) {
-    fs::write(path, text).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
 /// A request that an [`HttpServer`] received.

@@ -128,6 +128,20 @@ impl Scratch {
         Database::open(&self.url).await.unwrap()
     }
 
+    /// Makes the database read its time from the table `test_clock`.
+    pub async fn use_test_clock(&self) {
+        self.open().await.close().await;
+        let replace = match self.is_sqlite() {
+            true => "DROP VIEW ha_clock; CREATE",
+            false => "CREATE OR REPLACE",
+        };
+        let clock = format!(
+            "CREATE TABLE test_clock (now BIGINT); INSERT INTO test_clock VALUES (0); \
+             {replace} VIEW ha_clock AS SELECT now FROM test_clock"
+        );
+        self.run(&clock).await;
+    }
+
     /// Runs statements; all of them on one connection that knows nothing of ours.
     pub async fn run(&self, text: &str) {
         let text = AssertSqlSafe(text.to_owned()).into_sql_str();

@@ -7,22 +7,20 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::page::{Page, between, utc};
-use super::{Failure, leader, run};
+use super::{Failure, leader, resolve_among, run};
 use crate::clock;
 use crate::commands::maintenance::operator;
 use crate::config::Settings;
-use crate::config::nearest::all_nearest;
 use crate::decider::coverage::{
     Counts, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection,
     Reason, Summary, UNCHECKED,
 };
 use crate::decider::{Order, Response};
-use crate::model::{HostNames, Resolved, UtcTime};
+use crate::model::UtcTime;
 use crate::program::format::{self, Format};
 use crate::program::signals::End;
 use crate::program::{ConfigArgs, DaemonError};
-use crate::status::identity::ambiguous_words;
-use crate::status::text::{columns, counted, harmless, pad_right, printable};
+use crate::status::text::{columns, counted, harmless, pad_right, printable, some_of};
 use crate::storage::journal::Journal;
 
 /// How long to wait for a fresh report. Nova can take minutes to list a large cloud.
@@ -151,19 +149,8 @@ async fn read(
 
 /// The report also has hosts without an agent, so its own names are searched.
 fn resolve(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
-    let names = || hosts.iter().map(|row| row.host.as_str());
-    match HostNames::from_iter(names()).resolve(name) {
-        Resolved::Host(host) => Ok(host.to_owned()),
-        Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts).into()),
-        Resolved::Unknown => {
-            let mut why = format!("the report has no compute host {}", printable(name));
-            let nearest = Vec::from_iter(all_nearest(name, names()).into_iter().map(printable));
-            if !nearest.is_empty() {
-                why += &format!("; did you mean {}?", nearest.join(" or "));
-            }
-            Err(why.into())
-        }
-    }
+    let names = hosts.iter().map(|row| row.host.as_str());
+    resolve_among(names, name, "the report has no compute host")
 }
 
 impl Report {
@@ -252,7 +239,8 @@ fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
         };
         page.heading(&format!("{reason} ({effect})"));
         for (message, names) in subjects.iter().take(limit) {
-            page.item("", 2, &format!("{}: {message}", name_list(names, limit)));
+            let names = some_of(names.iter().map(|name| (name.clone(), 1)), limit);
+            page.item("", 2, &format!("{names}: {message}"));
         }
         if subjects.len() > limit {
             page.item(
@@ -269,14 +257,6 @@ fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
 fn label(instance: &InstanceRow, row: &HostRow) -> String {
     let (name, host) = (printable(&instance.name), printable(&row.host));
     format!("{name} ({:.8} on {host})", instance.id)
-}
-
-fn name_list(names: &BTreeSet<String>, limit: usize) -> String {
-    let list = Vec::from_iter(names.iter().take(limit).map(String::as_str)).join(", ");
-    match names.len().saturating_sub(limit) {
-        0 => list,
-        more => format!("{list} and {more} more"),
-    }
 }
 
 fn totals(counts: Counts, hosts: usize) -> String {

@@ -51,13 +51,21 @@ fn run<T>(
 /// The agent's name for a host, given any spelling of it.
 async fn resolve(journal: &Journal, name: &str) -> Result<String, Failure> {
     let hosts = journal.hosts().await?;
-    let hosts = || hosts.iter().map(String::as_str);
-    match HostNames::from_iter(hosts()).resolve(name) {
+    resolve_among(hosts.iter().map(String::as_str), name, "unknown host")
+}
+
+/// The one of `hosts` that `name` refers to. `unknown` begins the error if there is none.
+fn resolve_among<'h>(
+    hosts: impl Iterator<Item = &'h str> + Clone,
+    name: &str,
+    unknown: &str,
+) -> Result<String, Failure> {
+    match HostNames::from_iter(hosts.clone()).resolve(name) {
         Resolved::Host(host) => Ok(host.to_owned()),
         Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts).into()),
         Resolved::Unknown => {
-            let mut why = format!("unknown host {}", printable(name));
-            let nearest = Vec::from_iter(all_nearest(name, hosts()).into_iter().map(printable));
+            let mut why = format!("{unknown} {}", printable(name));
+            let nearest = Vec::from_iter(all_nearest(name, hosts).into_iter().map(printable));
             if !nearest.is_empty() {
                 why += &format!("; did you mean {}?", nearest.join(" or "));
             }

@@ -8,15 +8,7 @@ use super::rows::{HostRows, Reading};
 use crate::config::{DeciderSettings, Subnet};
 use crate::decider::{Excuse, Gateway, Heartbeat, Host, Probe, ProbeResult, Storage};
 use crate::model::{Meter, UtcTime, meters};
-
-/// How long an announced reboot excuses a host, as in `ha_host`.
-const REBOOT_MICROS: i64 = 900_000_000;
-
-/// How long a host must keep reporting after it failed external probes to show that it ignores them, as in `ha_host`.
-const IGNORING_SECONDS: f64 = 2.0;
-
-/// How long a probe result outlives a failed poll, as in `ha_host`.
-const FAILED_PROBE_SECONDS: f64 = 3.0;
+use crate::storage::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
 
 /// The values of `compute.shutdown`.
 const STOP: f64 = 1.0;
@@ -118,7 +110,7 @@ impl HostRows {
 
     fn reboot_until(&self) -> Option<UtcTime> {
         let announced_at = self.agent.received_at.unix_micros();
-        let until = UtcTime::from_unix_micros(announced_at.saturating_add(REBOOT_MICROS));
+        let until = UtcTime::from_unix_micros(announced_at.saturating_add(REBOOT_MICROS_MAX));
         self.announced(REBOOT).map(|_| until)
     }
 
@@ -197,7 +189,7 @@ impl HostRows {
 
     /// Whether it kept reporting while it failed all external probes.
     fn ignores_pings(&self) -> bool {
-        let outlived = |at| self.agent.received_at.seconds_since(at) > IGNORING_SECONDS;
+        let outlived = |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
         let valid = || self.probes.iter().filter(|probe| answers(probe).is_some());
         let fails_all = valid().all(|probe| answers(probe) == Some(false));
         let failing_since = valid().map(|probe| probe.since).max().filter(|_| fails_all);
@@ -242,7 +234,7 @@ fn gateway(status: &Reading) -> Option<Gateway> {
 fn answers(probe: &Reading) -> Option<bool> {
     let is_valid = match probe.reason.as_deref() {
         None => true,
-        Some("probe_failed") => probe.age_seconds < FAILED_PROBE_SECONDS,
+        Some("probe_failed") => probe.age_seconds < FAILED_PROBE_SECONDS as f64,
         Some(_) => false,
     };
     let is_down = probe.value == 0.0 && probe.is_fit_for_fencing;

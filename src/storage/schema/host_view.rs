@@ -9,14 +9,14 @@ use super::conditions::{
 use crate::storage::session::Engine;
 
 /// How long an announced reboot explains a host's silence: 15 minutes.
-const REBOOT_MICROS_MAX: i64 = 900_000_000;
+pub(in crate::storage) const REBOOT_MICROS_MAX: i64 = 900_000_000;
 
 /// How long a host must keep reporting after it failed external probes to show that it ignores
 /// them. A host that has just returned is reported as down until the next probe.
-const IGNORING_MICROS: i64 = 2_000_000;
+pub(in crate::storage) const IGNORING_MICROS: i64 = 2_000_000;
 
 /// How long a probe result outlives a failed poll, so that one late poll does not make a dead host flap.
-const FAILED_PROBE_SECONDS: i64 = 3;
+pub(in crate::storage) const FAILED_PROBE_SECONDS: i64 = 3;
 
 /// The definition of `ha_host`, which follows the statement's `CREATE VIEW`.
 pub(super) fn definition(engine: Engine) -> String {

@@ -10,7 +10,7 @@
 mod api;
 mod ceilometer;
 pub(super) mod conditions;
-mod host_view;
+pub(super) mod host_view;
 mod info;
 mod legacy;
 mod migrations;

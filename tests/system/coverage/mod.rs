@@ -10,10 +10,9 @@ use ceilometer_ha::storage::Database;
 use serde_json::{Value as Json, json};
 
 use self::fleet::{Api, Fleet, instance_id, server};
-use crate::support::openstack::write_private;
 use crate::support::process::Process;
 use crate::support::site::{Daemon, Site};
-use crate::support::{program, query, run, run_unchecked, wait_for, wait_for_value};
+use crate::support::{program, query, run, run_unchecked, wait_for, wait_for_value, write_private};
 
 /// Three hosts without fence devices, whose instances take two small pages.
 const FLEET: Fleet = Fleet {

@@ -5,9 +5,8 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use super::{compute_ha, configure, start, wait_for_metric};
-use crate::support::fence_devices::write_private;
 use crate::support::site::{Daemon, HOST, Site};
-use crate::support::{run, run_unchecked, sqlite3, wait_for_value};
+use crate::support::{run, run_unchecked, sqlite3, wait_for_value, write_private};
 
 const PASSWORD: &str = "never-to-be-printed";
 

@@ -12,9 +12,9 @@ use serde_json::Value as Json;
 use super::hardware::{Hardware, NODES, start_bmc, system_uuid};
 use crate::support::cloud::Cloud;
 use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file};
-use crate::support::openstack::{HttpServer, OpenStack, Request, Response, write_private};
+use crate::support::openstack::{HttpServer, OpenStack, Request, Response};
 use crate::support::process::Process;
-use crate::support::{program, query, run, run_unchecked, wait_within};
+use crate::support::{program, query, run, run_unchecked, wait_within, write_private};
 
 /// The longest wait for one step of a failover.
 pub(crate) const STEP_LIMIT: Duration = Duration::from_secs(180);

@@ -11,10 +11,9 @@ use ceilometer_ha::model::Secret;
 use ceilometer_ha::storage::journal::{DeciderStatus, Journal};
 use serde_json::{from_value, json};
 
-use crate::support::fence_devices::write_private;
-use crate::support::program;
 use crate::support::site::Site;
 use crate::support::told::Told;
+use crate::support::{program, write_private};
 
 const FILE: (&str, &str) = ("host", "fence devices file");
 const DECIDER: (&str, &str) = ("host", "decider");

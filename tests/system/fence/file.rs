@@ -6,8 +6,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use ceilometer_ha::fence::{DevicesFile, Fencer, LoadError};
 
 use super::Site;
-use crate::support::LIMIT;
-use crate::support::fence_devices::write_private;
+use crate::support::{LIMIT, write_private};
 
 const SAMPLE: &str = include_str!("../../../packaging/fence_devices.yaml");
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use ceilometer_ha::fence::{DevicesFile, Fencer, LoadError};
 use tempfile::TempDir;
 
-use crate::support::LIMIT;
-use crate::support::fence_devices::{write_private, write_script};
+use crate::support::fence_devices::write_script;
+use crate::support::{LIMIT, write_private};
 
 /// A directory with a devices file.
 struct Site(TempDir);

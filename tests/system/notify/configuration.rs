@@ -6,10 +6,9 @@ use std::process::Command;
 
 use super::server::{HTTP_PORT, Server, make_certificates};
 use super::{SECRET, both_channels, close, compute_ha, configure, incidents, start, text};
-use crate::support::fence_devices::write_private;
-use crate::support::run_unchecked;
 use crate::support::site::Site;
 use crate::support::store::Scratch;
+use crate::support::{run_unchecked, write_private};
 
 const LOGIN: &str = "smtp_user = ha\nsmtp_password_file = password\n";
 const PASSWORD: &str = "correct hørse s3cret\r\n";
@@ -47,7 +46,7 @@ fn check_config_names_each_unusable_option_and_no_secret() {
     let (check, valid) = ("decide --check-config", both_channels(&site));
     assert_run(&site, check, &valid, 0, "notifications to webhook");
     write_private(&site.path("password"), PASSWORD);
-    write_private(&site.path("ftp"), &format!("ftp://{}/{SECRET}", site.ip));
+    write_private(&site.path("ftp"), format!("ftp://{}/{SECRET}", site.ip));
     write_private(&site.path("lines"), "s3cret\ns3cret");
     fs::copy(site.path("url"), site.path("public")).unwrap();
     fs::set_permissions(site.path("public"), Permissions::from_mode(0o644)).unwrap();

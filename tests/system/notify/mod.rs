@@ -13,11 +13,10 @@ use ceilometer_ha::storage::Database;
 use serde_json::{Value, json};
 
 use self::server::{HTTP_PORT, SMTP_PORT};
-use crate::support::fence_devices::write_private;
 use crate::support::process::Process;
 use crate::support::site::{Daemon, Site};
 use crate::support::store::Scratch;
-use crate::support::{program, wait_for_value};
+use crate::support::{program, wait_for_value, write_private};
 
 /// Part of every password and webhook URL.
 const SECRET: &str = "s3cret";

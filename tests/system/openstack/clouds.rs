@@ -7,8 +7,8 @@ use std::path::Path;
 use ceilometer_ha::openstack::Nova;
 use serde_json::{Value as Json, json};
 
-use crate::support::LIMIT;
-use crate::support::openstack::{HttpServer, Response, clouds_yaml, write_private};
+use crate::support::openstack::{HttpServer, Response, clouds_yaml};
+use crate::support::{LIMIT, write_private};
 
 /// The `auth` object that these files log in with. `URL` stands for Keystone's.
 async fn login(clouds: &str, secure: Option<&str>, name: Option<&str>) -> Json {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ceilometer_ha::decider::{Failure, FailureKind};
 use ceilometer_ha::openstack::Nova;
 
-use crate::support::openstack::write_private;
+use crate::support::write_private;
 
 /// An ID that no instance or service has.
 const UNUSED_ID: &str = "00000000-0000-4000-8000-000000000000";

@@ -249,22 +249,8 @@ async fn simulate(scratch: &Scratch, scenario: &Scenario, random: &mut TestRng) 
     checked
 }
 
-/// Makes the database read its time from the table `test_clock`.
-async fn use_test_clock(scratch: &Scratch) {
-    scratch.open().await.close().await;
-    let replace = match scratch.is_sqlite() {
-        true => "DROP VIEW ha_clock; CREATE",
-        false => "CREATE OR REPLACE",
-    };
-    let clock = format!(
-        "CREATE TABLE test_clock (now BIGINT); INSERT INTO test_clock VALUES (0); \
-         {replace} VIEW ha_clock AS SELECT now FROM test_clock"
-    );
-    scratch.run(&clock).await;
-}
-
 async fn run_seeds(scratch: Scratch, seeds: Range<u8>) {
-    use_test_clock(&scratch).await;
+    scratch.use_test_clock().await;
     let mut checked = 0;
     for seed in seeds {
         println!("seed {seed}");
@@ -292,7 +278,7 @@ async fn received_hosts_are_never_silent_and_dead_ones_stay_so_on_mariadb() {
 #[tokio::test]
 async fn a_database_that_lost_the_last_heartbeat_restarts_the_listening_period_on_sqlite() {
     let scratch = Scratch::sqlite();
-    use_test_clock(&scratch).await;
+    scratch.use_test_clock().await;
     let database = scratch.open().await;
     let mut listener = ListeningCollector::new("ctl", "ctl");
     let mut listened_since_at = async |second: i64| {

@@ -79,16 +79,7 @@ impl Agent {
 impl Fleet {
     /// Starts with two healthy nodes, so that the collector keeps receiving when others fall silent.
     pub(super) async fn new(scratch: Scratch, options: &str) -> Self {
-        scratch.open().await.close().await;
-        let replace = match scratch.is_sqlite() {
-            true => "DROP VIEW ha_clock; CREATE",
-            false => "CREATE OR REPLACE",
-        };
-        let clock = format!(
-            "CREATE TABLE test_clock (now BIGINT); INSERT INTO test_clock VALUES (0); \
-             {replace} VIEW ha_clock AS SELECT now FROM test_clock"
-        );
-        scratch.run(&clock).await;
+        scratch.use_test_clock().await;
         let file = ConfigText {
             path: "ha.conf".into(),
             text: format!("[decider]\n{options}"),

@@ -8,9 +8,9 @@ use serde_json::Value as Json;
 use crate::support::guest::{Guest, Key};
 use crate::support::hypervisor::Hypervisor;
 use crate::support::node::Node;
-use crate::support::openstack::{OpenStack, write_private};
+use crate::support::openstack::OpenStack;
 use crate::support::process::Process;
-use crate::support::{program, wait_for};
+use crate::support::{program, wait_for, write_private};
 
 fn reboots(lab: &OpenStack, id: &str) -> usize {
     let actions = lab.nova(
