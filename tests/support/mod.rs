@@ -10,6 +10,7 @@
 
 pub mod bmc;
 pub mod broker;
+pub mod ceph;
 pub mod cloud;
 pub mod disk;
 pub mod fence_devices;
