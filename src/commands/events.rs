@@ -5,7 +5,8 @@ use crate::clock;
 use crate::model::{Resolved, parse_time_range};
 use crate::program::format::{self, Format};
 use crate::program::{ConfigArgs, DaemonError, output};
-use crate::status::{self, Event};
+use crate::status::i18n::Language;
+use crate::status::{self, DetailedEvent};
 use crate::storage::{Database, StoreError};
 
 /// What is asked for.
@@ -44,6 +45,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
         let read = ask(doing, database, async |database| read(database, args).await);
         let events = (read.await?).map_err(|why| DaemonError::failed(doing, why))?;
         output::write(&format::text(args.format, &events, |options| {
+            let events = Vec::from_iter(events.iter().map(|one| one.event.clone()));
             status::render_events(&events, options)
         })?)
     })
@@ -53,7 +55,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
 async fn read(
     database: &Database,
     args: &EventsArgs,
-) -> Result<Result<Vec<Event>, String>, StoreError> {
+) -> Result<Result<Vec<DetailedEvent>, String>, StoreError> {
     let status = database.status().await?;
     let stretch = parse_time_range(&args.since, &args.until, status.now);
     let stretch = stretch.unwrap_or((status.now, status.now));
@@ -69,6 +71,7 @@ async fn read(
     let changes = database.changes(stretch, host).await?;
     let notifications = database.notifications(stretch).await?;
     let events = status::events(&status, stretch, host, &changes, &notifications);
+    let events = status::with_details(Language::English, &status, events, &changes, stretch.1);
     let unknown = host.filter(|host| status.resolve(host) == Resolved::Unknown);
     Ok(match unknown {
         Some(host) if events.is_empty() => Err(format!("unknown host {host}")),

@@ -11,8 +11,8 @@ use crate::model::Secret;
 use crate::program::format::{self, Format};
 use crate::program::signals::End;
 use crate::program::{ConfigArgs, DaemonError, output};
-use crate::status::table::render_status;
-use crate::status::{FleetStatus, render_problems};
+use crate::status::FleetStatus;
+use crate::status::table::{render_problems_with, render_status};
 use crate::storage::Database;
 
 /// What is shown, and how.
@@ -81,7 +81,7 @@ fn text(view: &FleetStatus, args: &StatusArgs) -> Result<String, DaemonError> {
     }
     let problems = json!({ "now": view.now.to_string(), "problems": view.problems });
     format::text(args.format, &problems, |options| {
-        render_problems(view, options)
+        render_problems_with(view, &view.host_details, options)
     })
 }
 

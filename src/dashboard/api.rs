@@ -19,7 +19,7 @@ use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use crate::model::{UtcTime, parse_time_range};
 use crate::status::i18n::Language;
-use crate::status::{Event, FleetStatus, HostDetails, HostView, PlacedInstanceView, text};
+use crate::status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedInstanceView, text};
 
 /// Read-only API for the data shown by `compute-ha status`, `events`, `incidents` and `coverage`.
 #[derive(OpenApi)]
@@ -185,6 +185,17 @@ pub(super) struct InstanceFilter {
     host: Option<String>,
     /// Only the instance with this UUID.
     uuid: Option<String>,
+    /// Only instances that do, or do not, depend on storage that has failed.
+    affected: Option<bool>,
+}
+
+/// An instance on one host, with the state of its storage.
+#[derive(Debug, Serialize, ToSchema)]
+struct DetailedInstance<'a> {
+    #[serde(flatten)]
+    instance: &'a PlacedInstanceView,
+    /// It is among the host's `affected_instances`: it depends on storage that has failed.
+    affected: bool,
 }
 
 /// List instances and the hosts that report them, sorted by UUID.
@@ -193,15 +204,19 @@ pub(super) struct InstanceFilter {
     path = "/v1/instances",
     params(InstanceFilter, Pagination),
     responses(
-        (status = 200, body = Vec<PlacedInstanceView>),
+        (status = 200, body = Vec<DetailedInstance>),
         (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
-        (status = 400, description = "Invalid limit, ambiguous host name or duplicate parameter"),
+        (status = 400, description = "Invalid limit or affected, ambiguous host name or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
 pub(super) async fn instances(
     State(cache): State<Arc<SnapshotCache>>,
-    Query(InstanceFilter { host, uuid }): Query<InstanceFilter>,
+    Query(InstanceFilter {
+        host,
+        uuid,
+        affected,
+    }): Query<InstanceFilter>,
     Query(part): Query<Pagination>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
@@ -213,7 +228,14 @@ pub(super) async fn instances(
             (host.transpose()).map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why))?;
         all.retain(|one| host.is_none_or(|host| one.host == host));
         all.retain(|one| uuid.as_ref().is_none_or(|uuid| one.uuid == *uuid));
-        json(&part.of(&all, |one| &one.uuid))
+        let detailed = all.into_iter().map(|instance| {
+            let details = snapshot.view.host_details.get(&instance.host);
+            let affected = details.is_some_and(|it| it.is_affected(&instance.uuid));
+            DetailedInstance { instance, affected }
+        });
+        let all =
+            Vec::from_iter(detailed.filter(|one| affected.is_none_or(|it| one.affected == it)));
+        json(&part.of(&all, |one| &one.instance.uuid))
     })
 }
 
@@ -231,7 +253,7 @@ pub(super) struct TimeRange {
     path = "/v1/events",
     params(EventQuery),
     responses(
-        (status = 200, body = Vec<Event>),
+        (status = 200, body = Vec<DetailedEvent>),
         (status = 400, description = "Invalid time or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )

@@ -6,11 +6,12 @@ use maud::{Markup, html};
 
 use super::axis::{TimeAxis, percent, tooltip};
 use super::series::{DEFAULT_THRESHOLD, GatewaySeries, Period, Segment, segments};
-use crate::status::gateway_status;
+use crate::model::storage_probe::is_ping;
 use crate::status::i18n::{Language, tr};
 use crate::status::text::{age, printable};
+use crate::status::{gateway_status, probes};
 
-/// The two charts of one gateway.
+/// The two charts of one gateway. A service or path has no loss ratio, and so only one.
 pub(super) struct GatewayCharts<'a> {
     pub(super) language: Language,
     pub(super) axis: TimeAxis,
@@ -80,8 +81,12 @@ impl GatewayCharts<'_> {
         };
         html! {
             div .charts {
-                (self.chart("chart-loss", &loss, &Scale::LOSS, Some(threshold)))
-                (self.chart("chart-rtt", &rtt, &Scale::rtt(highest), None))
+                @if is_ping(self.name) {
+                    (self.chart("chart-loss", &loss, &Scale::LOSS, Some(threshold)))
+                    (self.chart("chart-rtt", &rtt, &Scale::rtt(highest), None))
+                } @else {
+                    (self.chart("chart-response-time", &rtt, &Scale::rtt(highest), None))
+                }
             }
         }
     }
@@ -110,7 +115,7 @@ impl GatewayCharts<'_> {
                 ul .legend {
                     li .samples { (language.text("legend-samples")) }
                     @if let Some((key, value)) = threshold { li .threshold { (tr!(language, key, value = (scale.label)(value))) } }
-                    li .outage { (language.text("legend-outage")) }
+                    li .outage { (language.text(if is_ping(self.name) { "legend-outage" } else { "legend-failed" })) }
                     li .nodata { (language.text("legend-no-data")) }
                 }
             }
@@ -122,8 +127,9 @@ impl GatewayCharts<'_> {
         html! {
             @for period in self.no_data { (self.axis.period("nodata", *period, &language.text("legend-no-data"))) }
             @for (period, status) in &self.series.outages {
-                @let status = language.reported("gateway", &gateway_status(*status));
-                @let text = tr!(language, "chart-outage", status = status, age = age(period.1.seconds_since(period.0)));
+                @let status = probes::status_words(language, self.name, &gateway_status(*status));
+                @let key = if is_ping(self.name) { "chart-outage" } else { "chart-failure" };
+                @let text = tr!(language, key, status = status, age = age(period.1.seconds_since(period.0)));
                 (self.axis.period("outage", *period, &text))
             }
         }

@@ -10,7 +10,7 @@ use super::layout::{self, host_link, moment, table, with_code};
 use super::snapshot::FleetSnapshot;
 use crate::model::UtcTime;
 use crate::status::i18n::{Language, tr};
-use crate::status::{self, Event};
+use crate::status::{self, DetailedEvent, Event};
 
 /// How many hosts of an event are named with links.
 const LINKS_MAX: usize = 20;
@@ -29,7 +29,7 @@ pub(super) struct EventQuery {
 }
 
 /// From when to when, and what happened then; or what is wrong with these times.
-pub(super) type EventsResult = Result<((UtcTime, UtcTime), Vec<Event>), String>;
+pub(super) type EventsResult = Result<((UtcTime, UtcTime), Vec<DetailedEvent>), String>;
 
 impl EventQuery {
     /// From when to when, or what is wrong with that.
@@ -56,7 +56,7 @@ pub(super) fn page(
     let field = |label: &str, name: &str, value: &str, example: &str| {
         html! { label { (cx.text(label)) " " input name=(name) value=(value) placeholder=(example); } }
     };
-    let rows = |events: &[Event]| {
+    let rows = |events: &[DetailedEvent]| {
         html! {
             @for event in events {
                 tr {

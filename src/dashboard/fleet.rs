@@ -12,8 +12,8 @@ use serde::Deserialize;
 use super::context::Context;
 use super::failover::{FailoverResult, open_incidents, overview};
 use super::layout::{
-    self, NaturalKey, advice, badge, class_of, escaped, host_link, host_path, lasting,
-    maintenance_badge, natural_key, state_label, table,
+    self, NaturalKey, badge, class_of, escaped, host_link, host_path, lasting, maintenance_badge,
+    natural_key, state_label, table, with_code,
 };
 use super::snapshot::FleetSnapshot;
 use crate::model::Place;
@@ -112,7 +112,7 @@ fn incidents(cx: Context, snapshot: &FleetSnapshot) -> Markup {
                 @for incident in incidents {
                     li .urgent[incident.is_urgent(&snapshot.view.problems)] {
                         (incident_words(cx, incident))
-                        details { summary { (cx.text("fleet-advice")) } p { (advice(cx, incident.kind)) } }
+                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&snapshot.view.incident_advice(cx.language, incident))) } }
                     }
                 }
             }

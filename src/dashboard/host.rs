@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use super::context::Context;
 use super::failover::{FailoverResult, overview};
 use super::layout::{
-    self, advice, badge, host_link, lasting, maintenance_badge, natural_key, table,
+    self, badge, host_link, lasting, maintenance_badge, natural_key, table, with_code,
 };
 use super::snapshot::FleetSnapshot;
 use super::timeline::History;
@@ -45,7 +45,7 @@ pub(super) fn page(
                 @for problem in problems {
                     li .urgent[problem.urgent] {
                         span { (problem.words) }
-                        p { (advice(cx, problem.kind)) }
+                        p { (with_code(&snapshot.view.advice(cx.language, problem))) }
                     }
                 }
             }
@@ -164,14 +164,31 @@ fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
     let all = snapshot.view.instances.iter();
     let is_here = |one: &&PlacedInstanceView| one.host == host.host && one.place != Place::Gone;
     let mut here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
-    let disks = |instance: &PlacedInstanceView| snapshot.details(host)?.disks.get(&instance.uuid);
-    // Unnamed instances come last, in UUID order.
-    here.sort_by_cached_key(|&one| (one.name.is_none(), one.name.as_deref().map(natural_key)));
+    let details = snapshot.details(host);
+    let disks = |instance: &PlacedInstanceView| details?.disks.get(&instance.uuid);
+    let is_affected =
+        |one: &PlacedInstanceView| details.is_some_and(|it| it.is_affected(&one.uuid));
+    let is_doubtful = |one: &PlacedInstanceView| {
+        details.is_some_and(|it| it.impact.possibly_affected.contains(&one.uuid))
+    };
+    // Affected instances come first, and unnamed ones last, in UUID order.
+    here.sort_by_cached_key(|&one| {
+        (
+            !is_affected(one),
+            one.name.is_none(),
+            one.name.as_deref().map(natural_key),
+        )
+    });
     let rows = html! {
         @for instance in here.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
-                td { (cx.language.reported("instance", &instance.state)) @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } } }
+                td {
+                    (cx.language.reported("instance", &instance.state))
+                    @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } }
+                    @if is_affected(instance) { " " strong .lost { (cx.text("host-affected-instance")) } }
+                    @if is_doubtful(instance) { " " span .unknown { (cx.text("host-possibly-affected")) } }
+                }
                 td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
                 td translate="no" { (disks(instance).map_or("–".to_owned(), |disks| disks.join(", "))) }
                 td { code { (instance.uuid) } }

@@ -10,9 +10,8 @@ use maud::{DOCTYPE, Markup, html};
 use super::context::Context;
 use super::snapshot::FleetSnapshot;
 use crate::model::UtcTime;
-use crate::status::i18n::code_name;
 use crate::status::text::age;
-use crate::status::{HostDetails, HostState, HostView, ProblemKind};
+use crate::status::{HostDetails, HostState, HostView};
 
 pub(super) const STYLE: &str = include_str!("assets/dashboard.css");
 pub(super) const SCRIPT: &str = include_str!("assets/live.js");
@@ -190,11 +189,6 @@ pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup)
             }
         }
     }
-}
-
-/// The recommended action for a problem.
-pub(super) fn advice(cx: Context, kind: ProblemKind) -> Markup {
-    with_code(&cx.language.code("advice", &code_name(kind), kind.advice()))
 }
 
 /// A message with the parts between backticks marked up as code.

@@ -89,7 +89,7 @@ pub(super) async fn events(
 struct EventCursor {
     mark: u64,
     since: Option<UtcTime>,
-    events: Vec<status::Event>,
+    events: Vec<status::DetailedEvent>,
 }
 
 impl EventCursor {
@@ -114,12 +114,12 @@ impl EventCursor {
         (self.mark, self.since) = (snapshot.mark_of_all, Some(now));
         let known = std::mem::replace(&mut self.events, events);
         // What an age was made of differs by a moment each time.
-        let is_same = |one: &status::Event, other: &status::Event| {
+        let is_same = |one: &status::DetailedEvent, other: &status::DetailedEvent| {
             (one.kind, &one.hosts, &one.subject) == (other.kind, &other.hosts, &other.subject)
                 && one.at.seconds_since(other.at).abs() < 1.0
                 && one.until.is_some() == other.until.is_some()
         };
-        let is_known = |event: &status::Event| known.iter().any(|one| is_same(one, event));
+        let is_known = |event: &status::DetailedEvent| known.iter().any(|one| is_same(one, event));
         let new = self.events.iter();
         let new = new.filter(|event| !is_first && !is_known(event));
         let id = now.unix_micros().to_string();

@@ -19,7 +19,7 @@ use crate::model::{
     ChangeRow, FigureRow, Fleet, LivenessRows, Resolved, Secret, StateRow, UtcTime,
 };
 use crate::status::i18n::Language;
-use crate::status::{self, Event, FleetStatus, HostDetails, HostView, Incident, Problem};
+use crate::status::{self, DetailedEvent, FleetStatus, HostDetails, HostView, Incident, Problem};
 use crate::storage::{
     ChangeCursor, Database, FleetChanges, SIGN_MICROS_MAX, StoreError, key_users,
 };
@@ -276,7 +276,7 @@ impl SnapshotCache {
         snapshot: &FleetSnapshot,
         stretch: (UtcTime, UtcTime),
         host: Option<&str>,
-    ) -> Result<Vec<Event>, Arc<str>> {
+    ) -> Result<Vec<DetailedEvent>, Arc<str>> {
         let host = host.map(|name| snapshot.view.host_name(name).unwrap_or(name));
         let changes = self.changes(stretch, host).await?;
         self.events_of(language, snapshot, stretch, host, &changes)
@@ -291,10 +291,10 @@ impl SnapshotCache {
         stretch: (UtcTime, UtcTime),
         host: Option<&str>,
         changes: &[ChangeRow],
-    ) -> Result<Vec<Event>, Arc<str>> {
+    ) -> Result<Vec<DetailedEvent>, Arc<str>> {
         let told = async { self.database().await?.notifications(stretch).await };
         let told = told.await.map_err(|error| Chain(&error).to_string())?;
-        Ok(status::events_in(
+        let events = status::events_in(
             language,
             &snapshot.view,
             snapshot.problems(language),
@@ -302,6 +302,13 @@ impl SnapshotCache {
             host,
             changes,
             &told,
+        );
+        Ok(status::with_details(
+            language,
+            &snapshot.view,
+            events,
+            changes,
+            stretch.1,
         ))
     }
 
@@ -391,7 +398,13 @@ impl FleetSnapshot {
         }
         FleetSnapshot {
             is_partial: false,
-            incidents: status::incidents(&view).into(),
+            incidents: status::incidents_in(
+                Language::English,
+                &view,
+                &view.problems,
+                &view.host_details,
+            )
+            .into(),
             chinese: Arc::default(),
             mark,
             mark_of_all: hasher.finish(),
@@ -423,7 +436,8 @@ impl FleetSnapshot {
         };
         let (problems, incidents) = cached.get_or_init(|| {
             let problems = status::problems_in(language, &self.view);
-            let incidents = status::incidents_in(language, &self.view, &problems);
+            let incidents =
+                status::incidents_in(language, &self.view, &problems, &self.view.host_details);
             (problems, incidents)
         });
         (problems, incidents)
@@ -460,7 +474,14 @@ fn mark(view: &FleetStatus, hasher: &mut DefaultHasher) {
     for details in view.host_details.values() {
         let identity = (&details.boot_id, &details.system_uuid, &details.addresses);
         let notices = details.notices(Language::English);
-        (details.liveness, identity, notices, &details.disks).hash(hasher);
+        (
+            details.liveness,
+            identity,
+            notices,
+            &details.disks,
+            &details.impact,
+        )
+            .hash(hasher);
     }
     for collector in &view.collectors {
         (&collector.collector, collector.trouble.is_some()).hash(hasher);

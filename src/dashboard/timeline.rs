@@ -11,7 +11,7 @@ use super::layout::{moment, natural_key};
 use super::series::{HostData, Period};
 use crate::model::meters;
 use crate::status::i18n::tr;
-use crate::status::{Event, EventKind, HostView, Verdict};
+use crate::status::{DetailedEvent, Event, EventKind, HostView, Verdict};
 
 /// Maximum number of gateways charted on a host page; those with outages take priority. The table lists all.
 const CHARTED_MAX: usize = 16;
@@ -22,7 +22,7 @@ const NOT_REPORTING: [EventKind; 2] = [EventKind::HostUnheard, EventKind::Collec
 /// A host's history over the selected range.
 pub(super) struct History {
     pub(super) axis: TimeAxis,
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<DetailedEvent>,
     pub(super) data: HostData,
 }
 
@@ -56,6 +56,7 @@ impl History {
     fn events_of(&self, kinds: &[EventKind]) -> impl Iterator<Item = &Event> {
         self.events
             .iter()
+            .map(|detailed| &detailed.event)
             .filter(move |event| kinds.contains(&event.kind))
     }
 

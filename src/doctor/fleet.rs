@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Check, Finding, some_of};
+use crate::status::i18n::Language;
 use crate::status::identity::CLOCK_OFF_SECONDS;
 use crate::status::text::{age, counted};
 use crate::status::{FleetView, HostView, Incident, ProblemKind, incidents};
@@ -111,7 +112,10 @@ fn problem(incident: &Incident, view: &FleetView) -> Option<Finding> {
         ProblemKind::PublisherQuiet => return None,
         _ => Check::Host,
     };
-    let (about, advice) = (check.itself(), incident.kind.advice());
+    let (about, advice) = (
+        check.itself(),
+        view.incident_advice(Language::English, incident),
+    );
     let finding = match incident.is_urgent(&view.problems) {
         true => about.fail(&incident.words, advice),
         false => about.warn(&incident.words, advice),

@@ -18,6 +18,7 @@ mod sample;
 mod secret;
 mod shared;
 mod state;
+pub(crate) mod storage_probe;
 mod time;
 mod time_input;
 mod uuid;

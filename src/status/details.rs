@@ -5,16 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use serde::Serialize;
 
+use super::affected::{self, Impact, Resident};
 use super::i18n::{Language, tr};
-use super::rows::{HostRows, is_now, text_of};
+use super::rows::{HostRows, is_now, text_of, texts};
 use super::text::printable;
 use super::view::{FleetView, OutsideView};
 use crate::model::{
-    Liveness, LivenessRow, LivenessRows, Maintenance, Place, Shutdown, StateRow, UtcTime, Value,
-    Verdict, meters,
+    Liveness, LivenessRow, LivenessRows, Maintenance, Place, Shutdown, StateRow, UtcTime, Verdict,
+    meters,
 };
 
 /// A snapshot of all monitored hosts.
@@ -74,6 +76,11 @@ pub(crate) struct HostDetails {
     pub(crate) mtu_failures: Vec<MtuFailure>,
     /// What the writable disks of its instances are on, by UUID, as `KIND:SOURCE`.
     pub(crate) disks: BTreeMap<String, Vec<String>>,
+    #[serde(flatten)]
+    pub(crate) impact: Impact,
+    /// The instances that it has or once had, for past events.
+    #[serde(skip)]
+    pub(crate) residents: Arc<[Resident]>,
 }
 
 /// A gateway that full-size packets do not reach.
@@ -111,7 +118,10 @@ impl HostDetails {
         let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
         let instances = instances.filter(|row| row.place != Some(Place::Gone));
         let disks = instances.map(|row| (printable(&row.resource_id), texts(Some(row), "disks")));
+        let residents = Arc::from_iter(Resident::all(rows));
         HostDetails {
+            impact: Impact::of(rows, &residents),
+            residents,
             boot_id: text(heartbeat, "boot_id"),
             system_uuid: text(info, "system_uuid"),
             addresses: texts(info, "addresses"),
@@ -139,6 +149,11 @@ impl HostDetails {
             reason: printable(&it.reason),
             set_by: printable(&it.set_by),
         });
+    }
+
+    /// Whether one of its instances depends on storage that has failed.
+    pub(crate) fn is_affected(&self, uuid: &str) -> bool {
+        (self.impact.affected_instances.iter()).any(|one| one.uuid == uuid)
     }
 
     /// Whether it is silent or dead.
@@ -233,10 +248,16 @@ fn derived_liveness(fleet: &FleetView) -> LivenessRows {
         .collect()
 }
 
-/// A list of strings from a reading's metadata.
-fn texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
-    match row.and_then(|row| row.metadata.get(key)) {
-        Some(Value::List(items)) => items.iter().filter_map(text_of).collect(),
-        _ => Vec::new(),
+/// Appends the affected instances of these hosts to a sentence about them.
+pub(super) fn append_affected(
+    language: Language,
+    words: &mut String,
+    hosts: &[String],
+    details: &Details,
+) {
+    let details = hosts.iter().filter_map(|host| details.get(host));
+    let instances = details.flat_map(|details| &details.impact.affected_instances);
+    if let Some(clause) = affected::clause(language, instances) {
+        *words += &(language.text("list-clauses") + &clause);
     }
 }

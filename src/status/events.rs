@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
 use super::i18n::{Language, tr};
-use super::incidents::tally;
 use super::nova;
 use super::printer::{Printer, TableOptions};
 use super::problem::{Problem, ProblemKind};
-use super::rows::code_of;
+use super::rows::{code_of, tally};
 use super::text::{age, printable};
 use super::view::FleetView;
+use crate::model::storage_probe::is_ping;
 use crate::model::{
     ChangeRow, Direction, GatewayStatus, HostNames, NovaNotification, Resolved, UtcTime,
     instance_state_name, meters, parse_time,
@@ -480,6 +480,7 @@ fn event(language: Language, alike: &[HostEvent<'_>]) -> Option<Event> {
         EventKind::StorageLost => "event-storage-lost",
         EventKind::HostUnheard | EventKind::CollectorAway => "event-not-reporting",
         EventKind::HypervisorSilent => "event-libvirt",
+        EventKind::GatewayLost if !is_ping(subject) => "event-probe-lost",
         EventKind::GatewayLost => "event-gateway-lost",
         EventKind::InstanceChanged | EventKind::Notification => "event-instance-changed",
     };

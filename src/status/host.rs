@@ -11,19 +11,21 @@ use super::external::is_outside_pollster;
 use super::i18n::{Language, tr};
 use super::identity::{conflict_view, conflict_words};
 use super::instances::instances_view;
+use super::probes;
 use super::rows::{HostRows, gateway_status, has_answered, is_now, is_same_round, order, text_of};
 use super::text::{age, printable};
 use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
     PathView, StorageView, Verdict,
 };
+use crate::model::storage_probe::is_ping;
 use crate::model::{
     FailReason, INTERVAL, Meter, StateRow, UnknownReason, Verdict as Judged, declared_interval,
     meters,
 };
 
 /// The prefix of a pollster's name that names one gateway.
-const GATEWAY_POLLSTER: &str = "storage_gateway/";
+pub(super) const GATEWAY_POLLSTER: &str = "storage_gateway/";
 
 /// How long a host has to have looked at its storage without a gateway until that one no longer counts as its own, in seconds:
 /// then it was taken out of the configuration.
@@ -203,13 +205,19 @@ impl<'a> HostRows<'a> {
         Some(GatewayView {
             address: printable(address),
             probed: anchor.metadata.get("address").and_then(text_of),
-            loss_ratio: of_round(loss_ratio).map(|row| row.volume),
+            loss_ratio: of_round(loss_ratio.filter(|_| is_ping(address))).map(|row| row.volume),
             rtt_us: of_round(rtt).map(|row| row.volume),
             age_seconds: anchor.age_seconds,
             held_seconds: held_seconds.max(self.held_seconds(anchor)),
             stale,
             answers: status.is_some_and(has_answered) && !stale,
-            status: status.map(|row| gateway_status(row.volume)),
+            status: status.map(|row| {
+                let code = gateway_status(row.volume);
+                let error = row.metadata.get("error").filter(|_| !is_ping(address));
+                let words = || probes::status_words(Language::English, address, &code);
+                let words = error.and_then(text_of).unwrap_or_else(words);
+                CodeView { words, ..code }
+            }),
         })
     }
 
@@ -268,7 +276,9 @@ impl<'a> HostRows<'a> {
         FailureView {
             pollster: printable(pollster),
             reason: CodeView::new(row.volume, known, name),
-            detail: row.metadata.get("detail").and_then(text_of),
+            detail: ["detail", "error"]
+                .into_iter()
+                .find_map(|key| text_of(row.metadata.get(key)?)),
             age_seconds: row.age_seconds,
             held_seconds: self.held_seconds(row),
         }
@@ -284,7 +294,7 @@ impl<'a> HostRows<'a> {
     }
 
     /// What stands behind `host/` in the resource, if it is about this host.
-    fn part_of<'b>(&self, resource_id: &'b str) -> Option<&'b str> {
+    pub(super) fn part_of<'b>(&self, resource_id: &'b str) -> Option<&'b str> {
         let part = resource_id.strip_prefix(self.host)?.strip_prefix('/')?;
         (!part.is_empty()).then_some(part)
     }

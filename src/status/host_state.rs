@@ -2,8 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::i18n::Language;
+use super::host::GATEWAY_POLLSTER;
+use super::i18n::{Language, tr};
+use super::probes;
 use super::view::{FailureView, GatewayView, HostView, HypervisorView, Verdict};
+use crate::model::storage_probe::is_ping;
 use crate::model::{FailReason, UnknownReason, closed_list, meters};
 
 closed_list! {
@@ -66,7 +69,15 @@ impl FailureView {
     /// The reason and the detail, for people.
     pub(super) fn words(&self, language: Language) -> String {
         let reason = language.reported("failure", &self.reason);
+        let target = self.pollster.strip_prefix(GATEWAY_POLLSTER);
         match &self.detail {
+            // The words of the reasons are about pings.
+            Some(detail) if target.is_some_and(|name| !is_ping(name)) => {
+                match self.reason.code == Some(FailReason::NeverAnswered.code()) {
+                    true => tr!(language, "reply-never", detail = detail),
+                    false => detail.clone(),
+                }
+            }
             Some(detail) => format!("{reason} ({detail})"),
             None => reason,
         }
@@ -87,7 +98,9 @@ impl GatewayView {
     /// Describes its status.
     pub(crate) fn status_words(&self, language: Language) -> String {
         match &self.status {
-            Some(status) => language.reported("gateway", status),
+            // These are the agent's own words for a failed service or path.
+            Some(status) if language == Language::English => status.words.clone(),
+            Some(status) => probes::status_words(language, &self.address, status),
             None => language.text("evidence-no-status"),
         }
     }

@@ -7,11 +7,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::details::{Details, append_affected};
 use super::i18n::{Language, code_name, tr};
 use super::problem::{Problem, ProblemKind};
+use super::rows::tally;
 use super::text::age;
 use super::view::FleetView;
 use crate::model::UtcTime;
+use crate::model::storage_probe::is_ping;
 
 /// How far apart problems may begin that count as one incident, one after the other, in seconds: hosts with an interval
 /// of 30 s don't see the same loss at once.
@@ -51,14 +54,15 @@ impl Incident {
 
 /// All that is wrong in a few sentences, the most urgent first, and of each kind the newest.
 pub fn incidents(fleet: &FleetView) -> Vec<Incident> {
-    incidents_in(Language::English, fleet, &fleet.problems)
+    incidents_in(Language::English, fleet, &fleet.problems, &Details::new())
 }
 
-/// Like [`incidents`], given the fleet's problems in `language`.
+/// Like [`incidents`], given the fleet's problems in `language`. The details supply the affected instances.
 pub(crate) fn incidents_in(
     language: Language,
     fleet: &FleetView,
     problems: &[Problem],
+    details: &Details,
 ) -> Vec<Incident> {
     // How many hosts each cluster has.
     let clusters = fleet
@@ -68,24 +72,21 @@ pub(crate) fn incidents_in(
     let clusters = tally(clusters);
     let kinds = problems.chunk_by(|a, b| a.kind == b.kind);
     let groups = kinds.flat_map(together);
-    groups
-        .filter_map(|group| incident(language, &group, &clusters, fleet.now))
-        .collect()
+    let mut incidents =
+        Vec::from_iter(groups.filter_map(|group| incident(language, &group, &clusters, fleet.now)));
+    for one in incidents
+        .iter_mut()
+        .filter(|one| one.kind == ProblemKind::StorageLost)
+    {
+        append_affected(language, &mut one.words, &one.hosts, details);
+    }
+    incidents
 }
 
 /// One problem in words.
 pub(super) fn sentence(language: Language, problem: &Problem, now: UtcTime) -> String {
     let alone = incident(language, &[problem], &BTreeMap::new(), now);
     alone.map_or_else(String::new, |incident| incident.words)
-}
-
-/// How often each of them comes.
-pub(super) fn tally<T: Ord>(all: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
-    let mut counts = BTreeMap::new();
-    for one in all {
-        *counts.entry(one).or_default() += 1;
-    }
-    counts
 }
 
 /// Problems of one kind by what began together, the newest first.
@@ -169,6 +170,12 @@ fn fact(
     let key = match problems.first()? {
         first if first.kind == ProblemKind::IdentityConflict && first.subject.is_some() => {
             "problem-ambiguous-name".to_owned()
+        }
+        first if first.kind == ProblemKind::GatewayDead && !is_ping(&subject) => {
+            "problem-probe-dead".to_owned()
+        }
+        first if first.kind == ProblemKind::GatewayLost && !is_ping(&subject) => {
+            "problem-probe-lost".to_owned()
         }
         first => format!("problem-{}", code_name(first.kind)),
     };

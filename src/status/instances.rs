@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::incidents::tally;
-use super::rows::{HostRows, code_of, is_now, order, text_of};
+use super::rows::{HostRows, code_of, is_now, order, tally, text_of};
 use super::text::printable;
 use super::view::{
     CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
@@ -155,13 +154,17 @@ fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
     }
 }
 
+pub(super) fn is_shut_off(row: &StateRow) -> bool {
+    state_name(row.volume) == Some("shutoff")
+}
+
 fn state_name(volume: f64) -> Option<&'static str> {
     instance_state_name(code_of(volume)?)
 }
 
 /// What happened to an instance, by the names of libvirt's states and reasons. A guest whose crash
 /// leaves it running, or paused, or shut off, crashed all the same.
-fn trouble_of(row: &StateRow) -> Option<Trouble> {
+pub(super) fn trouble_of(row: &StateRow) -> Option<Trouble> {
     match (state_name(row.volume)?, reason_of(row).unwrap_or_default()) {
         ("paused", "ioerror") => Some(Trouble::IoError),
         ("paused", "watchdog") => Some(Trouble::Watchdog),

@@ -5,10 +5,12 @@
 //!
 //! Pure: no I/O and no clock.
 
+mod affected;
 mod ageing;
 mod collectors;
 mod details;
 mod event;
+mod event_details;
 mod events;
 mod external;
 mod fleet;
@@ -20,6 +22,7 @@ mod incidents;
 mod instances;
 mod nova;
 pub(crate) mod printer;
+pub(crate) mod probes;
 mod problem;
 mod problems;
 pub mod quarantine;
@@ -39,6 +42,7 @@ pub use table::{render_problems, render_table};
 pub use view::*;
 
 pub(crate) use details::{FleetStatus, HostDetails};
+pub(crate) use event_details::{DetailedEvent, with_details};
 pub(crate) use events::{events_in, time_range};
 pub(crate) use incidents::incidents_in;
 pub(crate) use problems::problems as problems_in;

@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::collectors::is_long_overdue;
-use super::details::{FleetStatus, HostDetails};
+use super::details::{FleetStatus, HostDetails, append_affected};
 use super::i18n::{Language, code_name, tr};
-use super::incidents::{sentence, tally};
+use super::incidents::sentence;
 use super::problem::{Problem, ProblemKind};
+use super::rows::tally;
 use super::view::{
     CollectorView, FailureView, GatewayView, HostView, ObserverView, OutsideView, PathView,
     Trouble, Verdict,
@@ -72,6 +73,10 @@ pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> 
     let mut problems = problems.all;
     for problem in &mut problems {
         problem.words = sentence(language, problem, fleet.now);
+        if problem.kind == ProblemKind::StorageLost {
+            let (words, hosts) = (&mut problem.words, problem.host.as_slice());
+            append_affected(language, words, hosts, &fleet.host_details);
+        }
     }
     problems.sort_by(|a, b| {
         let newest = b.since.cmp(&a.since);
@@ -173,11 +178,14 @@ impl Problems<'_> {
     /// Adds the gateways that several hosts ask and that answer none of them, and returns their addresses.
     fn dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
         let mut asked: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
-        for gateway in hosts.iter().flat_map(|host| &host.gateways) {
-            if gateway.is_judged() {
+        let mut filtered = BTreeSet::new();
+        for host in hosts {
+            for gateway in host.gateways.iter().filter(|gateway| gateway.is_judged()) {
                 asked.entry(&gateway.address).or_default().push(gateway);
+                filtered.extend(host.contradiction(gateway).map(|_| &*gateway.address));
             }
         }
+        asked.retain(|address, _| !filtered.contains(address));
         asked.retain(|_, views| views.len() > 1 && views.iter().all(|gateway| !gateway.answers));
         for (address, views) in &asked {
             // Nobody has had an answer since the last of them had one.
@@ -207,8 +215,17 @@ impl Problems<'_> {
         if host.storage.verdict != Verdict::Lost {
             let lost = host.gateways.iter().filter(|gateway| gateway.is_lost());
             for gateway in lost.filter(|gateway| !dead.contains(gateway.address.as_str())) {
-                let (held, status) = (gateway.held_seconds, gateway.status_words(self.language));
-                self.add(ProblemKind::GatewayLost, &gateway.address, held, status);
+                let since = Some(self.now.before(gateway.held_seconds));
+                let doubt = (host.contradiction(gateway))
+                    .map(|one| tr!(self.language, "evidence-ping-vetoed", name = &one.address));
+                let evidence = [Some(gateway.status_words(self.language)), doubt];
+                self.push(
+                    ProblemKind::GatewayLost,
+                    false,
+                    &gateway.address,
+                    since,
+                    evidence,
+                );
             }
         }
         for failure in &self.details.mtu_failures {
@@ -257,7 +274,7 @@ impl Problems<'_> {
                     true,
                     "",
                     since,
-                    [Some(gateways), doubt],
+                    [host.failed_probes(self.language), Some(gateways), doubt],
                 );
             }
             // Nobody said that an agent should run there: a router may serve as a witness.
@@ -428,13 +445,11 @@ fn twice_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
     seconds
 }
 
-/// How many gateways are down and why, with a count per status if they differ. Empty if none is known to be down.
+/// How many pinged gateways are down and why, with a count per status if they differ. Empty if none is known to be down.
 fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
-    let total = gateways
-        .iter()
-        .filter(|gateway| gateway.is_judged())
-        .count();
-    let lost = gateways.iter().filter(|gateway| gateway.is_lost());
+    let pinged = gateways.iter().filter(|gateway| gateway.is_ping());
+    let total = pinged.clone().filter(|gateway| gateway.is_judged()).count();
+    let lost = pinged.filter(|gateway| gateway.is_lost());
     let statuses = tally(lost.map(|gateway| gateway.status_words(language)));
     let count: usize = statuses.values().sum();
     if count == 0 {

@@ -135,3 +135,20 @@ pub(super) fn text_of(value: &Value) -> Option<String> {
         _ => None,
     }
 }
+
+/// A list of strings from a reading's metadata.
+pub(super) fn texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
+    match row.and_then(|row| row.metadata.get(key)) {
+        Some(Value::List(items)) => items.iter().filter_map(text_of).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// How often each of them comes.
+pub(super) fn tally<T: Ord>(all: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
+    let mut counts = BTreeMap::new();
+    for one in all {
+        *counts.entry(one).or_default() += 1;
+    }
+    counts
+}

@@ -5,10 +5,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use super::affected::{DependentInstance, Impact};
 use super::details::{Details, FleetStatus};
 use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
-use super::incidents::incidents;
+use super::incidents::incidents_in;
 use super::printer::{Printer, TableOptions, Tone, tied};
 use super::text::{age, columns, counted, pad_right, wrap};
 use super::view::{
@@ -51,7 +52,7 @@ pub(crate) fn render_status(status: &FleetStatus, options: &TableOptions) -> Str
 
 fn render_with_details(view: &FleetView, details: &Details, options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view);
+    print_problems(&mut printer, view, details);
     if !is_empty(view) {
         printer.line("");
         Table::new(&mut printer, view, details).print(view);
@@ -61,8 +62,17 @@ fn render_with_details(view: &FleetView, details: &Details, options: &TableOptio
 
 /// What is wrong, alone.
 pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
+    render_problems_with(view, &Details::new(), options)
+}
+
+/// Like [`render_problems`], with the affected instances.
+pub(crate) fn render_problems_with(
+    view: &FleetView,
+    details: &Details,
+    options: &TableOptions,
+) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view);
+    print_problems(&mut printer, view, details);
     printer.text
 }
 
@@ -71,8 +81,8 @@ fn is_empty(view: &FleetView) -> bool {
 }
 
 /// A sentence for each, and whose they are.
-fn print_problems(printer: &mut Printer, view: &FleetView) {
-    let incidents = incidents(view);
+fn print_problems(printer: &mut Printer, view: &FleetView, details: &Details) {
+    let incidents = incidents_in(English, view, &view.problems, details);
     for incident in &incidents {
         let tone = match incident.is_urgent(&view.problems) {
             true => Tone::Bad,
@@ -150,8 +160,11 @@ impl<'p> Table<'p> {
             self.printer.paragraph("  ! ", words, Some(Tone::Bad));
         }
         self.failures(host.failures_to_tell());
+        let none = Impact::default();
+        let impact = self.details.get(&host.host).map_or(&none, |it| &it.impact);
+        self.affected(impact);
         if let Some(instances) = &host.instances {
-            self.instances(instances);
+            self.instances(instances, impact);
         }
         self.outside_calm(&host.outside);
         self.paths(&host.paths);
@@ -255,12 +268,34 @@ impl<'p> Table<'p> {
         }
     }
 
-    fn instances(&mut self, instances: &InstancesView) {
+    fn affected(&mut self, impact: &Impact) {
+        let affected = &impact.affected_instances;
+        for instance in affected.iter().take(INSTANCES_LISTED_MAX) {
+            self.printer
+                .paragraph("  ! affected ", &affected_words(instance), Some(Tone::Bad));
+        }
+        if let more @ 1.. = affected.len().saturating_sub(INSTANCES_LISTED_MAX) {
+            let words = format!("and {more} more affected, see --format json");
+            self.printer.paragraph("  ! ", &words, Some(Tone::Bad));
+        }
+        if let count @ 1.. = impact.possibly_affected.len() {
+            let instances = counted(count, "instance");
+            self.doubt(
+                "  ? ",
+                &format!("{instances} with unknown disks may be affected"),
+            );
+        }
+    }
+
+    fn instances(&mut self, instances: &InstancesView, impact: &Impact) {
         let tone = match instances.stale {
             true => Tone::Doubtful,
             false => Tone::Bad,
         };
-        let troubled = &instances.troubled;
+        let is_listed = |one: &&InstanceView| {
+            one.trouble == Some(Trouble::IoError) && !impact.lost_storage.is_empty()
+        };
+        let troubled = Vec::from_iter(instances.troubled.iter().filter(|one| !is_listed(one)));
         for instance in troubled.iter().take(INSTANCES_LISTED_MAX) {
             let words = instance_words(instance, instances.stale);
             self.printer.paragraph("  ! instance ", &words, Some(tone));
@@ -343,14 +378,25 @@ fn caption(view: &FleetView) -> String {
 
 /// Its name, if it has one, its UUID, and what happened to it.
 fn instance_words(instance: &InstanceView, is_stale: bool) -> String {
-    let InstanceView { uuid, name, .. } = instance;
-    let named = match name {
-        Some(name) => format!("{name} ({uuid})"),
-        None => uuid.clone(),
-    };
+    let named = named(instance.name.as_deref(), &instance.uuid);
     let stale = aside_if(is_stale, instance.age_seconds);
     let words = instance.trouble.map_or("", Trouble::words);
     format!("{named}{stale}: {words}")
+}
+
+/// `web (UUID): rbd:vms, paused by an I/O error`.
+fn affected_words(instance: &DependentInstance) -> String {
+    let paused = instance.io_error.then(|| Trouble::IoError.words());
+    let causes = Vec::from_iter(instance.disks.iter().map(String::as_str).chain(paused));
+    format!(
+        "{}: {}",
+        named(instance.name.as_deref(), &instance.uuid),
+        causes.join(", ")
+    )
+}
+
+fn named(name: Option<&str>, uuid: &str) -> String {
+    name.map_or_else(|| uuid.to_owned(), |name| format!("{name} ({uuid})"))
 }
 
 /// `12: 11 running, 1 shutoff`, and what makes that doubtful, if anything does.

@@ -171,17 +171,17 @@ pub struct CodeView {
     pub words: String,
 }
 
-/// One storage gateway, as a host sees it.
+/// One storage gateway, service or path, as a host sees it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct GatewayView {
-    /// Its address, or its name, as configured on the host.
+    /// The pinged address or name as configured on the host, `SCHEME://HOST:PORT` for a service, or `path:PATH`.
     pub address: String,
     /// The resolved address, if the gateway is configured by name.
     pub probed: Option<String>,
     /// Result of the last poll; null if no status was received.
     pub status: Option<CodeView>,
-    /// Fraction of probes lost in that poll, 0 to 1; null if not received.
+    /// Fraction of probes lost in that poll, 0 to 1; null if not received, and for a service or path.
     pub loss_ratio: Option<f64>,
     /// Median round-trip time in that poll, in microseconds; null without replies.
     pub rtt_us: Option<f64>,

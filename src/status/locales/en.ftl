@@ -46,6 +46,8 @@ problem-gateway_lost =
         [one] { $hosts } has been unable to reach gateway { $subject }{ $duration }
        *[other] { $hosts } have been unable to reach gateway { $subject }{ $duration }
     }
+problem-probe-lost = storage probe { $subject } has been failing on { $hosts }{ $duration }
+problem-probe-dead = storage probe { $subject } has been failing{ $duration }
 problem-hypervisor_silent = libvirt on { $hosts } has not responded{ $duration }
 problem-instance_trouble =
     { $count ->
@@ -73,6 +75,10 @@ evidence-unknown-hosts =
     }
 evidence-dead-gateway = reported by all { $count } hosts that probe it ({ $statuses })
 evidence-lost-gateways = { $count } of { $total } gateways down ({ $statuses })
+evidence-probe = { $name } ({ $status })
+evidence-ping-vetoed = { $name } still responds, so ICMP may be filtered
+evidence-affected = affected instances: { $names }
+evidence-affected-paused = affected instances: { $names } ({ $count } paused by I/O errors)
 evidence-no-ping = no reply to pings from { $observers }
 evidence-ping = still replies to pings from { $observers }
 evidence-observers = probed from { $observers }
@@ -90,6 +96,19 @@ evidence-probe-failed = the probe failed
 evidence-clock-went-back = the database clock moved backwards
 evidence-strange-value = the reading is neither 0 nor 1
 evidence-no-status = no status received
+
+## Results of service and path probes, and what to do about them
+
+reply-service-responds = responds
+reply-service-silent = no response
+reply-service-failed = connection failed
+reply-never = has never responded to this node ({ $detail })
+reply-path-readable = readable
+reply-path-timeout = read timed out
+reply-path-error = I/O error
+reply-advice-service = if other hosts fail too, check the service on the storage server; otherwise check this host's storage link and the firewalls for the service's port
+reply-advice-path = look for mount, iSCSI or multipath errors with `dmesg` on the host; if other hosts fail too, check the storage server
+reply-advice-icmp = the storage works: allow ICMP echo requests to the gateway, or remove its address from `storage_server_address`
 
 ## Announced shutdowns
 
@@ -121,6 +140,8 @@ event-storage-lost = { $hosts } lost storage connectivity{ $duration }
 event-not-reporting = { $hosts } stopped reporting{ $duration }
 event-libvirt = libvirt on { $hosts } stopped responding{ $duration }
 event-gateway-lost = { $hosts } lost connectivity to gateway { $subject }{ $duration }
+event-probe-lost = storage probe { $subject } failed on { $hosts }{ $duration }
+event-failed-probes = failed probes: { $names }
 event-instance-changed =
     { $count ->
         [one] { $count } instance on { $hosts } changed state to { $subject }
@@ -331,6 +352,8 @@ host-instances =
        *[other] { $count } instances
     }
 host-duplicate-instance = active on two hosts
+host-affected-instance = affected by the storage failure
+host-possibly-affected = may be affected
 host-all-readings = All readings
 host-readings = Latest reading per meter
 
@@ -347,6 +370,8 @@ history-no-events = No events in this time range.
 history-truncated = Showing { $shown } of { $count } gateways, those with outages first.
 chart-loss = Loss ratio, gateway { $gateway }
 chart-rtt = Round-trip time, gateway { $gateway }
+chart-response-time = Response time, { $gateway }
+chart-failure = Failed for { $age } ({ $status })
 chart-empty = No samples
 chart-outage = Gateway down for { $age } ({ $status })
 legend-ok = No failure recorded

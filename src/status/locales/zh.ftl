@@ -29,6 +29,8 @@ problem-identity_conflict = 两个代理使用同一主机名 { $hosts }，其�
 problem-ambiguous-name = 无法确定 { $subject } 与 { $hosts } 是否为同一台主机
 problem-storage_unknown = { $hosts } 的存储状态未知{ $duration }
 problem-gateway_lost = { $hosts } 无法访问网关 { $subject }{ $duration }
+problem-probe-lost = 存储探测 { $subject } 在 { $hosts } 上失败{ $duration }
+problem-probe-dead = 存储探测 { $subject } 失败{ $duration }
 problem-hypervisor_silent = { $hosts } 上的 libvirt 无响应{ $duration }
 problem-instance_trouble = { $hosts } 上有实例故障{ $duration }（{ $subject }）
 problem-network_lost = { $hosts } 在网络 { $subject } 上不可达{ $duration }
@@ -40,6 +42,10 @@ problem-publisher_quiet = 未通过 { $subject } 收到 { $hosts } 的读数{ $d
 evidence-unknown-hosts = { $count } 台主机状态未知
 evidence-dead-gateway = 探测它的全部 { $count } 台主机均报告故障（{ $statuses }）
 evidence-lost-gateways = { $total } 个网关中 { $count } 个不可用（{ $statuses }）
+evidence-probe = { $name }（{ $status }）
+evidence-ping-vetoed = { $name } 仍有响应，ICMP 可能被过滤
+evidence-affected = 受影响的实例：{ $names }
+evidence-affected-paused = 受影响的实例：{ $names }（{ $count } 个因 I/O 错误暂停）
 evidence-no-ping = 不响应来自 { $observers } 的 ping
 evidence-ping = 仍响应来自 { $observers } 的 ping
 evidence-observers = 探测方为 { $observers }
@@ -57,6 +63,19 @@ evidence-probe-failed = 探测失败
 evidence-clock-went-back = 数据库时钟发生回拨
 evidence-strange-value = 读数既不是 0 也不是 1
 evidence-no-status = 未收到状态
+
+## Results of service and path probes, and what to do about them
+
+reply-service-responds = 有响应
+reply-service-silent = 无响应
+reply-service-failed = 连接失败
+reply-never = 从未响应过本机（{ $detail }）
+reply-path-readable = 可读
+reply-path-timeout = 读取超时
+reply-path-error = I/O 错误
+reply-advice-service = 若其他主机也失败，请检查存储服务器上的服务；否则请检查本机的存储链路以及该服务端口的防火墙
+reply-advice-path = 在该主机上用 `dmesg` 查找挂载、iSCSI 或多路径错误；若其他主机也失败，请检查存储服务器
+reply-advice-icmp = 存储工作正常：请放行发往该网关的 ICMP 回显请求，或从 `storage_server_address` 中移除其地址
 
 ## Announced shutdowns
 
@@ -88,6 +107,8 @@ event-storage-lost = { $hosts } 存储连接中断{ $duration }
 event-not-reporting = { $hosts } 停止上报{ $duration }
 event-libvirt = { $hosts } 上的 libvirt 无响应{ $duration }
 event-gateway-lost = { $hosts } 与网关 { $subject } 的连接中断{ $duration }
+event-probe-lost = 存储探测 { $subject } 在 { $hosts } 上失败{ $duration }
+event-failed-probes = 失败的探测：{ $names }
 event-instance-changed = { $hosts } 上 { $count } 个实例的状态变为{ $subject }
 
 ## Nova notifications. $count is the number of instances.
@@ -242,6 +263,8 @@ host-probe-from = 探测方
 host-unreachable = 不可达
 host-instances = { $count } 个实例
 host-duplicate-instance = 同时在两台主机上运行
+host-affected-instance = 受存储故障影响
+host-possibly-affected = 可能受影响
 host-all-readings = 全部读数
 host-readings = 各指标的最新读数
 
@@ -258,6 +281,8 @@ history-no-events = 此时间范围内没有事件。
 history-truncated = 显示 { $count } 个网关中的 { $shown } 个，发生过中断的在前。
 chart-loss = 网关 { $gateway } 丢包率
 chart-rtt = 网关 { $gateway } 往返时间
+chart-response-time = { $gateway } 响应时间
+chart-failure = 失败持续 { $age }（{ $status }）
 chart-empty = 没有样本
 chart-outage = 网关不可用 { $age }（{ $status }）
 legend-ok = 无故障记录

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::storage_probe::LOST_STORAGE;
 use crate::model::{ChangeRow, FigureRow, UtcTime, meters};
 use crate::storage::error::StoreError;
 use crate::storage::plan::identity::CONFLICT;
@@ -38,7 +39,7 @@ pub(crate) async fn read(
         "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
          WHERE {whose}since >= ? AND (since >= ? AND since < ? \
          AND (before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume) \
-         OR meter IN ('compute.heartbeat', '{CONFLICT}') \
+         OR meter IN ('compute.heartbeat', '{CONFLICT}', '{LOST_STORAGE}') \
          OR meter IN ('storage_connectivity', 'hypervisor.connectivity') AND (volume = 0 OR before_volume = 0) \
          OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
          ORDER BY since DESC, id DESC LIMIT ?"

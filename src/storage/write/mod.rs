@@ -10,6 +10,7 @@ mod cross_check;
 mod export_lease;
 pub(super) mod heartbeat;
 pub(super) mod history;
+mod lost_storage;
 mod notifications;
 mod postdated;
 mod quarantine;

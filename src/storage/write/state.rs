@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::lost_storage;
 use super::report::StoreReport;
 use super::transaction::Transaction;
 use crate::model::{Proof, UtcTime, meters};
@@ -189,6 +190,9 @@ impl Transaction {
         let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
         for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
             changed.extend(change.changes.iter().map(|change| change_row(key, change)));
+            if key.meter == meters::STORAGE_CONNECTIVITY.name {
+                changed.extend(lost_storage::rows(key, self.memory.state(key), &change));
+            }
             let mut state = change.state;
             match in_round {
                 Some(InRound::Carried(shown)) => {

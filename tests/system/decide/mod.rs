@@ -1,7 +1,7 @@
 //! The decider daemon: its evidence, lease, configuration and restraint.
 
 mod configuration;
-mod evidence;
+pub(crate) mod evidence;
 mod lifecycle;
 mod observe;
 mod restraint;

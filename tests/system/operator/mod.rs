@@ -1,5 +1,6 @@
 //! The operator's commands and the dashboard.
 
+mod affected;
 mod coverage_page;
 mod dashboard;
 mod doctor;

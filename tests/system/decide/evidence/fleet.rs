@@ -12,43 +12,43 @@ use serde_json::{Value as Json, json};
 
 use crate::support::store::{Scratch, about, by_path, reading_of};
 
-pub(super) const PATH: &str = "udp://ctl";
-pub(super) const GATEWAY: &str = "10.1.0.250";
+pub(crate) const PATH: &str = "udp://ctl";
+pub(crate) const GATEWAY: &str = "10.1.0.250";
 
 const START: i64 = 1_800_000_000;
 
 /// What an agent reports each second: value and metadata by meter and resource.
 #[derive(Default)]
-pub(super) struct Agent {
-    pub(super) epoch: u64,
-    pub(super) proof: Proof,
+pub(crate) struct Agent {
+    pub(crate) epoch: u64,
+    pub(crate) proof: Proof,
     seq: u64,
     readings: BTreeMap<(String, String), (f64, Json)>,
 }
 
-pub(super) struct Fleet {
-    pub(super) scratch: Scratch,
-    pub(super) database: Database,
-    pub(super) agents: BTreeMap<String, Agent>,
-    pub(super) hosts: BTreeMap<String, Host>,
-    pub(super) second: i64,
-    pub(super) has_collector: bool,
+pub(crate) struct Fleet {
+    pub(crate) scratch: Scratch,
+    pub(crate) database: Database,
+    pub(crate) agents: BTreeMap<String, Agent>,
+    pub(crate) hosts: BTreeMap<String, Host>,
+    pub(crate) second: i64,
+    pub(crate) has_collector: bool,
     listener: ListeningCollector,
     evidence: Evidence,
 }
 
 impl Agent {
-    pub(super) fn set(&mut self, meter: &str, resource: &str, value: f64, metadata: Json) {
+    pub(crate) fn set(&mut self, meter: &str, resource: &str, value: f64, metadata: Json) {
         let key = (meter.to_owned(), resource.to_owned());
         self.readings.insert(key, (value, metadata));
     }
 
-    pub(super) fn unset(&mut self, meter: &str) {
+    pub(crate) fn unset(&mut self, meter: &str) {
         self.readings.retain(|(name, _), _| name != meter);
     }
 
     /// Reports whether a host answers on each of these addresses.
-    pub(super) fn probe(&mut self, host: &str, answers: bool, addresses: &[&str]) {
+    pub(crate) fn probe(&mut self, host: &str, answers: bool, addresses: &[&str]) {
         self.set("host.connectivity", host, answers.into(), json!({}));
         for address in addresses {
             let (resource, metadata) = (format!("{host}/{address}"), json!({"address": address}));
@@ -78,7 +78,7 @@ impl Agent {
 
 impl Fleet {
     /// Starts with two healthy nodes, so that the collector keeps receiving when others fall silent.
-    pub(super) async fn new(scratch: Scratch, options: &str) -> Self {
+    pub(crate) async fn new(scratch: Scratch, options: &str) -> Self {
         scratch.use_test_clock().await;
         let file = ConfigText {
             path: "ha.conf".into(),
@@ -102,7 +102,7 @@ impl Fleet {
     }
 
     /// Adds a healthy compute node with a storage address and a management address.
-    pub(super) fn node(&mut self, name: &str) -> &mut Agent {
+    pub(crate) fn node(&mut self, name: &str) -> &mut Agent {
         let agent = self.agent(name);
         agent.set("compute.heartbeat", name, 0.0, json!({"boot_id": "boot-1"}));
         let addresses = ["10.1.0.7/24", "10.2.0.7/24"];
@@ -119,13 +119,13 @@ impl Fleet {
         agent
     }
 
-    pub(super) fn observer(&mut self, name: &str) -> &mut Agent {
+    pub(crate) fn observer(&mut self, name: &str) -> &mut Agent {
         let agent = self.agent(name);
         agent.set("compute.heartbeat", name, 0.0, json!({"role": "observer"}));
         agent
     }
 
-    pub(super) fn agent(&mut self, name: &str) -> &mut Agent {
+    pub(crate) fn agent(&mut self, name: &str) -> &mut Agent {
         let new = || Agent {
             epoch: 1,
             ..Agent::default()
@@ -134,7 +134,7 @@ impl Fleet {
     }
 
     /// Lets seconds pass, with one pass of the reader after each. Returns how many hosts the last pass read.
-    pub(super) async fn run(&mut self, seconds: i64) -> usize {
+    pub(crate) async fn run(&mut self, seconds: i64) -> usize {
         let mut hosts_read = 0;
         for _ in 0..seconds {
             self.tick().await;
@@ -143,7 +143,7 @@ impl Fleet {
         hosts_read
     }
 
-    pub(super) async fn tick(&mut self) {
+    pub(crate) async fn tick(&mut self) {
         self.second += 1;
         let now = at(self.second);
         let set_clock = format!("UPDATE test_clock SET now = {}", now.unix_micros());
@@ -164,7 +164,7 @@ impl Fleet {
         proof.await.unwrap();
     }
 
-    pub(super) async fn read(&mut self, wanted: &[&str]) -> usize {
+    pub(crate) async fn read(&mut self, wanted: &[&str]) -> usize {
         let wanted = BTreeSet::from_iter(wanted.iter().map(|name| (*name).to_owned()));
         let pass = self.evidence.read(&self.database, &mut self.hosts, wanted);
         pass.await.unwrap().hosts_read
@@ -172,7 +172,7 @@ impl Fleet {
 }
 
 /// The virtual time after so many seconds.
-pub(super) fn at(second: i64) -> UtcTime {
+pub(crate) fn at(second: i64) -> UtcTime {
     UtcTime::from_unix_micros((START + second) * 1_000_000)
 }
 

@@ -1,6 +1,6 @@
 //! How stored readings become the decider's evidence, on each engine.
 
-mod fleet;
+pub(crate) mod fleet;
 
 use ceilometer_ha::decider::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
 use ceilometer_ha::model::Proof;

@@ -1,0 +1,153 @@
+//! Interprets the names of storage probes, and matches lost storage against the disks of instances.
+//!
+//! Pings, services and paths are all reported as `storage_gateway.status` of `HOST/NAME`. A name is
+//! `SCHEME://HOST:PORT` for a service, `path:/ABSOLUTE/PATH` for a path, and anything else for a ping.
+//!
+//! Pure: no I/O and no clock.
+
+use std::net::IpAddr;
+
+/// The metadata key of `storage_connectivity` that lists what a failed service or path has taken away.
+pub(crate) const LOST_STORAGE: &str = "lost_storage";
+
+/// The entry of [`LOST_STORAGE`] for storage that is not identified. A loss that rests on pings alone means the same.
+pub(crate) const ANY_STORAGE: &str = "*";
+
+/// The prefixes of the disks that other hosts can attach.
+pub(crate) const SHARED_DISKS: [&str; 3] = ["rbd:", "nfs:", "iscsi:"];
+
+/// The prefix of a disk of the host itself.
+pub(crate) const LOCAL_DISK: &str = "local:";
+
+/// The prefix of a disk whose storage the agent cannot identify.
+pub(crate) const UNKNOWN_DISK: &str = "unknown:";
+
+/// How a storage probe tests its target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum ProbeKind {
+    Ping,
+    Tcp,
+    Ceph,
+    Nfs,
+    Iscsi,
+    Path,
+}
+
+impl ProbeKind {
+    /// The kind of the probe with this name.
+    pub(crate) fn of(name: &str) -> Self {
+        use ProbeKind::{Ceph, Iscsi, Nfs, Path, Ping, Tcp};
+        let mut kinds = [Tcp, Ceph, Nfs, Iscsi, Path].into_iter();
+        let found = kinds.find(|kind| name.starts_with(kind.prefix()));
+        found.unwrap_or(Ping)
+    }
+
+    /// What the names of this kind begin with.
+    pub(crate) fn prefix(self) -> &'static str {
+        match self {
+            ProbeKind::Ping => "",
+            ProbeKind::Tcp => "tcp://",
+            ProbeKind::Ceph => "ceph://",
+            ProbeKind::Nfs => "nfs://",
+            ProbeKind::Iscsi => "iscsi://",
+            ProbeKind::Path => "path:",
+        }
+    }
+
+    /// The prefix of the disks that such a service provides, if its protocol shows that.
+    pub(crate) fn disk_prefix(self) -> Option<&'static str> {
+        match self {
+            ProbeKind::Ceph => Some("rbd:"),
+            ProbeKind::Nfs => Some("nfs:"),
+            ProbeKind::Iscsi => Some("iscsi:"),
+            ProbeKind::Ping | ProbeKind::Tcp | ProbeKind::Path => None,
+        }
+    }
+}
+
+/// Whether a name is that of a pinged gateway.
+pub(crate) fn is_ping(name: &str) -> bool {
+    ProbeKind::of(name) == ProbeKind::Ping
+}
+
+/// The group within which `storage_quorum` applies: all pings, all services of one scheme, or one path.
+pub(crate) fn backend(name: &str) -> &str {
+    match ProbeKind::of(name) {
+        ProbeKind::Ping => "ping",
+        ProbeKind::Path => name,
+        service => service.prefix(),
+    }
+}
+
+/// The machine that a probe addresses, as its name spells it. A path has none.
+pub(crate) fn server(name: &str) -> Option<&str> {
+    match ProbeKind::of(name) {
+        ProbeKind::Ping => Some(name),
+        ProbeKind::Path => None,
+        service => Some(name.strip_prefix(service.prefix())?.rsplit_once(':')?.0),
+    }
+}
+
+/// The IP address in a probe's name, if it has one.
+pub(crate) fn address(name: &str) -> Option<IpAddr> {
+    server(name)?.trim_matches(['[', ']']).parse().ok()
+}
+
+/// Whether an entry of an instance's `disks` is on storage that other hosts can attach.
+pub(crate) fn is_shared(disk: &str) -> bool {
+    SHARED_DISKS.iter().any(|kind| disk.starts_with(kind))
+}
+
+/// Whether an entry of an instance's `disks` depends on an entry of [`LOST_STORAGE`].
+pub(crate) fn depends_on(disk: &str, lost: &str) -> bool {
+    match lost {
+        ANY_STORAGE => is_shared(disk),
+        _ if lost.ends_with(':') => disk.starts_with(lost),
+        _ => disk == lost,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_give_their_backend_server_and_address() {
+        #[rustfmt::skip]
+        let table = [
+            ("10.0.0.1", "ping", Some("10.0.0.1"), Some("10.0.0.1")),
+            ("fd00::1", "ping", Some("fd00::1"), Some("fd00::1")),
+            ("nfs", "ping", Some("nfs"), None),
+            ("nfs://filer:2049", "nfs://", Some("filer"), None),
+            ("tcp://10.0.0.1:80", "tcp://", Some("10.0.0.1"), Some("10.0.0.1")),
+            ("ceph://[fd00::1]:3300", "ceph://", Some("[fd00::1]"), Some("fd00::1")),
+            ("iscsi://", "iscsi://", None, None),
+            ("path:/mnt/10.0.0.1:80", "path:/mnt/10.0.0.1:80", None, None),
+        ];
+        for (name, group, host, ip) in table {
+            let ip = ip.map(|text| text.parse().unwrap());
+            assert_eq!(
+                (backend(name), server(name), address(name)),
+                (group, host, ip)
+            );
+        }
+    }
+
+    #[test]
+    fn disks_match_by_prefix_only_after_a_colon() {
+        for (disk, lost, depends) in [
+            ("rbd:vms", "rbd:", true),
+            ("rbd:vms", "nfs:", false),
+            ("nfs:10.0.0.1:/a", "nfs:10.0.0.1:", true),
+            ("nfs:10.0.0.10:/a", "nfs:10.0.0.1:", false),
+            ("nfs:filer:/a", "nfs:filer:/a", true),
+            ("nfs:filer:/ab", "nfs:filer:/a", false),
+            ("iscsi:iqn.2026-01.test:a", "*", true),
+            ("local:sda", "*", false),
+            ("unknown:file", "*", false),
+            ("rbd:vms", "", false),
+        ] {
+            assert_eq!(depends_on(disk, lost), depends, "{disk} on {lost}");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Names the instances that depend on failed storage.
+//!
+//! Pure: no I/O and no clock.
+
+use serde::Serialize;
+
+use super::event::NAMED_MAX;
+use super::i18n::{Language, tr};
+use super::instances::{is_shut_off, trouble_of};
+use super::rows::{HostRows, has_answered, is_now, text_of, texts};
+use super::text::printable;
+use super::view::Trouble;
+use crate::model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
+use crate::model::{Place, UtcTime, Verdict, meters};
+
+/// An instance that depends on failed storage.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct DependentInstance {
+    /// Instance UUID.
+    pub(crate) uuid: String,
+    /// Instance name.
+    pub(crate) name: Option<String>,
+    /// The host that lost the storage.
+    pub(crate) host: String,
+    /// Its disks on the failed storage, as `KIND:SOURCE`. Empty if only `io_error` shows that it is affected.
+    pub(crate) disks: Vec<String>,
+    /// It is paused by an I/O error.
+    pub(crate) io_error: bool,
+}
+
+/// An instance that a host has or once had.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Resident {
+    pub(super) uuid: String,
+    name: Option<String>,
+    /// None if the agent does not report them.
+    disks: Option<Vec<String>>,
+    /// Since when it has had its last reported state.
+    pub(super) since: UtcTime,
+    pub(super) is_shut_off: bool,
+    has_io_error: bool,
+    /// When it was last reported, if it has left the host.
+    pub(super) gone_after: Option<UtcTime>,
+}
+
+impl Resident {
+    pub(super) fn all(rows: &HostRows<'_>) -> impl Iterator<Item = Resident> {
+        let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
+        instances.map(|row| Resident {
+            uuid: printable(&row.resource_id),
+            name: row.metadata.get("name").and_then(text_of),
+            disks: (row.metadata.contains_key("disks")).then(|| texts(Some(row), "disks")),
+            since: row.since,
+            is_shut_off: is_shut_off(row),
+            has_io_error: trouble_of(row) == Some(Trouble::IoError),
+            gone_after: (row.place == Some(Place::Gone)).then(|| rows.now.before(row.age_seconds)),
+        })
+    }
+
+    /// How a loss of this storage that lasted until some time affected it, if at all.
+    pub(super) fn affected_by(
+        &self,
+        host: &str,
+        lost: &[String],
+        until: Option<UtcTime>,
+    ) -> Option<DependentInstance> {
+        let is_lost = |disk: &&String| lost.iter().any(|one| storage_probe::depends_on(disk, one));
+        let disks = Vec::from_iter(self.disks.iter().flatten().filter(is_lost).cloned());
+        let io_error =
+            self.has_io_error && !lost.is_empty() && until.is_none_or(|until| self.since <= until);
+        (io_error || !disks.is_empty()).then(|| DependentInstance {
+            uuid: self.uuid.clone(),
+            name: self.name.clone(),
+            host: host.to_owned(),
+            disks,
+            io_error,
+        })
+    }
+
+    fn has_unknown_disks(&self) -> bool {
+        let disks = self.disks.as_ref();
+        disks.is_none_or(|disks| disks.iter().any(|disk| disk.starts_with(UNKNOWN_DISK)))
+    }
+}
+
+/// What a host's failed storage currently means for its instances.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct Impact {
+    /// The storage that has failed, as patterns for `disks`. An entry that ends in `:` is a prefix, and `*` stands for
+    /// all shared storage. An NFS server is listed even while others keep the verdict at `reachable`.
+    pub(crate) lost_storage: Vec<String>,
+    /// The instances with a disk on that storage, and those that I/O errors have paused, sorted by name.
+    pub(crate) affected_instances: Vec<DependentInstance>,
+    /// The UUIDs of further instances that may be affected, because their disks are unknown.
+    pub(crate) possibly_affected: Vec<String>,
+}
+
+impl Impact {
+    /// Uses the last reported instances even if they are stale, since hung storage often hangs libvirt too.
+    pub(super) fn of(rows: &HostRows<'_>, residents: &[Resident]) -> Self {
+        let mut impact = Impact {
+            lost_storage: lost_storage(rows),
+            ..Impact::default()
+        };
+        if impact.lost_storage.is_empty() {
+            return impact;
+        }
+        let host = printable(rows.host);
+        for resident in residents.iter().filter(|one| one.gone_after.is_none()) {
+            match resident.affected_by(&host, &impact.lost_storage, None) {
+                Some(affected) => impact.affected_instances.push(affected),
+                None if resident.has_unknown_disks() => {
+                    impact.possibly_affected.push(resident.uuid.clone());
+                }
+                None => {}
+            }
+        }
+        (impact.affected_instances).sort_by(|a, b| a.label().cmp(b.label()));
+        impact
+    }
+}
+
+impl DependentInstance {
+    pub(super) fn label(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.uuid)
+    }
+}
+
+fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
+    let verdict = rows.get(&meters::STORAGE_CONNECTIVITY, rows.host);
+    let verdict = verdict.filter(|row| row.verdict == Verdict::Down);
+    let mut lost = texts(verdict, LOST_STORAGE);
+    if verdict.is_some() && lost.is_empty() {
+        lost.push(ANY_STORAGE.to_owned());
+    }
+    let statuses = rows.of_meter(&meters::GATEWAY_STATUS).into_iter();
+    let failed = statuses.filter(|row| is_now(row) && !has_answered(row));
+    widen(
+        &mut lost,
+        failed.filter_map(|row| rows.part_of(&row.resource_id)),
+    );
+    lost
+}
+
+/// Adds what the names of failed probes show beyond the verdict: each NFS server has disks of its own whatever the
+/// quorum, and a path on unidentified storage is most likely where the unidentified disks are.
+pub(super) fn widen<'a>(lost: &mut Vec<String>, failed: impl Iterator<Item = &'a str>) {
+    let is_unidentified = lost.iter().any(|entry| entry == ANY_STORAGE);
+    for name in failed {
+        match (ProbeKind::of(name), storage_probe::server(name)) {
+            (ProbeKind::Nfs, Some(server)) => lost.push(printable(&format!("nfs:{server}:"))),
+            (ProbeKind::Path, _) if is_unidentified => lost.push(UNKNOWN_DISK.to_owned()),
+            _ => {}
+        }
+    }
+    lost.sort();
+    lost.dedup();
+}
+
+/// A clause that names the first of these instances, unless there are none.
+pub(super) fn clause<'a>(
+    language: Language,
+    instances: impl Iterator<Item = &'a DependentInstance> + Clone,
+) -> Option<String> {
+    let paused = instances.clone().filter(|one| one.io_error).count();
+    let mut names = instances.map(|one| (one.label().to_owned(), 1)).peekable();
+    names.peek()?;
+    let names = language.some_of(names, NAMED_MAX);
+    Some(match paused {
+        0 => tr!(language, "evidence-affected", names = names),
+        _ => tr!(
+            language,
+            "evidence-affected-paused",
+            names = names,
+            count = paused
+        ),
+    })
+}

@@ -1,0 +1,183 @@
+//! Adds the failed probes and the affected instances to the events of lost storage.
+//!
+//! The collector records what was lost with the state changes. An instance counts if it was on the host at that time,
+//! by its last reported disks.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use serde::Serialize;
+
+use super::affected::{self, DependentInstance, Resident};
+use super::details::FleetStatus;
+use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
+use super::i18n::{Language, tr};
+use super::text::printable;
+use crate::model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
+use crate::model::{ChangeRow, UtcTime, meters};
+
+/// How long before an event a running instance may have been last reported and still count: two default polls.
+const LAST_POLL_SECONDS: f64 = 60.0;
+
+/// A past or ongoing event, with the instances that it affected.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct DetailedEvent {
+    #[serde(flatten)]
+    pub(crate) event: Event,
+    /// For `storage_lost`, the instances that depended on the lost storage, sorted by host and name. Otherwise empty.
+    pub(crate) affected_instances: Vec<DependentInstance>,
+}
+
+impl Deref for DetailedEvent {
+    type Target = Event;
+
+    fn deref(&self) -> &Event {
+        &self.event
+    }
+}
+
+/// Details events that were made from these changes, which cover the time up to `end`.
+pub(crate) fn with_details(
+    language: Language,
+    status: &FleetStatus,
+    events: Vec<Event>,
+    changes: &[ChangeRow],
+    end: UtcTime,
+) -> Vec<DetailedEvent> {
+    let mut histories: BTreeMap<&str, History<'_>> = BTreeMap::new();
+    if events
+        .iter()
+        .any(|event| event.kind == EventKind::StorageLost)
+    {
+        for row in changes {
+            histories.entry(&row.observer).or_default().add(row);
+        }
+    }
+    let none = History::default();
+    let detail = |mut event: Event| {
+        let (mut failed, mut affected_instances) = (BTreeSet::new(), Vec::new());
+        for host in event
+            .hosts
+            .iter()
+            .filter(|_| event.kind == EventKind::StorageLost)
+        {
+            let history = histories.get(host.as_str()).unwrap_or(&none);
+            failed.extend(history.failed_probes(&event));
+            affected_instances.extend(history.affected(status, host, &event, end));
+        }
+        let failed = (!failed.is_empty()).then(|| {
+            let names = failed.into_iter().map(|name| (printable(name), 1));
+            tr!(
+                language,
+                "event-failed-probes",
+                names = language.some_of(names, NAMED_MAX)
+            )
+        });
+        let instances = affected::clause(language, affected_instances.iter());
+        for clause in failed.into_iter().chain(instances) {
+            event.words += &(language.text("list-clauses") + &clause);
+        }
+        DetailedEvent {
+            event,
+            affected_instances,
+        }
+    };
+    events.into_iter().map(detail).collect()
+}
+
+/// The changes of one host that concern its storage and instances.
+#[derive(Default)]
+struct History<'a> {
+    /// When an entry of `lost_storage` was reported, oldest first.
+    losses: Vec<(UtcTime, &'a str)>,
+    /// When a service or path failed, oldest first.
+    failures: Vec<(UtcTime, &'a str)>,
+    /// The instances that changed, each with its arrival if that is among the changes.
+    arrivals: BTreeMap<&'a str, Option<UtcTime>>,
+}
+
+impl<'a> History<'a> {
+    fn add(&mut self, row: &'a ChangeRow) {
+        if row.meter == LOST_STORAGE {
+            self.losses.push((row.since, &row.resource_id));
+        } else if row.meter == meters::INSTANCE_STATE.name {
+            let arrival = row.before.is_none().then_some(row.since);
+            self.arrivals.entry(&row.resource_id).or_insert(arrival);
+        } else if row.meter == meters::GATEWAY_STATUS.name
+            && row.volume != 0.0
+            && let Some((_, name)) = row.resource_id.split_once('/')
+            && !is_ping(name)
+        {
+            self.failures.push((row.since, name));
+        }
+    }
+
+    fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
+        // A probe can fail shortly before the verdict does.
+        between(
+            &self.failures,
+            event.at.before(TOGETHER_SECONDS),
+            event.until,
+        )
+    }
+
+    fn affected(
+        &self,
+        status: &FleetStatus,
+        host: &str,
+        event: &Event,
+        end: UtcTime,
+    ) -> Vec<DependentInstance> {
+        let Some(details) = status.host_details.get(host) else {
+            return Vec::new();
+        };
+        let mut lost = Vec::from_iter(between(&self.losses, event.at, event.until).map(printable));
+        if event.until.is_none() {
+            lost.extend(details.impact.lost_storage.iter().cloned());
+        }
+        // Without a record, the loss rested on pings, or an older collector received it.
+        if lost.is_empty() && self.failed_probes(event).next().is_none() {
+            lost.push(ANY_STORAGE.to_owned());
+        }
+        affected::widen(&mut lost, self.failed_probes(event));
+        let residents = details.residents.iter();
+        let present = residents.filter(|one| self.was_present(one, event, end));
+        let mut affected =
+            Vec::from_iter(present.filter_map(|one| one.affected_by(host, &lost, event.until)));
+        affected.sort_by(|a, b| a.label().cmp(b.label()));
+        affected
+    }
+
+    fn was_present(&self, resident: &Resident, event: &Event, end: UtcTime) -> bool {
+        let has_arrived = match self.arrivals.get(resident.uuid.as_str()) {
+            Some(Some(arrival)) => event.until.is_none_or(|until| *arrival <= until),
+            Some(None) => true,
+            // It arrived before the changes begin, or perhaps after they end.
+            None => resident.since < end || event.until.is_none(),
+        };
+        // An instance that migrates or is deleted is last reported as shut off.
+        let slack = if resident.is_shut_off {
+            0.0
+        } else {
+            LAST_POLL_SECONDS
+        };
+        has_arrived
+            && resident
+                .gone_after
+                .is_none_or(|seen| seen >= event.at.before(slack))
+    }
+}
+
+/// The names in a period that may not have ended.
+fn between<'a>(
+    all: &[(UtcTime, &'a str)],
+    from: UtcTime,
+    until: Option<UtcTime>,
+) -> impl Iterator<Item = &'a str> {
+    let later = all.iter().skip(all.partition_point(|(at, _)| *at < from));
+    let within = later.take_while(move |(at, _)| until.is_none_or(|until| *at <= until));
+    within.map(|(_, name)| *name)
+}
