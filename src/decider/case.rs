@@ -107,9 +107,20 @@ impl Case {
     pub(super) fn trouble_since(&self) -> Option<UtcTime> {
         match (&self.host.heartbeat, self.host.storage) {
             (Heartbeat::Silent { since }, _) => Some(*since),
-            (Heartbeat::Alive, Storage::Lost { since, .. }) => Some(since),
+            (Heartbeat::Alive, Storage::Lost { since, .. }) => {
+                self.peers.lost_since.or(Some(since))
+            }
             _ => None,
         }
+    }
+
+    /// Whether it has lost a service or path that its witnesses regained only since: it may just be the last to recover.
+    pub(super) fn is_recovering_late(&self) -> bool {
+        let Storage::Lost { since, .. } = self.host.storage else {
+            return false;
+        };
+        !self.host.lost_storage.is_empty()
+            && self.peers.witnesses.iter().any(|one| one.since > since)
     }
 
     /// The fence levels that may be used, in order: that of a drill, and those that are verified.

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::facts::{Facts, Host, Storage};
+use super::facts::{Facts, Gateway, Host, Storage};
 use super::records::{HostRecord, Incident, Phase, Stored, Verdict};
 use super::sorted::seek;
+use super::storage_loss::Losses;
 use super::timer::{Timer, seconds};
 use super::watch::Watch;
 use crate::model::UtcTime;
+use crate::model::storage_probe::backend;
 
 /// Storage is lost after this many consecutive failed rounds.
 pub(super) const LOST_ROUNDS: u32 = 3;
@@ -44,6 +46,12 @@ pub struct Peers {
     pub witnesses: Vec<Witness>,
     pub witnesses_required: usize,
     pub observers_required: usize,
+    /// The lost backend that the witnesses were sought for: the one with the best evidence against the host.
+    #[serde(default)]
+    pub lost_backend: Option<String>,
+    /// Since when that backend has been lost.
+    #[serde(default)]
+    pub lost_since: Option<UtcTime>,
 }
 
 /// Another host that reaches the storage that this one lost.
@@ -69,8 +77,11 @@ struct Cluster<'a> {
     size: usize,
     failed: usize,
     domains: BTreeMap<&'a str, usize>,
-    gateways: BTreeMap<&'a str, Users<'a>>,
+    gateways: BTreeMap<Target<'a>, Users<'a>>,
 }
+
+/// What a probe tests: its name, and for a path what that is stored on, since one name can denote different storage.
+type Target<'a> = (&'a str, Option<&'a str>);
 
 /// The hosts in service that use one gateway.
 #[derive(Debug, Default)]
@@ -120,6 +131,7 @@ impl<'a> Census<'a> {
         census
     }
 
+    /// A host's view of the others, without witnesses.
     pub(super) fn peers(&self, name: &str, host: &Host) -> Peers {
         let observers = host.probes.iter().map(|probe| probe.observer.as_str());
         let observers = observers.filter(|observer| self.absent.binary_search(observer).is_err());
@@ -139,10 +151,35 @@ impl<'a> Census<'a> {
         let failures = |domain: &String| Some((domain.clone(), *cluster.domains.get(&**domain)?));
         let domains = host.domains.iter().filter_map(failures);
         peers.worst_domain = domains.max_by_key(|(_, count)| *count);
-        if let Storage::Lost { since, .. } = host.storage {
-            (peers.witnesses, peers.witnesses_required) = cluster.witnesses(host, since);
-        }
         peers
+    }
+
+    /// Adds the witnesses of a host that has lost storage. One backend that only this host has lost is enough.
+    pub(super) fn add_witnesses(&self, peers: &mut Peers, host: &Host, losses: &Losses) {
+        let (Storage::Lost { .. }, Some(cluster)) =
+            (host.storage, self.clusters.get(&host.cluster_key()))
+        else {
+            return;
+        };
+        let candidates = losses.iter().map(|(name, since)| {
+            let lost = host
+                .lost_gateways()
+                .filter(|one| backend(&one.address) == name);
+            (name, since, cluster.witnesses(host, lost, since))
+        });
+        let best = candidates.min_by_key(|(_, since, (witnesses, required))| {
+            let start = witnesses.iter().map(|one| one.since).fold(*since, Ord::max);
+            (
+                witnesses.len() < *required,
+                witnesses.len() < CONFIRMATIONS,
+                start,
+            )
+        });
+        peers.witnesses_required = 1;
+        if let Some((name, since, found)) = best {
+            (peers.lost_backend, peers.lost_since) = (Some(name.to_owned()), Some(since));
+            (peers.witnesses, peers.witnesses_required) = found;
+        }
     }
 }
 
@@ -158,8 +195,8 @@ impl<'a> Cluster<'a> {
     }
 
     fn add_user(&mut self, name: &'a str, host: &'a Host, timer: Timer) {
-        for gateway in &host.gateways {
-            let users = self.gateways.entry(&gateway.address).or_default();
+        for gateway in host.gateways.iter().filter(|one| !one.is_local()) {
+            let users = self.gateways.entry(target(gateway)).or_default();
             users.count += 1;
             if let (true, Storage::Reachable { since }, Some(up_since)) =
                 (host.is_alive(), host.storage, gateway.up_since)
@@ -170,10 +207,14 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The best witnesses for a host that lost its storage, and how many it needs.
-    fn witnesses(&self, host: &Host, lost_at: UtcTime) -> (Vec<Witness>, usize) {
-        let lost = host.gateways.iter().filter(|one| one.up_since.is_none());
-        let users = Vec::from_iter(lost.filter_map(|one| self.gateways.get(&*one.address)));
+    /// The best witnesses for the failed probes of one backend, and how many the host needs.
+    fn witnesses(
+        &self,
+        host: &Host,
+        lost: impl Iterator<Item = &'a Gateway>,
+        lost_at: UtcTime,
+    ) -> (Vec<Witness>, usize) {
+        let users = Vec::from_iter(lost.filter_map(|one| self.gateways.get(&target(one))));
         let others = users.iter().map(|users| users.count.saturating_sub(1));
         let required = others.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
         let mut choices = Vec::from_iter(users.iter().flat_map(|users| &users.witnesses));
@@ -206,8 +247,13 @@ impl<'a> Users<'a> {
     }
 }
 
+fn target(gateway: &Gateway) -> Target<'_> {
+    (&gateway.address, gateway.source.as_deref())
+}
+
 fn has_lost_storage(host: &Host) -> bool {
     matches!(host.storage, Storage::Lost { rounds, .. } if rounds >= LOST_ROUNDS)
+        && host.ping_veto().is_none()
 }
 
 fn was_fenced(record: Option<&HostRecord>, timer: Timer) -> bool {

@@ -49,6 +49,9 @@ impl Context<'_> {
         let watch = state.watches.remove(name);
         let mut watch = watch.unwrap_or_else(|| Watch::new(timer.now, host.boot_id.clone()));
         watch.observe(&host, timer.now);
+        watch.losses.update(&host, timer.now);
+        let mut peers = self.census.peers(name, &host);
+        self.census.add_witnesses(&mut peers, &host, &watch.losses);
         let devices = facts.devices.get(name).cloned().unwrap_or_default();
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
         let history = state.services.by_host.get(name);
@@ -75,7 +78,7 @@ impl Context<'_> {
             policy: policy.clone(),
             decider: self.decider.clone(),
             name: name.to_owned(),
-            peers: self.census.peers(name, &host),
+            peers,
             nova: NovaView {
                 listing: state.services.listing,
                 error: state
@@ -88,7 +91,7 @@ impl Context<'_> {
             },
             power: power.and_then(|reading| reading.result.clone().ok()),
             answered_at: watch.answered_at,
-            stakes: tenancy.map(|tenancy| tenancy.stakes(policy)),
+            stakes: tenancy.map(|tenancy| tenancy.stakes(policy, &host.lost_disks())),
             kdump: watch.kdump_wait(&devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
             incident: incident.map(|incident| view(incident, is_unsettled(self, state, incident))),
@@ -149,6 +152,7 @@ fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
         boot_id: None,
         system_uuid: None,
         storage: Storage::Unknown,
+        lost_storage: Vec::new(),
         gateways: Vec::new(),
         probes: Vec::new(),
     }

@@ -10,14 +10,13 @@ use super::actions::Survey;
 use super::cloud::{Guest, GuestState, Migration, Server};
 use super::explanation::Prospect;
 use super::policy::Policy;
+use super::storage_loss::LostDisks;
+use crate::model::storage_probe::is_shared;
 
 /// The metadata keys that include or exclude an instance: Masakari's and InstanceHA's.
 const ENABLED_KEYS: [&str; 2] = ["HA_Enabled", "evacuable"];
 const PRIORITY_KEY: &str = "ha_priority";
 const NEVER_STOP_KEY: &str = "ha_never_stop";
-
-/// The kinds of disk that another host can attach.
-const SHARED_DISKS: [&str; 3] = ["rbd:", "nfs:", "iscsi:"];
 
 /// The states from which Nova evacuates; it answers 409 for all others.
 const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
@@ -38,10 +37,16 @@ const ENDED_STATUSES: [&str; 7] = [
 pub struct Stakes {
     pub instances: usize,
     pub recoverable: usize,
-    /// Running guests that have no disk on shared storage, and would stay down.
+    /// Running guests that have no disk on the lost storage, and would be stopped.
     pub unaffected: usize,
     /// Those among them that are marked as never to be stopped.
     pub never_stop: usize,
+    /// The recoverable instances that need none of the lost storage, and so gain nothing.
+    #[serde(default)]
+    pub independent: usize,
+    /// The guests that I/O errors have hit. They count as affected whatever their disks are.
+    #[serde(default)]
+    pub io_errors: usize,
 }
 
 /// Why an instance is not evacuated.
@@ -176,7 +181,7 @@ impl<'a> Tenancy<'a> {
         disks.any(|disk| disk.starts_with("nfs:"))
     }
 
-    pub(super) fn stakes(self, policy: &Policy) -> Stakes {
+    pub(super) fn stakes(self, policy: &Policy, lost: &LostDisks<'_>) -> Stakes {
         let is_recoverable = |server: &Server| self.exclusion(server, policy).is_none();
         // An empty listing proves nothing.
         let active = self
@@ -191,8 +196,17 @@ impl<'a> Tenancy<'a> {
             ..Stakes::default()
         };
         for guest in self.own_guests() {
-            if guest.state == GuestState::Running && !guest.disks().any(|disk| is_shared(disk)) {
-                let server = self.server(&guest.instance);
+            if guest.state == GuestState::IoError {
+                stakes.io_errors += 1;
+                continue;
+            }
+            if guest.disks().any(|disk| lost.contains(disk)) {
+                continue;
+            }
+            let server = self.server(&guest.instance);
+            let gains_nothing = server.is_some_and(|one| self.is_here(one) && is_recoverable(one));
+            stakes.independent += usize::from(gains_nothing);
+            if guest.state == GuestState::Running {
                 stakes.unaffected += 1;
                 stakes.never_stop += usize::from(server.is_some_and(Server::must_never_stop));
             }
@@ -225,10 +239,6 @@ impl<'a> Tenancy<'a> {
         });
         running.map(|server| server.id.clone()).collect()
     }
-}
-
-fn is_shared(disk: &str) -> bool {
-    SHARED_DISKS.iter().any(|kind| disk.starts_with(kind))
 }
 
 impl Guest {

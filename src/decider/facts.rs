@@ -75,6 +75,9 @@ pub struct Host {
     pub boot_id: Option<String>,
     pub system_uuid: Option<String>,
     pub storage: Storage,
+    /// The `lost_storage` of a loss that rests on a service or path. It is empty for one that rests on pings.
+    #[serde(default)]
+    pub lost_storage: Vec<String>,
     pub gateways: Vec<Gateway>,
     /// One entry for each other host that probes this one, or has done so.
     pub probes: Vec<Probe>,
@@ -124,13 +127,19 @@ pub enum Storage {
     },
 }
 
-/// A storage gateway of one host.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+/// A storage probe of one host: a pinged gateway, a service or a path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Gateway {
     /// As configured.
     pub address: String,
     /// Since when it has answered the host; None if it is lost or unknown.
     pub up_since: Option<UtcTime>,
+    /// Whether it is known to have failed.
+    #[serde(default)]
+    pub is_lost: bool,
+    /// What a path is stored on, in the form of an instance's `disks`. It is `local:` for any target on the host itself.
+    #[serde(default)]
+    pub source: Option<String>,
 }
 
 /// One observer's external probes of a host.

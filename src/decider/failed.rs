@@ -129,6 +129,9 @@ fn cause<'a>(gate: &'a GateReport, case: &Case) -> &'a str {
             "no instance can be evacuated"
         }
         Gate::Benefit if case.nova.targets == 0 => "no other host is up and enabled",
+        Gate::Benefit if case.stakes.is_some_and(|stakes| stakes.unaffected == 0) => {
+            "no instance needs the lost storage"
+        }
         Gate::Benefit => "it would stop guests that may still be working",
         _ => &gate.detail,
     }

@@ -279,8 +279,12 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if recoverable == 0 || targets == 0 {
         return needs_approval(case, detail);
     }
-    if verdict != Verdict::FailedStorage || stakes.unaffected == 0 {
+    let rescued = recoverable.saturating_sub(stakes.independent);
+    if verdict != Verdict::FailedStorage || (stakes.unaffected == 0 && rescued > 0) {
         return Ok(detail);
+    }
+    if stakes.unaffected == 0 {
+        return needs_approval(case, format!("{detail}; none needs the lost storage"));
     }
     let detail = format!(
         "{detail}; running guests that may not need the lost storage: {}",
@@ -295,7 +299,7 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
             ),
         );
     }
-    if recoverable <= stakes.unaffected {
+    if rescued <= stakes.unaffected {
         return needs_approval(case, detail);
     }
     let held = case.timer().held(case.trouble_since().unwrap_or(case.at));

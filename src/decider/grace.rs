@@ -8,7 +8,12 @@ use super::KDUMP_WAIT;
 use super::case::{Case, KdumpWait};
 use super::explanation::Grace;
 use super::records::Verdict;
+use super::timer::seconds;
 use crate::model::UtcTime;
+
+/// The grace period of the last hosts in a shared outage of a service or path. NFS and iSCSI clients retry with
+/// pauses of a minute or more.
+const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
 /// The grace period of a failed host.
 pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
@@ -39,6 +44,12 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         notes = vec![format!(
             "extended because {count} hosts in {domain} have failed"
         )];
+    }
+    let is_late = verdict == Verdict::FailedStorage && case.is_recovering_late();
+    if is_late && case.approval().is_none() && period < LATE_RECOVERY_GRACE {
+        period = LATE_RECOVERY_GRACE;
+        notes =
+            vec!["extended because the storage has only just returned for other hosts".to_owned()];
     }
     // After the clock was set back, the latest time is not the latest event.
     let held = starts.into_iter().map(|start| case.timer().held(start));

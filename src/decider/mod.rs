@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `step`, `host_step` | which hosts need attention, and what happens for each |
 //! | `context`, `case` | everything that is known about the host |
+//! | `census`, `storage_loss` | which storage it has lost, and who still reaches that |
 //! | `verdict`, `grace`, `gates` | whether it has failed, and whether it may be fenced |
 //! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, and `recovering` |
 //! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
@@ -49,6 +50,7 @@ mod services;
 mod sorted;
 mod state;
 mod step;
+mod storage_loss;
 mod timer;
 mod turn;
 mod verdict;

@@ -4,12 +4,18 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::time::Duration;
+
 use super::actions::Power;
 use super::case::Case;
 use super::census::LOST_ROUNDS;
 use super::facts::{Excuse, Heartbeat, Storage};
 use super::records::Verdict;
-use super::timer::between;
+use super::timer::{between, seconds};
+use crate::model::storage_probe::backend;
+
+/// How long a service or path must be lost before the witnesses count. Hosts notice a hung server seconds apart.
+const NOTICE_PERIOD: Duration = seconds(10);
 
 /// A row returns its verdict and the evidence for it if it matches.
 type Row = fn(&Case) -> Option<(Verdict, String)>;
@@ -61,10 +67,44 @@ fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
 /// The number of failed rounds of a host that reports, if they are enough.
 fn lost_rounds(case: &Case) -> Option<u32> {
     match case.host.storage {
-        Storage::Lost { rounds, .. } if case.host.is_alive() && rounds >= LOST_ROUNDS => {
-            Some(rounds)
+        Storage::Lost { rounds, .. } if case.host.is_alive() => {
+            suspicion(case, rounds).is_none().then_some(rounds)
         }
         _ => None,
+    }
+}
+
+/// Why failed rounds do not count as a loss, if they do not.
+fn suspicion(case: &Case, rounds: u32) -> Option<String> {
+    if rounds < LOST_ROUNDS {
+        return Some(format!("storage lost for {rounds} of {LOST_ROUNDS} rounds"));
+    }
+    if let Some(service) = case.host.ping_veto() {
+        return Some(format!("pings are lost, but {} responds", service.address));
+    }
+    let age = case.timer().age(case.trouble_since()?);
+    (!case.host.lost_storage.is_empty() && age < NOTICE_PERIOD).then(|| {
+        let (have, need) = (age.as_secs(), NOTICE_PERIOD.as_secs());
+        format!("storage lost for {have} s; other hosts have {need} s to notice it too")
+    })
+}
+
+/// Describes the loss, with the failed services or path and the guests that confirm it.
+fn loss(case: &Case, rounds: u32) -> String {
+    let mut details = Vec::new();
+    if !case.host.lost_storage.is_empty() {
+        let names = case.host.lost_gateways().map(|one| one.address.as_str());
+        let names = names.filter(|name| case.peers.lost_backend.as_deref() == Some(backend(name)));
+        details.extend(names.map(str::to_owned));
+    }
+    let paused = case
+        .stakes
+        .map(|stakes| stakes.io_errors)
+        .filter(|count| *count > 0);
+    details.extend(paused.map(|count| format!("guests with I/O errors: {count}")));
+    match details.is_empty() {
+        true => format!("storage lost for {rounds} rounds"),
+        false => format!("storage lost for {rounds} rounds ({})", details.join(", ")),
     }
 }
 
@@ -72,17 +112,15 @@ fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
     let (rounds, witnesses) = (lost_rounds(case)?, &case.peers.witnesses);
     (witnesses.len() >= case.peers.witnesses_required.max(1)).then(|| {
         let names = Vec::from_iter(witnesses.iter().map(|one| one.host.as_str())).join(" and ");
-        let evidence = format!("storage lost for {rounds} rounds, but reachable from {names}");
+        let evidence = format!("{}, but reachable from {names}", loss(case, rounds));
         (Verdict::FailedStorage, evidence)
     })
 }
 
 fn shared_storage_outage(case: &Case) -> Option<(Verdict, String)> {
-    let rounds = lost_rounds(case)?;
+    let loss = loss(case, lost_rounds(case)?);
     let (found, required) = (case.peers.witnesses.len(), case.peers.witnesses_required);
-    let evidence = format!(
-        "storage lost for {rounds} rounds; {found} of {required} required witnesses reach it"
-    );
+    let evidence = format!("{loss}; {found} of {required} required witnesses reach it");
     Some((Verdict::SharedStorageOutage, evidence))
 }
 
@@ -90,10 +128,7 @@ fn healthy_or_suspect(case: &Case) -> Option<(Verdict, String)> {
     match case.host.storage {
         _ if !case.host.is_alive() => None,
         Storage::Reachable { .. } => Some((Verdict::Healthy, "storage reachable".to_owned())),
-        Storage::Lost { rounds, .. } => {
-            let evidence = format!("storage lost for {rounds} of {LOST_ROUNDS} rounds");
-            Some((Verdict::Suspect, evidence))
-        }
+        Storage::Lost { rounds, .. } => Some((Verdict::Suspect, suspicion(case, rounds)?)),
         Storage::Unknown => None,
     }
 }

@@ -8,6 +8,7 @@ use super::actions::{Action, Outcome, Power, Survey};
 use super::explanation::Gate;
 use super::records::Verdict;
 use super::requests::Finished;
+use super::storage_loss::Losses;
 use crate::model::UtcTime;
 
 /// The volatile state of one host.
@@ -27,6 +28,7 @@ pub(super) struct Watch {
     pub(super) healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
     pub(super) answered_at: Option<UtcTime>,
+    pub(super) losses: Losses,
     pub(super) power: BTreeMap<String, Finished<Power>>,
     pub(super) survey: Option<Finished<Survey>>,
     /// The further instances that `survey` asked for.
@@ -82,6 +84,7 @@ impl Watch {
             held_by: Vec::new(),
             healthy_since: None,
             answered_at: None,
+            losses: Losses::default(),
             power: BTreeMap::new(),
             survey: None,
             surveyed: Vec::new(),

@@ -57,6 +57,7 @@ fn healthy_host(_: &str) -> Host {
         boot_id: None,
         system_uuid: None,
         storage: Storage::Reachable { since: now() },
+        lost_storage: Vec::new(),
         gateways: Vec::new(),
         probes: OBSERVERS.map(probe).into(),
     }
@@ -191,6 +192,14 @@ impl Site {
         disks.push(disk.to_owned());
     }
 
+    fn probe_storage(&mut self, names: &[&str]) {
+        let probe = |name: &&str| ceilometer_ha::decider::Gateway {
+            address: (*name).to_owned(),
+            ..Default::default()
+        };
+        self.host("a").gateways = names.iter().map(probe).collect();
+    }
+
     fn silence(&mut self, name: &str) {
         self.host(name).heartbeat = Heartbeat::Silent { since: now() };
     }
@@ -310,6 +319,9 @@ const GAPS: &[(Protection, &str, Plant)] = &[
     (NeedsApproval, "flapping:", |site| site.record().fences = vec![PastFence { at: now(), was_off: false }; 2]),
     (Protected, "agent_silent:", |site| site.silence("a")),
     (Protected, "no_storage_reading:", |site| site.host("a").storage = Storage::Unknown),
+    (Protected, "ping_only:", |site| site.probe_storage(&["192.0.2.1", "filer"])),
+    (Protected, ":", |site| site.probe_storage(&["192.0.2.1", "nfs://filer:2049"])),
+    (Protected, ":", |site| site.probe_storage(&["path:/mnt/a"])),
     (Protected, "unaffected_guests:", |site| site.input.guests[1].disks = Some(vec!["local:vda".into()])),
     (Protected, "unaffected_guests:", |site| {
         site.input.guests.extend(["x", "y"].map(|id| Guest { disks: None, ..guest("a", id.into()) }));

@@ -38,6 +38,10 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
     findings.extend(closed.iter().filter_map(|gate| of_gate(&case, gate)));
     findings.extend(unusable_levels(&case));
     findings.extend(storage_failure(&case, host, &closed));
+    if host.relies_on_ping() {
+        let message = "the storage is only pinged, so a hung server goes unnoticed and filtered pings look like a loss";
+        findings.push(Reason::PingOnly.because(message));
+    }
     findings
 }
 

@@ -11,6 +11,7 @@ use super::input::{Input, Workload};
 use super::reasons::{Finding, Reason};
 use crate::decider::eligibility::{Exclusion, Obstacle, Tenancy};
 use crate::decider::instances::blocker;
+use crate::decider::storage_loss::LostDisks;
 use crate::decider::{Guest, Migration, Policy, Server, Stakes};
 
 /// An instance and the findings about it.
@@ -24,6 +25,8 @@ pub(super) struct Reports<'a> {
     policy: &'a Policy,
     /// The same without `evacuate_local_disks`.
     cautious: Policy,
+    /// The report assumes that a storage failure takes all shared disks.
+    lost: LostDisks<'a>,
     by_instance: HashMap<&'a str, Vec<&'a Guest>>,
     by_host: HashMap<&'a str, Vec<&'a Guest>>,
     migrations: HashMap<&'a str, Vec<&'a Migration>>,
@@ -37,6 +40,7 @@ impl<'a> Reports<'a> {
                 evacuate_local_disks: false,
                 ..input.policy.clone()
             },
+            lost: LostDisks::shared(),
             by_instance: index(&input.guests, |guest| &guest.instance),
             by_host: index(&input.guests, |guest| &guest.host),
             migrations: index(&input.cloud.migrations, |row| &row.instance),
@@ -62,7 +66,7 @@ impl<'a> Reports<'a> {
                 migrations: &self.migrations_of(server),
                 guests: &Vec::from_iter(guests.copied().cloned()),
             };
-            add(&mut stakes, tenancy.stakes(self.policy));
+            add(&mut stakes, tenancy.stakes(self.policy, &self.lost));
             strays.remove(&*server.id);
             let findings = self.findings(workload, tenancy);
             residents.push(Resident { workload, findings });
@@ -75,7 +79,7 @@ impl<'a> Reports<'a> {
                 migrations: &[],
                 guests: slice::from_ref(guest),
             };
-            add(&mut stakes, tenancy.stakes(self.policy));
+            add(&mut stakes, tenancy.stakes(self.policy, &self.lost));
         }
         (residents, stakes)
     }
@@ -154,11 +158,15 @@ fn add(total: &mut Stakes, part: Stakes) {
         recoverable,
         unaffected,
         never_stop,
+        independent,
+        io_errors,
     } = part;
     total.instances += instances;
     total.recoverable += recoverable;
     total.unaffected += unaffected;
     total.never_stop += never_stop;
+    total.independent += independent;
+    total.io_errors += io_errors;
 }
 
 fn index<T>(items: &[T], key: fn(&T) -> &String) -> HashMap<&str, Vec<&T>> {

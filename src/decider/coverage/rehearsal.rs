@@ -100,7 +100,6 @@ impl<'a> Rehearsal<'a> {
     fn peers(&self, name: &str, host: &Host) -> Peers {
         let mut peers = self.census.peers(name, host);
         peers.failed += usize::from(!self.is_counted_as_failed(name, host));
-        peers.witnesses.clear();
         peers
     }
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use super::rows::{HostRows, Reading};
 use crate::config::{DeciderSettings, Subnet};
 use crate::decider::{Excuse, Gateway, Heartbeat, Host, Probe, ProbeResult, Storage};
+use crate::model::storage_probe;
 use crate::model::{Meter, UtcTime, meters};
 use crate::storage::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
 
@@ -60,6 +61,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         boot_id: rows.boot_id().cloned(),
         system_uuid: rows.system_uuid().cloned(),
         storage: rows.storage(),
+        lost_storage: rows.lost_storage(),
         gateways: rows.gateways().filter_map(gateway).collect(),
         probes: rows.probes(topology),
     }
@@ -154,6 +156,12 @@ impl HostRows {
         }
     }
 
+    fn lost_storage(&self) -> Vec<String> {
+        let reading = self.own(&meters::STORAGE_CONNECTIVITY);
+        let lost = reading.filter(|reading| reading.reason.is_none() && reading.value == 0.0);
+        lost.map_or_else(Vec::new, |lost| lost.metadata.lost_storage.clone())
+    }
+
     /// The statuses of its gateways. One that was removed from the configuration leaves a stale row.
     fn gateways(&self) -> impl Iterator<Item = &Reading> {
         self.own.iter().filter(|reading| {
@@ -207,7 +215,7 @@ impl HostRows {
         })
     }
 
-    /// The host's subnets that contain one of its gateways.
+    /// The host's subnets that contain one of its gateways or storage services.
     fn gateway_subnets(&self) -> impl Iterator<Item = Subnet> {
         let info = self.own(&meters::HOST).into_iter();
         let addresses = info.flat_map(|info| &info.metadata.addresses);
@@ -215,7 +223,8 @@ impl HostRows {
         subnets.filter(|subnet| {
             self.gateways().any(|status| {
                 let metadata = &status.metadata;
-                let address = ip(metadata.gateway.as_ref()).or(ip(metadata.address.as_ref()));
+                let named = metadata.gateway.as_deref().and_then(storage_probe::address);
+                let address = named.or(ip(metadata.address.as_ref()));
                 address.is_some_and(|address| subnet.contains(address))
             })
         })
@@ -224,9 +233,13 @@ impl HostRows {
 
 fn gateway(status: &Reading) -> Option<Gateway> {
     let is_up = status.reason.is_none() && status.value == 0.0;
+    let address = status.metadata.gateway.clone()?;
+    let is_ping = storage_probe::is_ping(&address);
     Some(Gateway {
-        address: status.metadata.gateway.clone()?,
+        address,
         up_since: is_up.then_some(status.since),
+        is_lost: status.reason.is_none() && !is_up,
+        source: status.metadata.stored_on.clone().filter(|_| !is_ping),
     })
 }
 

@@ -97,6 +97,10 @@ pub(super) struct Metadata {
     #[serde(deserialize_with = "or_default")]
     pub(super) address: Option<String>,
     #[serde(deserialize_with = "or_default")]
+    pub(super) stored_on: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) lost_storage: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
     pub(super) running_instances: Option<u64>,
     /// The host tags.
     #[serde(deserialize_with = "or_default")]

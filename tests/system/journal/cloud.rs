@@ -123,9 +123,11 @@ fn healthy() -> Host {
         boot_id: None,
         system_uuid: None,
         storage: Storage::Reachable { since: ago(3600) },
+        lost_storage: Vec::new(),
         gateways: vec![Gateway {
             address: "192.0.2.1".to_owned(),
             up_since: Some(ago(3600)),
+            ..Gateway::default()
         }],
         probes: Vec::new(),
     }

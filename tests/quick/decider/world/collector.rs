@@ -115,7 +115,7 @@ impl Record {
         }));
         let gateway = machine.is_compute.then(|| Gateway {
             address: "192.0.2.1".to_owned(),
-            up_since: None,
+            ..Gateway::default()
         });
         Record {
             received_at: moment.now,
@@ -137,6 +137,7 @@ impl Record {
                 boot_id: None,
                 system_uuid: None,
                 storage: Storage::Unknown,
+                lost_storage: Vec::new(),
                 gateways: Vec::from_iter(gateway),
                 probes,
             },
@@ -179,8 +180,9 @@ impl Record {
     fn forget_readings(&mut self) {
         self.are_guests_current = false;
         self.evidence.storage = Storage::Unknown;
+        self.evidence.lost_storage.clear();
         for gateway in &mut self.evidence.gateways {
-            gateway.up_since = None;
+            (gateway.up_since, gateway.is_lost) = (None, false);
         }
     }
 
@@ -209,8 +211,8 @@ impl Record {
 
     fn measure_storage(&mut self, machine: &Machine, moment: &Moment) {
         let is_doubtful = machine.faults.has(HostFault::GatewayFiltersPings);
-        let is_lost =
-            is_doubtful || !moment.is_storage_up || machine.faults.has(HostFault::StorageCut);
+        let is_cut = !moment.is_storage_up || machine.faults.has(HostFault::StorageCut);
+        let is_lost = is_doubtful || is_cut || machine.storage_probes.loses_pings();
         let lost = |since, rounds| Storage::Lost {
             since,
             rounds,
@@ -225,11 +227,13 @@ impl Record {
                 since: moment.clock,
             },
         };
-        self.evidence.storage = storage;
+        let before = std::mem::replace(&mut self.evidence.storage, storage);
         self.evidence.gateways[0].up_since = match storage {
             Storage::Reachable { since } => Some(since),
             _ => None,
         };
+        self.evidence.gateways[0].is_lost = matches!(storage, Storage::Lost { .. });
+        (machine.storage_probes).measure(&mut self.evidence, before, is_cut, moment.clock);
     }
 
     fn probe(&mut self, index: usize, observer: &Machine, target: &Machine, moment: &Moment) {

@@ -6,6 +6,7 @@ use ceilometer_ha::decider::{Devices, Excuse, GuestState, Power};
 
 use super::Seconds;
 use super::faults::{Faults, HostFault, HostFault::*};
+use super::storage_probes::StorageProbes;
 
 /// From power-on until the host answers pings and its agent reports.
 const BOOT_TIME: Seconds = 90;
@@ -34,6 +35,7 @@ pub(crate) struct Machine {
     pub roles: Vec<String>,
     pub devices: Devices,
     pub faults: Faults<HostFault>,
+    pub storage_probes: StorageProbes,
     pub run: Run,
     pub boots: u32,
     /// The last second in which it had no power.
@@ -64,6 +66,7 @@ impl Machine {
                 has_kdump: false,
             },
             faults: Faults::default(),
+            storage_probes: StorageProbes::default(),
             run: Run::Up { since: now },
             boots: 1,
             was_off_at: None,

@@ -11,6 +11,7 @@ pub(crate) mod invariants;
 pub(crate) mod machine;
 mod nova;
 pub(crate) mod script;
+mod storage_probes;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;

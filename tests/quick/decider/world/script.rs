@@ -261,6 +261,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             until: now + time(duration),
         }),
         ["nova-compute-restarts"] => machine.is_nova_compute_starting = true,
+        _ if machine.storage_probes.change(words) => {}
         _ => {
             let (fault, is_active) = fault(words, HostFault::parse);
             machine.faults.set(fault, is_active);

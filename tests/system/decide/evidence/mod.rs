@@ -1,6 +1,7 @@
 //! How stored readings become the decider's evidence, on each engine.
 
 pub(crate) mod fleet;
+mod storage_probes;
 
 use ceilometer_ha::decider::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
 use ceilometer_ha::model::Proof;

@@ -1,0 +1,108 @@
+//! Models an agent's service and path probes, and the verdict that it combines them into.
+
+use std::collections::BTreeSet;
+
+use ceilometer_ha::decider::{Gateway, Host, Storage};
+use ceilometer_ha::model::UtcTime;
+
+/// The probes that a host has besides its pinged gateway.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct StorageProbes {
+    /// Their names, and what each path is stored on.
+    probes: Vec<(String, Option<String>)>,
+    /// The active conditions: `loses:NAME`, `misses:NAME`, `loses:ping` and `skips-veto`.
+    conditions: BTreeSet<String>,
+}
+
+impl StorageProbes {
+    /// Runs a script line, unless it is about something else.
+    pub(crate) fn change(&mut self, words: &[&str]) -> bool {
+        let is_condition = |word: &str| word.contains(':') || word == "skips-veto";
+        match *words {
+            ["probes", name] => self.probes.push((name.to_owned(), None)),
+            ["probes", name, "on", source] => {
+                self.probes.push((name.to_owned(), Some(source.to_owned())));
+            }
+            [condition] if is_condition(condition) => {
+                _ = self.conditions.insert(condition.to_owned());
+            }
+            [condition, "ends"] if is_condition(condition) => _ = self.conditions.remove(condition),
+            _ => return false,
+        }
+        true
+    }
+
+    pub(crate) fn loses_pings(&self) -> bool {
+        self.has("loses", "ping")
+    }
+
+    /// Adds the probes to a host whose `storage` is the verdict of its pings. `before` is the previous verdict.
+    pub(crate) fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
+        host.gateways
+            .resize_with(self.probes.len() + 1, Gateway::default);
+        let is_ping_lost = host.gateways[0].is_lost;
+        let probes = &mut host.gateways[1..];
+        for ((name, source), gateway) in self.probes.iter().zip(&mut *probes) {
+            let is_known = !self.has("misses", name);
+            let is_lost = is_known && (is_cut && !is_local(source) || self.has("loses", name));
+            *gateway = Gateway {
+                address: name.clone(),
+                up_since: (is_known && !is_lost).then(|| gateway.up_since.unwrap_or(now)),
+                is_lost,
+                source: source.clone(),
+            };
+        }
+        let lost = probes
+            .iter()
+            .filter(|one| one.is_lost && !has_backend(one, probes));
+        host.lost_storage = Vec::from_iter(BTreeSet::from_iter(lost.map(lost_entry)));
+        let is_reached = probes
+            .iter()
+            .any(|one| one.up_since.is_some() && !is_local(&one.source));
+        if is_ping_lost && !is_reached && !host.lost_storage.is_empty() {
+            host.lost_storage.push("*".to_owned());
+        }
+        let vetoes = is_reached && !self.conditions.contains("skips-veto");
+        let lost = |since, rounds| Storage::Lost {
+            since,
+            rounds,
+            is_doubtful: false,
+        };
+        host.storage = match (before, !host.lost_storage.is_empty()) {
+            (Storage::Lost { since, rounds, .. }, true) => lost(since, rounds + 1),
+            (_, true) => lost(now, 1),
+            _ if !vetoes => host.storage,
+            (Storage::Reachable { .. }, false) => before,
+            (_, false) => Storage::Reachable { since: now },
+        };
+    }
+
+    fn has(&self, condition: &str, name: &str) -> bool {
+        !self.conditions.is_empty() && self.conditions.contains(&format!("{condition}:{name}"))
+    }
+}
+
+fn is_local(source: &Option<String>) -> bool {
+    source.as_ref().is_some_and(|it| it.starts_with("local:"))
+}
+
+fn scheme(probe: &Gateway) -> &str {
+    probe.address.split_once(':').unwrap().0
+}
+
+/// Whether another service of the same scheme responds, which is enough with the default quorum.
+fn has_backend(lost: &Gateway, all: &[Gateway]) -> bool {
+    scheme(lost) != "path"
+        && all
+            .iter()
+            .any(|one| scheme(one) == scheme(lost) && one.up_since.is_some())
+}
+
+fn lost_entry(probe: &Gateway) -> String {
+    match (scheme(probe), &probe.source) {
+        (_, Some(source)) => source.clone(),
+        ("ceph", _) => "rbd:".to_owned(),
+        (kind @ ("nfs" | "iscsi"), _) => format!("{kind}:"),
+        _ => "*".to_owned(),
+    }
+}
