@@ -80,6 +80,8 @@ pub(super) enum DiskSource {
     Network {
         protocol: String,
         host: Option<String>,
+        /// All its hosts, each with its port if it has one.
+        servers: Vec<String>,
         name: String,
     },
     /// Another type of disk, or one with an incomplete source.
@@ -368,9 +370,19 @@ fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
         ("network", Some((source, name))) => DiskSource::Network {
             protocol: attribute(source, "protocol").unwrap_or(kind),
             host: child(source, "host").and_then(|host| attribute(host, "name")),
+            servers: children(source, "host").filter_map(server).collect(),
             name,
         },
         _ => DiskSource::Other(kind),
+    })
+}
+
+fn server(host: Node<'_, '_>) -> Option<String> {
+    let name = attribute(host, "name")?;
+    Some(match attribute(host, "port") {
+        Some(port) if name.contains(':') && !name.starts_with('[') => format!("[{name}]:{port}"),
+        Some(port) => format!("{name}:{port}"),
+        None => name,
     })
 }
 

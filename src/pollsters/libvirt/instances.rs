@@ -120,7 +120,8 @@ impl Instances {
             for (uuid, xml) in definitions {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
                     let disks = resolver.describe(&definition.disk_sources);
-                    self.inventory.set_disks(uuid, disks);
+                    let monitors = resolver.rbd_monitors(&definition.disk_sources);
+                    self.inventory.set_disks(uuid, disks, monitors);
                     self.inventory.define(uuid, definition);
                 }
             }

@@ -39,7 +39,9 @@ struct Instance {
     definition: Option<Domain>,
     /// What its disks are stored on, once its definition was read.
     disks: Option<Vec<String>>,
-    /// Whether `disks` changed since it was last reported.
+    /// The monitors of its RBD disks.
+    rbd_monitors: Vec<String>,
+    /// Whether `disks` or `rbd_monitors` changed since it was last reported.
     has_new_disks: bool,
     /// When its definition was last asked for.
     read_at: Option<Instant>,
@@ -104,10 +106,11 @@ impl Inventory {
     }
 
     /// Records what an instance's disks are stored on.
-    pub(super) fn set_disks(&mut self, uuid: Uuid, disks: Vec<String>) {
+    pub(super) fn set_disks(&mut self, uuid: Uuid, disks: Vec<String>, rbd_monitors: Vec<String>) {
         if let Some(instance) = self.instances.get_mut(&uuid) {
             instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
-            instance.disks = Some(disks);
+            instance.has_new_disks |= instance.rbd_monitors != rbd_monitors;
+            (instance.disks, instance.rbd_monitors) = (Some(disks), rbd_monitors);
         }
     }
 
@@ -229,6 +232,10 @@ impl Instance {
         if let Some(disks) = &self.disks {
             let disks = disks.iter().map(|disk| disk.as_str().into());
             metadata.insert("disks".to_owned(), Value::List(disks.collect()));
+        }
+        if !self.rbd_monitors.is_empty() {
+            let lists = self.rbd_monitors.iter().map(|list| list.as_str().into());
+            metadata.insert("rbd_monitors".to_owned(), Value::List(lists.collect()));
         }
         Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
     }

@@ -4,6 +4,7 @@
 //! is `unknown`, never `local`.
 
 mod block;
+mod rbd;
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -83,6 +84,7 @@ impl Resolver {
                 protocol,
                 host,
                 name,
+                ..
             } => {
                 let backing = network(protocol, host.as_deref(), name);
                 vec![backing.unwrap_or_else(|| Backing::Unknown(protocol.clone()))]
