@@ -14,10 +14,19 @@ templates:
     agent: fence_apc_snmp
     community: change-me
 
+# Ceph clusters that can blocklist a host when its power levels fail. This needs the ceph program.
+#ceph_clusters:
+#  main:
+#    mon_host: 198.51.100.1, 198.51.100.2, 198.51.100.3
+#    # One user's keyring, relative to this file, and as private as this file.
+#    keyring: ceph.keyring
+
 hosts:
   compute-1:
     levels:
       - {template: ipmi, ip: 192.0.2.11}
+#      # Always the last level. It releases only instances whose disks are all on that cluster.
+#      - ceph: main
 
   compute-2:
     # Levels are tried in order.

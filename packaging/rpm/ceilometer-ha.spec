@@ -108,6 +108,7 @@ Requires:       compute-ha = %{version}-%{release}
 Requires(pre):  systemd %{name}-common
 Provides:       user(compute-ha-decider) group(compute-ha-decider)
 Recommends:     fence-agents-ipmilan fence-agents-redfish ipmitool
+Suggests:       ceph-common
 
 %description -n compute-ha-decider
 Runs "compute-ha decide" on a controller, as a user of its own. The decider

@@ -67,6 +67,20 @@ impl Executor {
             }
             Action::PowerOff { level } => self.fencer()?.power_off(host, level).await.map(done),
             Action::PowerOn { level } => self.fencer()?.power_on(host, level).await.map(done),
+            Action::InspectCeph { cluster } => {
+                let inspection = self.fencer()?.inspect_ceph(cluster);
+                inspection.await.map(Outcome::Ceph)
+            }
+            Action::ReadBlocklist { cluster } => {
+                self.fencer()?.blocked(cluster).await.map(Outcome::Blocked)
+            }
+            Action::Blocklist { cluster, addresses } => {
+                self.fencer()?.blocklist(cluster, addresses).await.map(done)
+            }
+            Action::Unblocklist { cluster, addresses } => {
+                let removal = self.fencer()?.unblocklist(cluster, addresses);
+                removal.await.map(done)
+            }
             Action::Disable { service, reason } => {
                 self.nova()?.disable(service, reason).await.map(done)
             }

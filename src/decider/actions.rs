@@ -2,8 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,14 @@ pub enum Action {
     PowerStatus {
         level: String,
     },
+    /// Reads the daemons and the blocklist of a Ceph cluster: [`Outcome::Ceph`].
+    InspectCeph {
+        cluster: String,
+    },
+    /// Reads only its blocklist: [`Outcome::Blocked`].
+    ReadBlocklist {
+        cluster: String,
+    },
     /// Waits up to [`KDUMP_WAIT`](super::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
     AwaitKdump,
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](super::CRASH_AGE_MAX) and are still down:
@@ -60,6 +69,16 @@ pub enum Action {
     /// Switches on every device of a level.
     PowerOn {
         level: String,
+    },
+    /// Blocklists every client at these addresses, for decades.
+    Blocklist {
+        cluster: String,
+        addresses: BTreeSet<IpAddr>,
+    },
+    /// Undoes [`Action::Blocklist`].
+    Unblocklist {
+        cluster: String,
+        addresses: BTreeSet<IpAddr>,
     },
     /// Disables the Nova service with this ID.
     Disable {
@@ -97,12 +116,16 @@ impl Action {
             | Action::Survey { .. }
             | Action::CheckDevices
             | Action::PowerStatus { .. }
+            | Action::InspectCeph { .. }
+            | Action::ReadBlocklist { .. }
             | Action::AwaitKdump
             | Action::ListCrashes
             | Action::CheckRights { .. }
             | Action::HandOver => false,
             Action::PowerOff { .. }
             | Action::PowerOn { .. }
+            | Action::Blocklist { .. }
+            | Action::Unblocklist { .. }
             | Action::Disable { .. }
             | Action::Enable { .. }
             | Action::ForceDown { .. }
@@ -135,6 +158,10 @@ impl Action {
             Action::ListCrashes => ActionKind::ListCrashes,
             Action::CheckRights { .. } => ActionKind::CheckRights,
             Action::HandOver => ActionKind::HandOver,
+            Action::InspectCeph { .. } => ActionKind::InspectCeph,
+            Action::ReadBlocklist { .. } => ActionKind::ReadBlocklist,
+            Action::Blocklist { .. } => ActionKind::Blocklist,
+            Action::Unblocklist { .. } => ActionKind::Unblocklist,
         }
     }
 }
@@ -156,6 +183,9 @@ pub enum Outcome {
     Survey(Survey),
     Devices(Vec<LevelCheck>),
     Power(Power),
+    Ceph(CephCluster),
+    /// The same as [`CephCluster::blocked`].
+    Blocked(BTreeSet<IpAddr>),
     /// Whether a notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
@@ -196,6 +226,10 @@ codes! {
         ListCrashes = "list_crashes",
         CheckRights = "check_rights",
         HandOver = "hand_over",
+        InspectCeph = "inspect_ceph",
+        ReadBlocklist = "read_blocklist",
+        Blocklist = "blocklist",
+        Unblocklist = "unblocklist",
     }
 
     /// What a failed action may have changed.
@@ -228,8 +262,21 @@ pub struct Survey {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LevelCheck {
     pub level: String,
-    /// The state, or why a device did not report one.
+    /// The state, or why a device did not report one. A storage level that works is on.
     pub power: Result<Power, String>,
     /// The system UUID, if every device of the level reports the same one.
     pub system_uuid: Option<String>,
+    /// The cluster of a storage level.
+    #[serde(default)]
+    pub ceph: Option<CephCluster>,
+}
+
+/// What a Ceph cluster reports about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CephCluster {
+    pub monitors: BTreeSet<SocketAddr>,
+    /// The addresses of its monitors, OSDs, managers and metadata servers.
+    pub daemons: BTreeSet<IpAddr>,
+    /// The addresses at which every client is blocklisted for more than a year.
+    pub blocked: BTreeSet<IpAddr>,
 }

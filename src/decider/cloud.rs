@@ -103,6 +103,9 @@ pub struct Guest {
     pub since: UtcTime,
     /// The writable disks, such as `rbd:vms`; None if the agent does not report them.
     pub disks: Option<Vec<String>>,
+    /// For each Ceph cluster that has one of those disks, some of its monitors, separated by commas.
+    #[serde(default)]
+    pub rbd_monitors: Vec<String>,
 }
 
 /// A guest that libvirt reports as crashed.

@@ -151,6 +151,7 @@ fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
         is_agent_stopped: false,
         boot_id: None,
         system_uuid: None,
+        addresses: Vec::new(),
         storage: Storage::Unknown,
         lost_storage: Vec::new(),
         gateways: Vec::new(),

@@ -14,7 +14,7 @@ use super::records::{FencedBy, Incident, Instance, InstanceState as State, Phase
 use super::report::EventKind;
 use super::timer::{backoff, seconds, service_retry};
 use super::turn::{Pace, Turn};
-use super::{fencing, instance_needs};
+use super::{fencing, instance_needs, storage_fence};
 
 /// The wait before a refused request is repeated grows by this much each time.
 const REFUSAL_PAUSE: Duration = seconds(10);
@@ -195,11 +195,17 @@ pub(super) fn apply(
 fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let limit = usize::try_from(turn.case.policy.parallel_evacuations).unwrap_or(usize::MAX);
     let in_flight = incident.instances.values().filter(|one| one.is_in_flight());
-    let mut free = match fencing::holds(turn, incident) {
+    let holds = match incident.is_storage_fenced() {
+        true => storage_fence::holds(turn, incident),
+        false => fencing::holds(turn, incident),
+    };
+    let mut free = match holds {
         true => limit.saturating_sub(in_flight.count()),
         false => 0,
     };
     let are_locks_held = are_locks_held(turn, incident);
+    let blocklist = incident.blocklist.as_ref();
+    let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
     let mut planned = Vec::from_iter(incident.instances.iter_mut());
     planned.retain(|(_, one)| one.state == State::Planned);
     planned.sort_by_key(|(_, one)| Reverse(one.priority));
@@ -210,7 +216,9 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
         let label = format!("{} ({id})", instance.name);
         let no_target =
             || (turn.case.nova.targets == 0).then(|| "no other host is up and enabled".to_owned());
-        let blocker = blocker(server, tenancy)
+        let blocker = blocklist
+            .and_then(|blocklist| storage_fence::withholds(blocklist, tenancy, id))
+            .or_else(|| blocker(server, tenancy))
             .or_else(no_target)
             .unwrap_or_default();
         if !blocker.is_empty() && blocker != instance.detail {
@@ -304,8 +312,12 @@ fn summary(incident: &Incident) -> String {
     if incident.drill.is_some() {
         return text;
     }
+    let state = match incident.is_storage_fenced() {
+        true => "blocklisted",
+        false => "off",
+    };
     format!(
-        "{text}; the host stays off until `compute-ha recover {}`",
+        "{text}; the host stays {state} until `compute-ha recover {}`",
         incident.id
     )
 }

@@ -2,7 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +75,9 @@ pub struct Host {
     pub is_agent_stopped: bool,
     pub boot_id: Option<String>,
     pub system_uuid: Option<String>,
+    /// The addresses that its agent reported during this boot, as `ADDRESS/PREFIX`.
+    #[serde(default)]
+    pub addresses: Vec<String>,
     pub storage: Storage,
     /// The `lost_storage` of a loss that rests on a service or path. It is empty for one that rests on pings.
     #[serde(default)]
@@ -168,11 +172,34 @@ pub enum ProbeResult {
 /// A host's fence devices.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Devices {
-    /// The IDs of its fence levels, in the order to try them. An ID is readable, contains no secret, and changes
+    /// The IDs of its power levels, in the order to try them. An ID is readable, contains no secret, and changes
     /// when the level addresses another device.
     pub levels: Vec<String>,
     /// Whether the host sends kdump notices.
     pub has_kdump: bool,
+    /// What to try when all power levels have failed.
+    #[serde(default)]
+    pub storage: Option<StorageLevel>,
+}
+
+/// A fence level that blocklists the host on a Ceph cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StorageLevel {
+    pub id: String,
+    /// The cluster's name in the devices file.
+    pub cluster: String,
+    /// Blocklisted in addition to the addresses that the agent reports.
+    pub addresses: BTreeSet<IpAddr>,
+    /// Reported addresses that never reach the cluster.
+    pub ignored: BTreeSet<IpAddr>,
+}
+
+impl Devices {
+    /// The IDs of the power levels and the storage level.
+    pub(super) fn all_levels(&self) -> impl Iterator<Item = &String> {
+        let storage = self.storage.iter().map(|level| &level.id);
+        self.levels.iter().chain(storage)
+    }
 }
 
 impl Host {

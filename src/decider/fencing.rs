@@ -23,7 +23,7 @@ use super::watch::Attempt;
 const CONFIRM_GAP: Duration = seconds(2);
 
 /// How long after `off` a level has to confirm it and the host has to fall silent.
-const CONFIRM_TIMEOUT: Duration = seconds(30);
+pub(super) const CONFIRM_TIMEOUT: Duration = seconds(30);
 
 /// The pause after all levels have failed.
 const ROUND_PAUSE: Duration = seconds(60);
@@ -31,18 +31,8 @@ const ROUND_PAUSE: Duration = seconds(60);
 /// How long Nova may take to force the service down before an operator is told.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
 
-/// Tries the verified levels in order, until one is confirmed.
-pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if turn.case.is_own_host() {
-        return turn.refer_own_host();
-    }
-    let round = &turn.watch.round;
-    let has_failed = |level: &&String| round.failed.iter().any(|(failed, _)| failed == *level);
-    let level = turn.case.levels().find(|level| !has_failed(level)).cloned();
-    match level {
-        Some(level) => try_level(turn, incident, level),
-        None => pause(turn),
-    }
+/// Asks for an operator once every level has failed.
+pub(super) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
     if turn.watch.round.has_failed {
         let cause = match turn.case.levels().next() {
             Some(_) => "no fence device has confirmed that the host is off; retrying every minute",
@@ -54,6 +44,25 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         );
         turn.need(NeedCode::FenceFailed, message);
     }
+}
+
+/// Works on the next power level of this round, or waits for the next round.
+pub(super) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
+    match next_level(turn) {
+        Some(level) => try_level(turn, incident, level),
+        None => pause(turn),
+    }
+}
+
+/// The first verified power level that has not failed in this round.
+pub(super) fn next_level(turn: &Turn<'_>) -> Option<String> {
+    let mut levels = turn.case.levels();
+    levels.find(|level| !has_failed(turn, level)).cloned()
+}
+
+pub(super) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
+    let mut failures = turn.watch.round.failed.iter();
+    failures.any(|(failed, _)| failed == level)
 }
 
 fn pause(turn: &mut Turn<'_>) {
@@ -156,7 +165,7 @@ fn distrust_if_lying(turn: &mut Turn<'_>, level: &str) {
     }
 }
 
-/// Records that the host is off.
+/// Records that the host is fenced.
 pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy) {
     let (timer, at) = (turn.timer, turn.timer.now);
     if let (Some(drill), FencedBy::Level(level)) = (&incident.drill, &by)
@@ -184,13 +193,16 @@ pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")
         }
+        FencedBy::Storage(level) => {
+            format!("{level} has all addresses of the host in its blocklist")
+        }
         FencedBy::Operator(operator) => format!("{operator} confirmed that the host is off"),
     };
     incident.fence = Some(Fence { at, by });
     turn.enter(incident, Phase::Fenced, &why);
 }
 
-/// The level that shows whether the fence still holds.
+/// The level that shows whether the host is off.
 pub(super) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
     match incident.fence.as_ref().map(|fence| &fence.by) {
         Some(FencedBy::Level(level)) => Some(level.clone()),
@@ -207,11 +219,12 @@ pub(super) fn sign_of_life(turn: &Turn<'_>, incident: &Incident) -> Option<Strin
         .history
         .as_ref()
         .and_then(|history| history.report);
+    let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
     if turn.case.host.is_alive() {
         Some("its heartbeats arrive".to_owned())
     } else if turn.case.host.answers_pings() {
         Some("it answers pings".to_owned())
-    } else if incident.fence.is_some() && report.is_some_and(|report| is_recent(report.after.id)) {
+    } else if was_off && report.is_some_and(|report| is_recent(report.after.id)) {
         Some("its Nova service reports".to_owned())
     } else {
         let level = watched_level(turn, incident)?;
@@ -236,7 +249,7 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
     let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
         Some(FencedBy::Level(level)) => turn.fresh_power(level) == Some(Power::Off),
         Some(FencedBy::Operator(_)) => true,
-        None => false,
+        Some(FencedBy::Storage(_)) | None => false,
     };
     let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
     is_quiet && is_off && is_current && sign_of_life(turn, incident).is_none()

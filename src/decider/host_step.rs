@@ -43,6 +43,7 @@ pub(super) fn run(
         case,
         timer: context.timer,
         watch,
+        facts: context.facts,
         services: &state.services,
         requests: &mut state.requests,
         actions: &mut output.actions,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::actions::{LevelCheck, Power};
-use super::facts::{Devices, Facts, Host};
+use super::facts::{Devices, Facts, Host, StorageLevel};
 use super::records::{DeviceProblem, HostRecord, Verification};
 use super::timer::{Timer, seconds};
 use crate::model::UtcTime;
@@ -49,18 +49,17 @@ impl HostRecord {
     /// Records a check of a running host, and describes what changed.
     pub(super) fn record_check(
         &mut self,
-        (facts, host, devices): (&Facts, &Host, &Devices),
+        (facts, name, host, devices): (&Facts, &str, &Host, &Devices),
         checks: &[LevelCheck],
         now: UtcTime,
     ) -> Vec<String> {
         self.checked_at = Some(now);
         // If the devices changed during the check, the difference makes the next one due.
         let levels = checks.iter().map(|check| &check.level);
-        self.checked = levels.chain(&host.system_uuid).cloned().collect();
-        self.verified
-            .retain(|level, _| devices.levels.contains(level));
-        self.device_problems
-            .retain(|level, _| devices.levels.contains(level));
+        self.checked = levels.chain(evidence(host, devices)).cloned().collect();
+        let is_configured = |level: &String| devices.all_levels().any(|one| one == level);
+        self.verified.retain(|level, _| is_configured(level));
+        self.device_problems.retain(|level, _| is_configured(level));
         // Some vendors ship one UUID in every machine.
         let twins = facts
             .hosts
@@ -80,6 +79,42 @@ impl HostRecord {
                 self.verify(level, host, None, now);
                 changes.push(format!("{level} verified by its system UUID"));
             }
+        }
+        if let Some(level) = &devices.storage
+            && let Some(check) = checks.iter().find(|check| check.level == level.id)
+        {
+            changes.extend(self.record_storage_check((facts, name, host), level, check, now));
+        }
+        changes
+    }
+
+    fn record_storage_check(
+        &mut self,
+        (facts, name, host): (&Facts, &str, &Host),
+        level: &StorageLevel,
+        check: &LevelCheck,
+        now: UtcTime,
+    ) -> Vec<String> {
+        let message = match &check.ceph {
+            None => check.power.clone().err(),
+            Some(cluster) => level.problem((name, host), facts, cluster).or_else(|| {
+                let address = *level.clients(host).intersection(&cluster.blocked).next()?;
+                Some(format!(
+                    "{address} is blocklisted, although the host has no incident"
+                ))
+            }),
+        };
+        let is_sound = message.is_none();
+        let problem = message.map(|message| DeviceProblem {
+            message,
+            is_wrong_device: false,
+        });
+        let mut changes = Vec::from_iter(self.set_problem(&level.id, problem));
+        if self.unconfirmed(level, host).is_some() {
+            self.verified.remove(&level.id);
+        } else if is_sound && !self.is_verified(&level.id, host) {
+            self.verify(&level.id, host, None, now);
+            changes.push(format!("{} verified by the agent's addresses", level.id));
         }
         changes
     }
@@ -144,7 +179,13 @@ impl HostRecord {
 
 /// What a check depends on.
 fn subject<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
-    devices.levels.iter().chain(&host.system_uuid)
+    devices.all_levels().chain(evidence(host, devices))
+}
+
+/// What the agent reports that the levels are compared with.
+fn evidence<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a String> {
+    let addresses = devices.storage.as_ref().map(|_| &host.addresses);
+    addresses.into_iter().flatten().chain(&host.system_uuid)
 }
 
 /// Compares the UUIDs if both sides have one. BMCs send the first three fields in either byte order, and IPMI

@@ -8,10 +8,11 @@
 //!
 //! - `failed` → `fencing`: the grace period has ended and all gates are open.
 //! - `failed` → `releasing`: the host came back by itself.
-//! - `fencing` → `fenced`: a device or an operator confirmed that the host is off.
+//! - `fencing` → `fenced`: a device or an operator confirmed that the host is off, or Ceph that it is blocklisted.
 //! - `fenced` → `evacuating`: its Nova service is forced down.
 //! - `evacuating` → `evacuated`: two surveys show nothing left to do.
-//! - back to `fencing`: there is a sign of the host.
+//! - back to `fencing`: there is a sign of a host that was off, or a blocklist entry is missing.
+//! - back to `fenced`: a host that was only blocklisted is confirmed off.
 //! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered.
 //! - `recovering` → `releasing`: the host has booted and passed its probation.
 //! - `releasing` → `failed`: it has failed again.
@@ -26,7 +27,7 @@ use super::records::{Incident, NeedCode, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
-use super::{drill, evacuating, failed, fencing, grace, recovering};
+use super::{drill, evacuating, failed, fencing, grace, recovering, storage_fence};
 
 /// Opens an incident if the host has failed, or has rebooted unannounced and left guests stopped.
 pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
@@ -81,11 +82,14 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if matches!(
-        incident.phase,
-        Phase::Fenced | Phase::Evacuating | Phase::Evacuated
-    ) && let Some(sign) = fencing::sign_of_life(turn, incident)
-    {
+    let phase = incident.phase;
+    let is_fenced = matches!(phase, Phase::Fenced | Phase::Evacuating | Phase::Evacuated);
+    if is_fenced && incident.is_storage_fenced() {
+        storage_fence::maintain(turn, incident);
+        if incident.phase != phase {
+            return;
+        }
+    } else if is_fenced && let Some(sign) = fencing::sign_of_life(turn, incident) {
         return fencing::repeat(
             turn,
             incident,
@@ -108,7 +112,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         },
         Phase::Fencing => {
             evacuating::take_answers(turn, incident);
-            fencing::advance(turn, incident);
+            fence(turn, incident);
         }
         Phase::Fenced => {
             if fencing::force_down(turn, incident) {
@@ -128,6 +132,18 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Releasing if turn.finding.verdict.is_failure() => fail_again(turn, incident),
         Phase::Releasing => recovering::release(turn, incident),
     }
+}
+
+/// Tries the verified power levels in order and then the storage level, until one is confirmed.
+fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.case.is_own_host() {
+        return turn.refer_own_host();
+    }
+    match storage_fence::due_level(turn, incident) {
+        Some(level) => storage_fence::try_level(turn, incident, &level),
+        None => fencing::try_power(turn, incident),
+    }
+    fencing::report_failure(turn, incident);
 }
 
 fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
@@ -188,6 +204,7 @@ impl Turn<'_> {
             fenced_at: None,
             kdump_at: None,
             levels_off: Vec::new(),
+            blocklist: None,
             fence: None,
             migration_floor: None,
             instances: BTreeMap::new(),

@@ -45,7 +45,7 @@ pub(super) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     for (code, names) in names {
         turn.need(
             code,
-            format!("{}: {}", name_list(&names), advice(code, incident.id)),
+            format!("{}: {}", name_list(&names), advice(code, incident)),
         );
     }
 }
@@ -53,6 +53,7 @@ pub(super) fn list(turn: &mut Turn<'_>, incident: &Incident) {
 fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCode> {
     let is_blocked = held >= BLOCKED_MAX && !instance.detail.is_empty();
     Some(match instance.state {
+        State::Planned if instance.is_withheld() => NeedCode::FenceFailed,
         State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
         State::Moving if held >= MOVING_MAX => NeedCode::InstanceBlocked,
         State::Moved if held >= NOT_RUNNING_MAX => NeedCode::NotRunning,
@@ -65,8 +66,11 @@ fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCod
     })
 }
 
-fn advice(code: NeedCode, id: u64) -> String {
+fn advice(code: NeedCode, incident: &Incident) -> String {
+    let id = incident.id;
     match code {
+            NeedCode::FenceFailed => format!("not released by the storage fence; power the host off, then run `compute-ha confirm-off {id}`"),
+            NeedCode::InstancesLeft if incident.is_storage_fenced() => format!("not evacuated; repair the host and run `compute-ha recover {id}` (the host may be running, so do not evacuate by hand)"),
             NeedCode::InstanceBlocked => format!("the evacuation is not progressing; see `compute-ha incidents {id}`"),
             NeedCode::NotRunning => "moved, but not seen running without I/O errors; check the guest and the target's agent".to_owned(),
             NeedCode::NoCapacity => format!("Nova found no host; free capacity, then run `compute-ha approve {id}`"),

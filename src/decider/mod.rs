@@ -12,11 +12,13 @@
 //! | `census`, `storage_loss` | which storage it has lost, and who still reaches that |
 //! | `verdict`, `grace`, `gates` | whether it has failed, and whether it may be fenced |
 //! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, and `recovering` |
+//! | `storage_fence`, `blocklist`, `unblocking` | the fallback to a Ceph blocklist |
 //! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
 //! | `turn` | how a phase reads and acts; every effect passes through `Turn::act_for` |
 
 mod actions;
 mod assessment;
+mod blocklist;
 mod case;
 mod census;
 mod cloud;
@@ -50,9 +52,11 @@ mod services;
 mod sorted;
 mod state;
 mod step;
+mod storage_fence;
 mod storage_loss;
 mod timer;
 mod turn;
+mod unblocking;
 mod verdict;
 mod watch;
 

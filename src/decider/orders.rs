@@ -140,7 +140,8 @@ fn approve(
 
 fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
     let (id, host) = (incident.id, incident.host.clone());
-    if !matches!(incident.phase, Phase::Failed | Phase::Fencing) {
+    let is_only_blocklisted = incident.is_storage_fenced() && incident.phase != Phase::Recovering;
+    if !matches!(incident.phase, Phase::Failed | Phase::Fencing) && !is_only_blocklisted {
         return Err(format!(
             "incident {id} is {} and needs no confirmation",
             incident.phase
@@ -192,7 +193,16 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     turn.case.record.is_abandoned = true;
     turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));
     let (id, host) = (incident.id, &incident.host);
-    format!("incident {id} is abandoned; the power and the Nova service of {host} stay as they are")
+    let mut text = format!(
+        "incident {id} is abandoned; the power and the Nova service of {host} stay as they are"
+    );
+    if let Some(blocklist) = &incident.blocklist {
+        text += &format!(
+            ", and so do the blocklist entries for {}",
+            blocklist.describe()
+        );
+    }
+    text
 }
 
 fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
@@ -209,7 +219,7 @@ fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
     if case.devices.levels.is_empty() {
         return Err(format!("no fence device is configured for {}", case.name));
     }
-    for level in &case.devices.levels {
+    for level in case.devices.all_levels() {
         if !case.record.is_verified(level, &case.host) {
             case.record.verify(level, &case.host, Some(by), case.at);
         }
@@ -217,6 +227,6 @@ fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
     Ok(format!(
         "{} is confirmed to be controlled by {}",
         case.name,
-        case.devices.levels.join(" and ")
+        Vec::from_iter(case.devices.all_levels().cloned()).join(" and ")
     ))
 }

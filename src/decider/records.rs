@@ -3,6 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -135,14 +136,17 @@ pub struct Incident {
     /// When the host was last healthy again without having been fenced.
     #[serde(default)]
     pub returned_at: Option<UtcTime>,
-    /// When it was first confirmed off.
+    /// When it was first confirmed as fenced.
     #[serde(default)]
     pub fenced_at: Option<UtcTime>,
     /// When the first kdump notice arrived.
     pub kdump_at: Option<UtcTime>,
     /// The levels to which `off` may have been sent, in order.
     pub levels_off: Vec<String>,
-    /// The confirmed fence. A sign of the host removes it.
+    /// The blocklist entries that may have been added, until they have been removed.
+    #[serde(default)]
+    pub blocklist: Option<Blocklist>,
+    /// The confirmed fence. A sign of the host removes it, unless it is a storage fence.
     pub fence: Option<Fence>,
     /// The highest migration ID before the fence; later rows belong to this incident.
     pub migration_floor: Option<u64>,
@@ -152,6 +156,18 @@ pub struct Incident {
     #[serde(default)]
     pub drill: Option<Drill>,
     pub closed: Option<Closure>,
+}
+
+/// The entries of a storage fence.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Blocklist {
+    /// The cluster's name in the devices file.
+    pub cluster: String,
+    pub addresses: BTreeSet<IpAddr>,
+    /// The cluster's monitors, which identify the disks that it has.
+    pub monitors: BTreeSet<SocketAddr>,
+    /// The host's boot ID when the first entry was added.
+    pub boot_id: Option<String>,
 }
 
 /// A rehearsal.
@@ -200,7 +216,7 @@ pub struct Approval {
     pub until: UtcTime,
 }
 
-/// The confirmation that a host is off.
+/// The confirmation that a host is off, or cut off from its storage.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fence {
     pub at: UtcTime,
@@ -212,6 +228,8 @@ pub struct Fence {
 #[serde(rename_all = "snake_case")]
 pub enum FencedBy {
     Level(String),
+    /// A storage level. The host may be running.
+    Storage(String),
     Operator(String),
 }
 
@@ -269,7 +287,7 @@ codes! {
         Failed = "failed",
         /// `off` may have been sent.
         Fencing = "fencing",
-        /// Confirmed off; forcing the Nova service down.
+        /// Confirmed off or blocklisted; forcing the Nova service down.
         Fenced = "fenced",
         Evacuating = "evacuating",
         /// Off and disabled until `recover`.

@@ -13,7 +13,7 @@ use super::records::{Ending, Incident, InstanceState, NeedCode, Phase};
 use super::timer::{backoff, between, seconds};
 use super::turn::{Pace, Turn};
 use super::watch::Attempt;
-use super::{evacuating, instances};
+use super::{evacuating, instances, unblocking};
 
 const POWER_ON_RETRY: Duration = seconds(60);
 
@@ -91,7 +91,13 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             .evacuations()
             .any(|row| row.status == "done" || row.is_open())
     });
+    let is_overdue = turn.timer.held(incident.phase_since) >= BOOT_TIMEOUT;
+    let are_over = tenancy.is_some_and(|tenancy| power_on_blocker(incident, tenancy).is_none());
+    if let Some(stall) = unblocking::lift(turn, incident, is_stable || is_overdue, are_over) {
+        return turn.need(NeedCode::RecoveryStalled, stall);
+    }
     let stall = match (is_stable, is_new_boot, is_cleaned) {
+        (true, true, Some(true)) if incident.blocklist.is_some() => return,
         (true, true, Some(true)) if incident.levels_off.is_empty() => {
             incident.fence = None;
             return turn.enter(
@@ -106,9 +112,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         (true, true, Some(false)) => {
             "nova-compute has not cleaned up the evacuated guests; restart it"
         }
-        _ if turn.timer.held(incident.phase_since) >= BOOT_TIMEOUT => {
-            "the host is not back with stable storage; check its power and console"
-        }
+        _ if is_overdue => "the host is not back with stable storage; check its power and console",
         _ if incident
             .needs
             .iter()

@@ -124,6 +124,10 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
         Action::AwaitKdump => KDUMP_WAIT,
         Action::CheckDevices
         | Action::PowerStatus { .. }
+        | Action::InspectCeph { .. }
+        | Action::ReadBlocklist { .. }
+        | Action::Blocklist { .. }
+        | Action::Unblocklist { .. }
         | Action::PowerOff { .. }
         | Action::PowerOn { .. } => policy.fence_timeout,
         _ => policy.api_timeout,

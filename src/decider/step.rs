@@ -336,11 +336,12 @@ fn record_check(
             level: level.clone(),
             power: Err(failure.message.clone()),
             system_uuid: None,
+            ceph: None,
         };
-        devices.levels.iter().map(failed).collect()
+        devices.all_levels().map(failed).collect()
     });
     let record = state.stored.hosts.entry(name.clone()).or_default();
-    let changes = record.record_check((facts, host, devices), &checks, finished.at);
+    let changes = record.record_check((facts, name, host, devices), &checks, finished.at);
     let events = changes
         .into_iter()
         .map(|change| event(request, finished.at, EventKind::Device, change));

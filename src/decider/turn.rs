@@ -2,12 +2,15 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::actions::{Action, Power, Request, Survey};
 use super::case::Case;
 use super::cloud::Service;
 use super::eligibility::Tenancy;
+use super::facts::Facts;
 use super::policy::Mode;
 use super::records::{Closure, Ending, Incident, Need, NeedCode, Phase};
 use super::report::EventKind;
@@ -24,7 +27,7 @@ const ROUTINE_READS_MAX: usize = 8;
 /// The same for reads that an effect is waiting for.
 const URGENT_READS_MAX: usize = 32;
 
-/// How recent a power reading must be to support an effect.
+/// How recent a reading of the power or the blocklist must be to support an effect.
 pub(super) const POWER_AGE_MAX: Duration = seconds(5);
 
 /// How recent an answer from Nova must be to support an effect.
@@ -58,6 +61,8 @@ pub(super) struct Turn<'a> {
     pub(super) finding: Finding,
     pub(super) timer: Timer,
     pub(super) watch: Watch,
+    /// The whole fleet, in which a storage fence looks for shared addresses.
+    pub(super) facts: &'a Facts,
     pub(super) services: &'a Services,
     pub(super) requests: &'a mut Requests,
     pub(super) actions: &'a mut Vec<Request>,
@@ -201,6 +206,17 @@ impl<'a> Turn<'a> {
     pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
         self.fresh(self.watch.power.get(level), POWER_AGE_MAX)
             .copied()
+    }
+
+    pub(super) fn poll_blocklist(&mut self, cluster: &str, pace: Pace) {
+        if self.is_due(self.watch.blocked.as_ref(), pace) {
+            let cluster = cluster.to_owned();
+            self.read(Action::ReadBlocklist { cluster }, pace);
+        }
+    }
+
+    pub(super) fn fresh_blocklist(&self) -> Option<&BTreeSet<IpAddr>> {
+        self.fresh(self.watch.blocked.as_ref(), POWER_AGE_MAX)
     }
 
     /// Asks for a survey that includes the instances of `further` and, if `traced`, their actions.

@@ -3,8 +3,9 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
-use super::actions::{Action, Outcome, Power, Survey};
+use super::actions::{Action, CephCluster, Outcome, Power, Survey};
 use super::explanation::Gate;
 use super::records::Verdict;
 use super::requests::Finished;
@@ -30,6 +31,8 @@ pub(super) struct Watch {
     pub(super) answered_at: Option<UtcTime>,
     pub(super) losses: Losses,
     pub(super) power: BTreeMap<String, Finished<Power>>,
+    pub(super) ceph: Option<Finished<CephCluster>>,
+    pub(super) blocked: Option<Finished<BTreeSet<IpAddr>>>,
     pub(super) survey: Option<Finished<Survey>>,
     /// The further instances that `survey` asked for.
     pub(super) surveyed: Vec<String>,
@@ -71,6 +74,8 @@ pub(super) struct FenceRound {
     pub(super) exhausted_at: Option<UtcTime>,
     /// Whether this or an earlier round failed.
     pub(super) has_failed: bool,
+    /// Whether the storage level precedes the power levels.
+    pub(super) is_storage_first: bool,
 }
 
 impl Watch {
@@ -86,6 +91,8 @@ impl Watch {
             answered_at: None,
             losses: Losses::default(),
             power: BTreeMap::new(),
+            ceph: None,
+            blocked: None,
             survey: None,
             surveyed: Vec::new(),
             kdump: None,
@@ -117,6 +124,18 @@ impl Watch {
                     _ => None,
                 });
                 self.power.insert(level, reading);
+            }
+            Action::InspectCeph { .. } => {
+                self.ceph = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Ceph(cluster) => Some(cluster),
+                    _ => None,
+                }));
+            }
+            Action::ReadBlocklist { .. } => {
+                self.blocked = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Blocked(addresses) => Some(addresses),
+                    _ => None,
+                }));
             }
             Action::AwaitKdump => {
                 self.kdump = Some(finished.narrow(|outcome| Some(outcome == Outcome::Kdump(true))));

@@ -126,6 +126,7 @@ fn invocation<'a>(device: &'a Device, action: &str) -> Invocation<'a> {
         arguments: Vec::new(),
         environment,
         input,
+        output_bytes_max: None,
     }
 }
 

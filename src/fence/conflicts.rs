@@ -1,4 +1,4 @@
-//! Finds hosts and devices that the devices file lists twice.
+//! Finds hosts, devices and client addresses that the devices file lists twice.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,6 +15,23 @@ const STANDARD_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
 pub(super) fn find(hosts: &[HostEntry]) -> Vec<Problem> {
     let mut problems = repeated_hosts(hosts);
     problems.extend(repeated_devices(hosts));
+    problems.extend(repeated_addresses(hosts));
+    problems
+}
+
+fn repeated_addresses(hosts: &[HostEntry]) -> Vec<Problem> {
+    let (mut owners, mut problems) = (BTreeMap::new(), Vec::new());
+    for (host, entry) in hosts
+        .iter()
+        .filter_map(|it| Some((it, it.storage.as_ref()?)))
+    {
+        for address in &entry.level.addresses {
+            if let Some((name, line)) = owners.insert(address, (&host.name, entry.line)) {
+                let message = format!("{address} is already used by {name} on line {line}");
+                problems.push(problem(host, entry.line, message));
+            }
+        }
+    }
     problems
 }
 

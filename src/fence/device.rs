@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use sha2::{Digest, Sha256};
 
 use super::options::{boolean, is_address, is_secret};
+use crate::decider::StorageLevel;
 use crate::model::Secret;
 
 /// `fence_ipmilan` under all its names, and whether each defaults to `lanplus`.
@@ -44,8 +45,16 @@ pub(super) struct HostEntry {
     pub(super) name: String,
     pub(super) line: usize,
     pub(super) levels: Vec<Level>,
+    pub(super) storage: Option<StorageEntry>,
     /// The addresses or DNS names from which it sends kdump notices.
     pub(super) kdump: Vec<String>,
+}
+
+/// A host's `ceph` level.
+#[derive(Debug)]
+pub(super) struct StorageEntry {
+    pub(super) line: usize,
+    pub(super) level: StorageLevel,
 }
 
 /// Devices that together cut a host's power.

@@ -1,16 +1,18 @@
 //! Runs the decider's requests on the fence devices of a host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::ceph::Cluster;
 use super::device::{HostEntry, Level};
 use super::file::DevicesFile;
 use super::process::Deadline;
 use super::{agent, kdump, system_uuid};
-use crate::decider::{Devices, Failure, FailureKind, LevelCheck, Power};
+use crate::decider::{CephCluster, Devices, Failure, FailureKind, LevelCheck, Power, StorageLevel};
 use crate::model::{HostNames, Resolved};
 
 /// The fence devices of the known hosts. Cheap to clone.
@@ -57,6 +59,7 @@ impl Fencer {
             let devices = Devices {
                 levels: entry.levels.iter().map(|level| level.id.clone()).collect(),
                 has_kdump: !entry.kdump.is_empty(),
+                storage: entry.storage.as_ref().map(|entry| entry.level.clone()),
             };
             Some((host.clone(), devices))
         });
@@ -90,8 +93,46 @@ impl Fencer {
     /// Reads the state and system UUID of all levels at once. A level that fails or hangs does not affect the others.
     pub async fn check(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let deadline = Deadline::after(self.timeout);
-        let levels = self.entry(host)?.levels.iter();
-        Ok(join_all(levels.map(|level| check(level, deadline))).await)
+        let entry = self.entry(host)?;
+        let power = entry.levels.iter().map(|level| check(level, deadline));
+        let storage = entry
+            .storage
+            .iter()
+            .map(|it| self.check_storage(&it.level, deadline));
+        let (power, storage) = tokio::join!(join_all(power), join_all(storage));
+        Ok([power, storage].concat())
+    }
+
+    /// Reads the daemons and the blocklist of a Ceph cluster.
+    pub async fn inspect_ceph(&self, cluster: &str) -> Result<CephCluster, Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.inspect(deadline).await
+    }
+
+    /// The addresses at which every client is blocklisted for more than a year.
+    pub async fn blocked(&self, cluster: &str) -> Result<BTreeSet<IpAddr>, Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.blocked(deadline).await
+    }
+
+    /// Blocklists every client at these addresses.
+    pub async fn blocklist(
+        &self,
+        cluster: &str,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<(), Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.block(addresses, deadline).await
+    }
+
+    /// Removes what [`Fencer::blocklist`] added.
+    pub async fn unblocklist(
+        &self,
+        cluster: &str,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<(), Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.unblock(addresses, deadline).await
     }
 
     /// Whether the host sends a kdump notice within `wait`, which replaces the timeout.
@@ -110,6 +151,25 @@ impl Fencer {
         let devices = level.devices.iter();
         combine(join_all(devices.map(|device| agent::switch(device, power, deadline))).await)
             .map(drop)
+    }
+
+    async fn check_storage(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
+        let result = async { self.cluster(&level.cluster)?.check(deadline).await }.await;
+        LevelCheck {
+            level: level.id.clone(),
+            power: result
+                .as_ref()
+                .map(|_| Power::On)
+                .map_err(ToString::to_string),
+            system_uuid: None,
+            ceph: result.ok(),
+        }
+    }
+
+    fn cluster(&self, name: &str) -> Result<&Cluster, Failure> {
+        let cluster = self.file.clusters.iter().find(|one| one.name == name);
+        let missing = || not_sent(format!("the devices file has no Ceph cluster {name}"));
+        cluster.map(Arc::as_ref).ok_or_else(missing)
     }
 
     fn entry(&self, host: &str) -> Result<&HostEntry, Failure> {
@@ -147,6 +207,7 @@ async fn check(level: &Level, deadline: Deadline) -> LevelCheck {
         level: level.id.clone(),
         power,
         system_uuid: uuids.pop().flatten().filter(|_| uuids.is_empty()),
+        ceph: None,
     }
 }
 

@@ -5,16 +5,18 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::ceph::{self, Cluster};
 use super::device::{Device, HostEntry};
 use super::problem::{LoadError, Problem};
-use super::{agent, conflicts, parse, private, yaml};
+use super::{agent, conflicts, parse, private, process, yaml};
 use crate::model::Secret;
 use crate::status::text::printable;
 
-/// A valid devices file, with the passwords of its password files. Cheap to clone.
+/// A valid devices file, with the secrets of its password files and keyrings. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct DevicesFile {
     pub(super) hosts: Arc<[HostEntry]>,
+    pub(super) clusters: Arc<[Arc<Cluster>]>,
     pub(super) kdump_listen: SocketAddr,
 }
 
@@ -29,11 +31,11 @@ impl DevicesFile {
         match yaml::read(&contents.text) {
             Ok(root) => {
                 let mut passwords = BTreeMap::new();
-                let parsed = parse::parse(&root, &mut |name| {
+                let parsed = parse::parse(&root, &mut |key, name| {
                     let file = path.parent().unwrap_or(path).join(name);
                     passwords
                         .entry(file)
-                        .or_insert_with_key(|file| read_password(file))
+                        .or_insert_with_key(|file| read_secret(key, file))
                         .clone()
                 });
                 problems.extend(parsed.problems);
@@ -41,6 +43,7 @@ impl DevicesFile {
                 if problems.is_empty() {
                     return Ok(DevicesFile {
                         hosts: parsed.hosts.into(),
+                        clusters: parsed.clusters.into(),
                         kdump_listen: parsed.kdump_listen,
                     });
                 }
@@ -71,14 +74,16 @@ impl DevicesFile {
         for (name, devices) in by_agent {
             problems.extend(agent::installation_problems(name, &devices).await);
         }
+        if !self.clusters.is_empty() && process::locate(ceph::PROGRAM).is_none() {
+            problems.insert(format!("{}: not installed", ceph::PROGRAM));
+        }
         problems.into_iter().collect()
     }
 }
 
-fn read_password(path: &Path) -> Result<Secret, String> {
+fn read_secret(key: &str, path: &Path) -> Result<Secret, String> {
     // The name of a file that cannot be read may be a misplaced password.
-    let contents =
-        private::read(path).map_err(|error| format!("cannot read password_file: {error}"))?;
+    let contents = private::read(path).map_err(|error| format!("cannot read {key}: {error}"))?;
     let shown = printable(&path.to_string_lossy());
     if let Some(exposure) = contents.exposure {
         return Err(format!("{shown}: {exposure}"));

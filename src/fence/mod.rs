@@ -1,9 +1,11 @@
-//! Switches hosts off and on through the standard fence agents.
+//! Switches hosts off and on through the standard fence agents, and blocklists them in Ceph.
 //!
 //! [`DevicesFile::load`] reads and validates the devices file. [`Fencer::new`] matches its hosts to the agents' host
 //! names, and the fencer runs the decider's requests.
 
 mod agent;
+mod ceph;
+mod ceph_maps;
 mod conflicts;
 mod device;
 mod fencer;

@@ -5,9 +5,14 @@
 //!
 //! Pure: no I/O and no clock.
 
+mod ceph;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
+use self::ceph::is_storage_level;
+use super::ceph::Cluster;
 use super::device::{Device, HostEntry, Level};
 use super::options::{boolean, canonical_name, is_network_address, validate};
 use super::problem::Problem;
@@ -20,25 +25,30 @@ const KDUMP_PORT: u16 = 7410;
 /// The most levels of a host, and the most devices of a level. Each device is a process during a check.
 const LIST_MAX: usize = 8;
 
-/// Returns the password in a file, or why it cannot.
-pub(super) type ReadPassword<'a> = &'a mut dyn FnMut(&str) -> Result<Secret, String>;
+/// Given a key and the file that it names, returns the file's contents, or why it cannot.
+pub(super) type ReadSecret<'a> = &'a mut dyn FnMut(&str, &str) -> Result<Secret, String>;
 
 /// The contents of a devices file.
 pub(super) struct Parsed {
     pub(super) hosts: Vec<HostEntry>,
+    pub(super) clusters: Vec<Arc<Cluster>>,
     pub(super) kdump_listen: SocketAddr,
     pub(super) problems: Vec<Problem>,
 }
 
-pub(super) fn parse(root: &Node, read_password: ReadPassword<'_>) -> Parsed {
+pub(super) fn parse(root: &Node, read_secret: ReadSecret<'_>) -> Parsed {
     let mut parser = Parser {
-        read_password,
+        read_secret,
+        clusters: BTreeMap::new(),
         templates: BTreeMap::new(),
         host: None,
         problems: Vec::new(),
     };
-    let [templates, hosts, listen] =
-        parser.fields(root, "the file", ["templates", "hosts", "kdump_listen"]);
+    let keys = ["templates", "ceph_clusters", "hosts", "kdump_listen"];
+    let [templates, clusters, hosts, listen] = parser.fields(root, "the file", keys);
+    if let Some(clusters) = clusters {
+        parser.clusters(clusters);
+    }
     if let Some(templates) = templates {
         parser.templates(templates);
     }
@@ -55,6 +65,7 @@ pub(super) fn parse(root: &Node, read_password: ReadPassword<'_>) -> Parsed {
             .iter()
             .filter_map(|entry| parser.host(entry))
             .collect(),
+        clusters: parser.clusters.into_values().flatten().collect(),
         kdump_listen: kdump_listen.unwrap_or((Ipv4Addr::UNSPECIFIED, KDUMP_PORT).into()),
         problems: parser.problems,
     }
@@ -63,7 +74,9 @@ pub(super) fn parse(root: &Node, read_password: ReadPassword<'_>) -> Parsed {
 type Options = BTreeMap<String, Secret>;
 
 struct Parser<'a> {
-    read_password: ReadPassword<'a>,
+    read_secret: ReadSecret<'a>,
+    /// None for an invalid cluster, whose problems are not repeated for each host.
+    clusters: BTreeMap<String, Option<Arc<Cluster>>>,
     /// None for an invalid template, whose problems are not repeated for each host.
     templates: BTreeMap<String, Option<Options>>,
     /// The host that is being read.
@@ -154,11 +167,18 @@ impl Parser<'_> {
         let name = entry.key.to_string();
         self.host = Some(name.clone());
         let [levels, kdump] = self.fields(&entry.node, "a host", ["levels", "kdump"]);
+        let mut storage = None;
         let levels = match levels.map(|node| &node.value) {
-            Some(Value::List(levels)) if (1..=LIST_MAX).contains(&levels.len()) => levels
-                .iter()
-                .filter_map(|level| self.level(level))
-                .collect(),
+            Some(Value::List(levels)) if (1..=LIST_MAX).contains(&levels.len()) => {
+                let mut power = &levels[..];
+                if let [rest @ .., last] = power
+                    && !rest.is_empty()
+                    && is_storage_level(last)
+                {
+                    (power, storage) = (rest, self.storage_level(last));
+                }
+                power.iter().filter_map(|level| self.level(level)).collect()
+            }
             _ => {
                 self.report(
                     entry.line,
@@ -174,6 +194,7 @@ impl Parser<'_> {
             name,
             line: entry.line,
             levels,
+            storage,
         })
     }
 
@@ -204,6 +225,11 @@ impl Parser<'_> {
     }
 
     fn device(&mut self, node: &Node) -> Option<Device> {
+        if is_storage_level(node) {
+            let message =
+                "ceph must be a level of its own, and the last one, after at least one power level";
+            return self.refuse(node.line, message);
+        }
         let mut own = self.options(node, "a device")?;
         let mut options = match own
             .remove("template")
@@ -261,7 +287,7 @@ impl Parser<'_> {
                 Err("agent must be a program name or an absolute path".into())
             }
             "password_file" => {
-                let password = (self.read_password)(value)?;
+                let password = (self.read_secret)("password_file", value)?;
                 validate("the password in password_file", password.expose())?;
                 Ok(("password".to_owned(), password))
             }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::clock;
 
-/// The most output per stream. A program that writes more is killed.
+/// The most output per stream, by default. A program that writes more is killed.
 const OUTPUT_BYTES_MAX: u64 = 256 << 10;
 
 /// Searched after `PATH`, which often lacks the `sbin` directories.
@@ -61,6 +61,8 @@ pub(super) struct Invocation<'a> {
     pub(super) arguments: Vec<&'a str>,
     pub(super) environment: Vec<(&'a str, &'a str)>,
     pub(super) input: String,
+    /// Replaces the default limit for stdout.
+    pub(super) output_bytes_max: Option<u64>,
 }
 
 /// What a program returned.
@@ -105,7 +107,7 @@ pub(super) async fn run(
     let program = locate(invocation.program).ok_or(RunError::NotInstalled)?;
     let mut child = spawn(&program, invocation, deadline).map_err(RunError::NotStarted)?;
     let group = Group::guard(&child).map_err(RunError::NotStarted)?;
-    match timeout_at(deadline.at, exchange(&mut child, group, &invocation.input)).await {
+    match timeout_at(deadline.at, exchange(&mut child, group, invocation)).await {
         Ok(Ok(output)) if output.code.is_some() || !deadline.remaining().is_zero() => Ok(output),
         Ok(Err(error)) => Err(RunError::Failed(error)),
         _ => Err(RunError::TimedOut(deadline.timeout)),
@@ -142,19 +144,28 @@ fn spawn(program: &Path, invocation: &Invocation<'_>, deadline: Deadline) -> io:
         .spawn()
 }
 
-async fn exchange(child: &mut Child, group: Group, input: &str) -> io::Result<Output> {
+async fn exchange(
+    child: &mut Child,
+    group: Group,
+    invocation: &Invocation<'_>,
+) -> io::Result<Output> {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let status = async {
         if let Some(mut stdin) = stdin {
             // A program that exits without reading explains itself in its output.
-            let _ = stdin.write_all(input.as_bytes()).await;
+            let _ = stdin.write_all(invocation.input.as_bytes()).await;
         }
         let status = child.wait().await;
         // Processes that it left behind would keep the pipes open.
         drop(group);
         status
     };
-    let (status, stdout, stderr) = tokio::try_join!(status, read(stdout), read(stderr))?;
+    let stdout = read(
+        stdout,
+        invocation.output_bytes_max.unwrap_or(OUTPUT_BYTES_MAX),
+    );
+    let (status, stdout, stderr) =
+        tokio::try_join!(status, stdout, read(stderr, OUTPUT_BYTES_MAX))?;
     Ok(Output {
         code: status.code(),
         stdout,
@@ -162,13 +173,14 @@ async fn exchange(child: &mut Child, group: Group, input: &str) -> io::Result<Ou
     })
 }
 
-async fn read(stream: Option<impl AsyncRead + Unpin>) -> io::Result<String> {
+async fn read(stream: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     if let Some(stream) = stream {
-        let mut limited = stream.take(OUTPUT_BYTES_MAX + 1);
+        let mut limited = stream.take(bytes_max + 1);
         limited.read_to_end(&mut bytes).await?;
         if limited.limit() == 0 {
-            return Err(io::Error::other("wrote more than 256 KiB of output"));
+            let message = format!("wrote more than {} KiB of output", bytes_max >> 10);
+            return Err(io::Error::other(message));
         }
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -80,7 +80,7 @@ async fn over_ipmi(device: &Device, deadline: Deadline) -> Result<u128, String> 
             IPMI_PASSWORD_VARIABLE,
             device.option("password").unwrap_or_default(),
         )],
-        input: String::new(),
+        ..Invocation::default()
     };
     let output = process::run(&invocation, deadline)
         .await

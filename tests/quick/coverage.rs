@@ -56,6 +56,7 @@ fn healthy_host(_: &str) -> Host {
         is_agent_stopped: false,
         boot_id: None,
         system_uuid: None,
+        addresses: Vec::new(),
         storage: Storage::Reachable { since: now() },
         lost_storage: Vec::new(),
         gateways: Vec::new(),
@@ -98,6 +99,7 @@ fn guest(host: &str, instance: String) -> Guest {
         is_current: true,
         since: now(),
         disks: Some(vec!["rbd:vms".to_owned()]),
+        rbd_monitors: Vec::new(),
     }
 }
 
@@ -137,6 +139,7 @@ impl Site {
         let devices = |_: &str| Devices {
             levels: vec!["bmc".to_owned()],
             has_kdump: false,
+            storage: None,
         };
         let record = |_: &str| HostRecord {
             verified: [("bmc".to_owned(), verification())].into(),

@@ -27,6 +27,7 @@ const START_LIMIT: Duration = Duration::from_secs(90);
 /// Settings for a quick start with one OSD and no manager.
 const SETTINGS: &str = "
 auth_allow_insecure_global_id_reclaim = false
+debug_rocksdb = 0
 admin_socket =
 pid_file =
 log_file =

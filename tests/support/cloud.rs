@@ -264,6 +264,11 @@ impl Cloud {
         path
     }
 
+    /// The file of a machine's network namespace.
+    pub fn network(&self, machine: &str) -> PathBuf {
+        PathBuf::from("/run/netns").join(self.namespace(machine))
+    }
+
     fn namespace(&self, machine: &str) -> String {
         format!("{}-{machine}", self.prefix)
     }

@@ -31,6 +31,7 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         "returned_at": Value::from(incident.returned_at),
         "approval": approval,
         "fence": incident.fence.as_ref().map(fence_json),
+        "blocklist": incident.blocklist.as_ref().map(|it| json!({"cluster": it.cluster, "addresses": it.addresses})),
         "needs": incident.needs,
         "instances": Vec::from_iter(incident.instances.iter().map(instance_json)),
         "closed_at": Value::from(closed.map(|it| it.at)),
@@ -40,7 +41,7 @@ pub(super) fn to_json(incident: &Incident) -> Value {
 
 fn fence_json(fence: &Fence) -> Value {
     let (level, operator) = match &fence.by {
-        FencedBy::Level(level) => (Some(level), None),
+        FencedBy::Level(level) | FencedBy::Storage(level) => (Some(level), None),
         FencedBy::Operator(operator) => (None, Some(operator)),
     };
     json!({"at": Value::from(fence.at), "level": level, "operator": operator})
@@ -83,6 +84,9 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     if let Some(text) = fence_text(incident) {
         page.field("  Fenced", &text);
     }
+    if let Some(blocklist) = &incident.blocklist {
+        page.field("  Blocklist", &blocklist.describe());
+    }
     if let Some(at) = incident.returned_at {
         page.field(
             "  Returned",
@@ -110,6 +114,7 @@ fn fence_text(incident: &Incident) -> Option<String> {
     if let Some(at) = incident.fenced_at {
         let how = match incident.fence.as_ref().map(|fence| &fence.by) {
             Some(FencedBy::Level(level)) => format!(", through {level}"),
+            Some(FencedBy::Storage(level)) => format!(", through {level}; it may be running"),
             Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
             None if incident.phase == Phase::Fencing => ", but seen running since".to_owned(),
             None => String::new(),

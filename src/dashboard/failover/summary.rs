@@ -164,6 +164,11 @@ pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -
         (Some(Ending::Abandoned), _) => "situation-abandoned",
         (None, Phase::Failed) => return before_fence(cx, failover, incident),
         (None, Phase::Fencing) => "situation-fencing",
+        (None, Phase::Fenced | Phase::Evacuating | Phase::Evacuated)
+            if incident.is_storage_fenced() =>
+        {
+            "situation-blocklisted"
+        }
         (None, Phase::Fenced) => "situation-fenced",
         (None, Phase::Evacuating) if total == 0 => "situation-listing",
         (None, Phase::Evacuating) => "situation-evacuating",

@@ -131,7 +131,7 @@ fn unusable_levels(case: &Case) -> Vec<Finding> {
         None if case.record.is_verified(level, &case.host) => None,
         None => Some(format!("{level} is not verified")),
     };
-    let messages = case.devices.levels.iter().filter_map(describe);
+    let messages = case.devices.all_levels().filter_map(describe);
     messages.map(|message| reason.because(message)).collect()
 }
 

@@ -496,6 +496,7 @@ situation-inconclusive = The evidence no longer shows a failure, so the host is 
 situation-returned = The host came back by itself after { $age }; the incident closes if it stays healthy
 situation-fencing = Powering the host off; nothing is evacuated until that is confirmed
 situation-fenced = The host is off; forcing its Nova service down
+situation-blocklisted = The host is blocklisted in Ceph, but may be running. Instances recovered: { $count } of { $total }
 situation-listing = The host is off; listing its instances
 situation-evacuating = The host is off; evacuating its instances, { $count } of { $total } recovered so far
 situation-evacuated = Instances recovered: { $count } of { $total }. The host stays off until it is returned to service

@@ -407,6 +407,7 @@ situation-inconclusive = 证据不再表明存在故障，因此暂不隔离该�
 situation-returned = 主机在 { $age } 后自行恢复；若保持正常，故障事件将结束
 situation-fencing = 正在关闭主机电源；确认断电之前不会疏散实例
 situation-fenced = 主机已断电，正在将其 Nova 服务标记为宕机
+situation-blocklisted = 主机已被加入 Ceph 黑名单，但可能仍在运行。已恢复的实例：{ $count }/{ $total }
 situation-listing = 主机已断电，正在列出其实例
 situation-evacuating = 主机已断电，正在疏散实例：已恢复 { $count }/{ $total }
 situation-evacuated = 已恢复的实例：{ $count }/{ $total }。主机在恢复服务之前保持断电

@@ -19,6 +19,8 @@ struct Metadata {
     event: String,
     #[serde(deserialize_with = "or_default")]
     disks: Option<Vec<String>>,
+    #[serde(deserialize_with = "or_default")]
+    rbd_monitors: Vec<String>,
 }
 
 impl Database {
@@ -62,6 +64,7 @@ impl FromRow for Guest {
             is_current,
             since,
             disks: metadata.disks,
+            rbd_monitors: metadata.rbd_monitors,
         })
     }
 }

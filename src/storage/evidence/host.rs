@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use super::rows::{HostRows, Reading};
+use super::rows::{HostRows, Metadata, Reading};
 use crate::config::{DeciderSettings, Subnet};
 use crate::decider::{Excuse, Gateway, Heartbeat, Host, Probe, ProbeResult, Storage};
 use crate::model::storage_probe;
@@ -59,7 +59,8 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         excuse: rows.excuse(),
         is_agent_stopped: rows.announced(STOP).is_some(),
         boot_id: rows.boot_id().cloned(),
-        system_uuid: rows.system_uuid().cloned(),
+        system_uuid: rows.machine().and_then(|it| it.system_uuid.clone()),
+        addresses: rows.machine().map_or(Vec::new(), |it| it.addresses.clone()),
         storage: rows.storage(),
         lost_storage: rows.lost_storage(),
         gateways: rows.gateways().filter_map(gateway).collect(),
@@ -134,13 +135,13 @@ impl HostRows {
         of(&meters::HEARTBEAT).or_else(|| of(&meters::HOST))
     }
 
-    /// An earlier run's UUID counts only within the same boot, since the machine may have been replaced.
-    fn system_uuid(&self) -> Option<&String> {
+    /// An earlier run's `compute.host` counts only within the same boot, since the machine may have been replaced.
+    fn machine(&self) -> Option<&Metadata> {
         let info = self.own(&meters::HOST)?;
         let boot_id = info.metadata.boot_id.as_ref();
         let is_same_boot = boot_id.is_some() && boot_id == self.boot_id();
         let is_current = info.epoch == self.agent.epoch || is_same_boot;
-        info.metadata.system_uuid.as_ref().filter(|_| is_current)
+        is_current.then_some(&info.metadata)
     }
 
     fn storage(&self) -> Storage {

@@ -53,6 +53,18 @@ fn dead_power_feed_and_second_level() {
 }
 
 #[test]
+fn dead_power_feed_and_storage_fence() {
+    let timeline = [(1, "n1 feed-dead for 250")];
+    let cloud = [
+        "n1 ceph-level",
+        "n1 guests-start-on-boot",
+        "policy auto_recover_after 5s",
+    ];
+    let outcome = [&IN_SERVICE[..], &["n1 not-blocklisted"]].concat();
+    crash_everywhere_in(&cloud, &timeline, &outcome);
+}
+
+#[test]
 fn approval_and_lost_reply() {
     let timeline = [(1, "n1 frozen"), (100, "operator approve 1")];
     crash_everywhere_in(

@@ -49,6 +49,11 @@ fn one_mishap_in_each_kind_of_failure() {
     }
 }
 
+#[test]
+fn one_mishap_in_a_storage_fence_of_a_running_host() {
+    Check::new(&["n1 ceph-level"], "n1 bmc-dead; n1 storage-cut", 1).run();
+}
+
 mod long {
     use super::Check;
 
@@ -99,7 +104,7 @@ impl Check {
     fn new(cloud: &[&str], failure: &'static str, mishaps: u8) -> Self {
         let mut start = World::new(CLOUD.iter().chain(cloud).copied(), &mut Trace::default());
         start.is_thorough = false;
-        start.schedule(0, failure);
+        failure.split("; ").for_each(|line| start.schedule(0, line));
         Check {
             start,
             failure,
@@ -311,7 +316,7 @@ fn is_evacuated(world: &World) -> bool {
     let has_moved =
         |state: &InstanceState| [InstanceState::Moved, InstanceState::Recovered].contains(state);
     let runs_elsewhere =
-        |id: &String| matches!(world.cloud.hosts_running(id)[..], [host] if host != "n1");
+        |id: &String| matches!(world.cloud.hosts_writing(id)[..], [host] if host != "n1");
     let instances = &world.cloud.nova.instances;
     instance_states(world).filter(has_moved).count() == instances.len()
         && instances.keys().all(runs_elsewhere)

@@ -121,6 +121,12 @@ pub(crate) fn final_facts(world: &World) -> Vec<String> {
         facts.push(format!("{host} {power} {status} {forced}"));
         let device = cloud.machines[host].power_at("bmc");
         facts.extend(device.map(|power| format!("{host} device {power}")));
+        let not = if cloud.is_blocklisted(host) {
+            ""
+        } else {
+            "not-"
+        };
+        facts.push(format!("{host} {not}blocklisted"));
         let incident = world.database.stored.incidents.get(host);
         facts.push(format!(
             "{host} incident {}",
@@ -134,6 +140,10 @@ pub(crate) fn final_facts(world: &World) -> Vec<String> {
             [] => format!("{id} down"),
             ref hosts => format!("{id} runs on {}", hosts.join(",")),
         });
+        facts.push(format!(
+            "{id} writes on {}",
+            cloud.hosts_writing(id).join(",")
+        ));
     }
     facts
 }

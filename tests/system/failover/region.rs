@@ -1,6 +1,7 @@
 //! Three compute nodes with BMCs, their controllers, an OpenStack and deciders in `auto` mode.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
@@ -10,8 +11,9 @@ use std::time::Duration;
 use serde_json::Value as Json;
 
 use super::hardware::{Hardware, NODES, start_bmc, system_uuid};
+use crate::support::ceph::Ceph;
 use crate::support::cloud::Cloud;
-use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file};
+use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file, write_script};
 use crate::support::openstack::{HttpServer, OpenStack, Request, Response};
 use crate::support::process::Process;
 use crate::support::{program, query, run, run_unchecked, wait_within, write_private};
@@ -38,6 +40,8 @@ pub(crate) struct Setup {
     pub(crate) protocol: Protocol,
     /// Whether Nova's responses to evacuations are lost.
     pub(crate) drops_responses: bool,
+    /// Whether the gateway runs Ceph, which is then the last fence level of every node.
+    pub(crate) has_ceph: bool,
 }
 
 impl Default for Setup {
@@ -50,6 +54,7 @@ impl Default for Setup {
             deciders: 1,
             protocol: Protocol::Ipmi,
             drops_responses: false,
+            has_ceph: false,
         }
     }
 }
@@ -58,6 +63,7 @@ pub(crate) struct Region {
     /// By host.
     deciders: BTreeMap<String, Process>,
     pub(crate) bmcs: BTreeMap<&'static str, SimulatedBmc>,
+    pub(crate) ceph: Option<Ceph>,
     pub(crate) hardware: Hardware,
     pub(crate) lab: Arc<OpenStack>,
     /// Carries the deciders' requests to Nova.
@@ -101,6 +107,7 @@ impl Region {
         }
         let devices = NODES.map(|node| (node, &bmcs[node]));
         write_devices_file(&cloud.path("devices.yaml"), &devices);
+        let ceph = setup.has_ceph.then(|| add_ceph(&cloud));
 
         let (config, database) = (cloud.config("gw"), cloud.path("ha.sqlite"));
         let hardware = Hardware::start(cloud, Arc::clone(&lab));
@@ -110,6 +117,7 @@ impl Region {
             deciders: hosts.map(start).collect(),
             config,
             database,
+            ceph,
             hardware,
             bmcs,
             lab,
@@ -288,12 +296,45 @@ impl Drop for Region {
     }
 }
 
+fn add_ceph(cloud: &Cloud) -> Ceph {
+    let ceph = Ceph::start(&[(cloud.network("gw"), "10.79.1.250")]);
+    let key = ceph.add_user(
+        "fencer",
+        &["mon", "allow r, allow command \"osd blocklist\""],
+    );
+    write_private(
+        &cloud.path("ceph.keyring"),
+        format!("[client.fencer]\nkey = {key}\n"),
+    );
+    let hosts = fs::read_to_string(cloud.path("devices.yaml")).unwrap();
+    let line = |line: &str| match line.starts_with("      - ") {
+        true => format!("{line}\n      - ceph: main\n"),
+        false => format!("{line}\n"),
+    };
+    let clusters = "ceph_clusters: {main: {mon_host: 10.79.1.250, keyring: ceph.keyring}}\n";
+    write_private(
+        &cloud.path("devices.yaml"),
+        String::from_iter(hosts.lines().map(line)) + clusters,
+    );
+    // The deciders reach the storage network only through a controller's namespace.
+    let network = cloud.network("ctl-1");
+    let script = format!(
+        "#!/bin/sh\nexec nsenter --net={} /usr/bin/ceph \"$@\"\n",
+        network.display()
+    );
+    fs::create_dir(cloud.path("bin")).unwrap();
+    write_script(&cloud.path("bin/ceph"), &script);
+    ceph
+}
+
 /// Deciders run outside the namespaces, where Nova and the BMCs listen.
 fn start_decider(cloud: &Cloud, host: String) -> (String, Process) {
     let mut command = Command::new(program("compute-ha"));
     command
         .args(["decide", "--config-file"])
         .arg(cloud.config(&host));
+    let path = std::env::var("PATH").unwrap();
+    command.env("PATH", format!("{}:{path}", cloud.path("bin").display()));
     let process = Process::start(&mut command, &cloud.path(&format!("{host}-decider.log")));
     (host, process)
 }

@@ -25,6 +25,7 @@ async fn switches_and_identifies(protocol: Protocol) {
         level: ids[0].clone(),
         power: Ok(Power::On),
         system_uuid: Some(UUID.to_owned()),
+        ceph: None,
     };
     assert_eq!(fencer.check("n").await, Ok(vec![expected]));
     assert_eq!(bmc.off_commands(), 0);

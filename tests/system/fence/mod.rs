@@ -2,6 +2,8 @@
 
 mod agents;
 mod bmcs;
+mod ceph;
+mod ceph_file;
 mod doctor;
 mod file;
 mod kdump;

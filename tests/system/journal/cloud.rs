@@ -122,6 +122,7 @@ fn healthy() -> Host {
         is_agent_stopped: false,
         boot_id: None,
         system_uuid: None,
+        addresses: Vec::new(),
         storage: Storage::Reachable { since: ago(3600) },
         lost_storage: Vec::new(),
         gateways: vec![Gateway {
@@ -149,6 +150,7 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
     let devices = Devices {
         levels: vec!["bmc".to_owned()],
         has_kdump: false,
+        storage: None,
     };
     let devices = BTreeMap::from_iter((1..=4).map(|node| (name(node), devices.clone())));
     let mut state = State::restore(journal.load(1).await.unwrap());
@@ -206,6 +208,7 @@ impl World {
                     level: "bmc".to_owned(),
                     power: Ok(Power::On),
                     system_uuid: None,
+                    ceph: None,
                 }]));
             }
             (Action::Disable { reason, .. }, Some(service)) => {
@@ -240,6 +243,7 @@ impl World {
             is_current: self.hosts[host].heartbeat == Heartbeat::Alive,
             since: UtcTime::from_unix_micros(0),
             disks: Some(vec!["rbd:vms".to_owned()]),
+            rbd_monitors: Vec::new(),
         };
         let inventory = Inventory {
             servers: vec![server],

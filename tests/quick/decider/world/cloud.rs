@@ -1,5 +1,8 @@
 //! Holds everything outside the decider, and performs the decider's actions as the executor does.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use ceilometer_ha::decider::{
     Action, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck, Outcome, Policy,
     Power, Request, Survey,
@@ -23,6 +26,9 @@ pub(crate) struct Cloud {
     pub faults: Faults<CloudFault>,
     /// The crashes of guests that agents have reported.
     pub crashes: Vec<Crash>,
+    pub blocklist: BTreeSet<IpAddr>,
+    /// Whether the blocklist has ever had an entry. From then on, a guest can start to write at any time.
+    pub has_blocklisted: bool,
 }
 
 /// The result of an action, and how long it takes to arrive.
@@ -84,13 +90,21 @@ impl Cloud {
                 is_over.then_some((Ok(Outcome::Kdump(has_notice)), 0))?
             }
             Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
-            Action::CheckDevices => check_devices(policy, &self.machines[host]),
+            Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
             Action::PowerStatus { level } => {
                 let (power, delay) = power_status(policy, &self.machines[host], level);
                 (power.map(Outcome::Power), delay)
             }
             Action::PowerOff { level } => self.switch(policy, host, level, Power::Off),
             Action::PowerOn { level } => self.switch(policy, host, level, Power::On),
+            Action::InspectCeph { .. }
+            | Action::ReadBlocklist { .. }
+            | Action::Blocklist { .. }
+            | Action::Unblocklist { .. } => {
+                let result = self.call_ceph(&request.action);
+                self.has_blocklisted |= !self.blocklist.is_empty();
+                (result, 0)
+            }
             Action::Survey {
                 nova_host: None, ..
             } => (Ok(self.survey(request)), 0),
@@ -206,6 +220,7 @@ impl Cloud {
         for guest in &mut guests {
             let instance = self.nova.instances.get(&guest.instance);
             guest.disks = instance.and_then(|it| it.disks.clone());
+            guest.rbd_monitors = instance.map_or(Vec::new(), |it| it.rbd_monitors.clone());
         }
         Outcome::Survey(Survey { nova, guests })
     }
@@ -233,7 +248,7 @@ fn power_status(
     }
 }
 
-fn check_devices(policy: &Policy, machine: &Machine) -> Performed {
+fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed {
     let (mut checks, mut longest) = (Vec::new(), 0);
     for level in &machine.devices.levels {
         let (power, delay) = power_status(policy, machine, level);
@@ -242,7 +257,14 @@ fn check_devices(policy: &Policy, machine: &Machine) -> Performed {
             level: level.clone(),
             system_uuid: machine.uuid_at(level).filter(|_| power.is_ok()),
             power: power.map_err(|failure| failure.message),
+            ceph: None,
         });
     }
+    checks.extend(machine.devices.storage.iter().map(|level| LevelCheck {
+        level: level.id.clone(),
+        system_uuid: None,
+        power: cloud.ceph().map(|_| Power::On).map_err(|it| it.message),
+        ceph: cloud.ceph().ok(),
+    }));
     (Ok(Outcome::Devices(checks)), longest)
 }

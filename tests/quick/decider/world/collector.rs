@@ -91,6 +91,7 @@ impl Collector {
                         is_current: record.are_guests_current,
                         since: *since,
                         disks: None,
+                        rbd_monitors: Vec::new(),
                     });
                 }
             }
@@ -136,6 +137,7 @@ impl Record {
                 is_agent_stopped: false,
                 boot_id: None,
                 system_uuid: None,
+                addresses: Vec::new(),
                 storage: Storage::Unknown,
                 lost_storage: Vec::new(),
                 gateways: Vec::from_iter(gateway),
@@ -193,6 +195,10 @@ impl Record {
             self.boots = machine.boots;
             self.evidence.system_uuid = Some(machine.system_uuid());
             self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
+        }
+        let reported = || machine.addresses.iter().filter(|it| !it.ends_with("/32"));
+        if !self.evidence.addresses.iter().eq(reported()) {
+            self.evidence.addresses = reported().cloned().collect();
         }
         if !machine.is_compute {
             return;

@@ -35,6 +35,11 @@ faults! {
         NovaIgnoresHostFilter = "nova-ignores-host-filter",
         NovaListsNothing = "nova-lists-nothing",
         NovaRefusesForceDown = "nova-refuses-force-down",
+        /// The deciders cannot reach the monitors; the hosts can.
+        CephUnreachable = "ceph-unreachable",
+        CephDeniesChanges = "ceph-denies-changes",
+        /// It accepts a change of the blocklist that has no effect.
+        CephIgnoresChanges = "ceph-ignores-changes",
         NoCredentials = "no-credentials",
         StopFile = "stop-file",
     }

@@ -1,6 +1,7 @@
 //! Checks every step and every effect against the specification and ground truth.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use ceilometer_ha::decider::{
     Action, Basis, EventKind, Facts, Failure, FailureKind, FencedBy, Incident, InstanceState,
@@ -11,6 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Seconds;
+use super::ceph::daemons;
 use super::cloud::Cloud;
 use super::nova::is_open;
 
@@ -19,9 +21,9 @@ const FENCE_AGE_MAX: Seconds = 15;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Rule {
-    /// Only a host that is confirmed off, and really is, is forced down or evacuated.
+    /// Only a host that is confirmed off or blocklisted, and really is, is forced down or evacuated.
     Fence,
-    /// No instance runs on two hosts.
+    /// No two hosts can write to the disks of one instance.
     OneCopy,
     /// No evacuation is requested while an earlier request may have had an effect.
     OneRequest,
@@ -31,7 +33,7 @@ pub(crate) enum Rule {
     Journal,
     /// No host is powered on while one of its migrations is open or failed.
     PowerOn,
-    /// The decider does not fence its own host, lose a local disk or enable a failed host.
+    /// The decider does not fence its own host, blocklist another, lose a local disk or enable a failed host.
     Harm,
 }
 
@@ -42,6 +44,8 @@ pub(crate) struct Auditor {
     requested: BTreeMap<String, usize>,
     /// The lease token under which each incident was opened.
     opened_under: BTreeMap<u64, u64>,
+    /// The boot in which each host was first blocklisted.
+    blocklisted_in: BTreeMap<String, u32>,
     /// The instances of which a test started a second copy itself.
     pub duplicated: BTreeSet<String>,
 }
@@ -86,8 +90,11 @@ impl Auditor {
             self.require(is_allowed, Rule::Permission, || {
                 format!("{request:?} in {mode} by {decider:?}")
             });
-            let is_own =
-                matches!(request.action, Action::PowerOff { .. }) && request.host == decider.host;
+            let is_fence = matches!(
+                request.action,
+                Action::PowerOff { .. } | Action::Blocklist { .. }
+            );
+            let is_own = is_fence && request.host == decider.host;
             self.require(!is_own, Rule::Harm, || {
                 format!("{} fences itself", request.host)
             });
@@ -184,6 +191,10 @@ impl Auditor {
         };
         let is_recorded = match &request.action {
             Action::PowerOff { level } => incident.levels_off.contains(level),
+            Action::Blocklist { addresses, .. } => {
+                let blocklist = incident.blocklist.as_ref();
+                blocklist.is_some_and(|it| it.addresses.is_superset(addresses))
+            }
             Action::Disable { .. } => incident.has_disabled,
             Action::ForceDown { is_down: true, .. } => incident.has_forced_down,
             Action::Evacuate { instance } => {
@@ -209,6 +220,8 @@ impl Auditor {
                 self.fenced(cloud, incident, request);
                 self.evacuation(policy, cloud, instance);
             }
+            Action::Blocklist { addresses, .. } => self.blocklist(cloud, incident, addresses),
+            Action::Unblocklist { .. } => self.unblocklist(cloud, &request.host),
             Action::PowerOn { .. } => self.power_on(cloud, &request.host),
             _ => {}
         }
@@ -220,7 +233,7 @@ impl Auditor {
         | Action::Start { instance }
         | Action::Reboot { instance } = &request.action
         {
-            let mut hosts = cloud.hosts_running(instance);
+            let mut hosts = cloud.hosts_writing(instance);
             // Nova refuses to start an instance that is running where it belongs.
             let home = cloud.nova.instances.get(instance).map(|it| it.host());
             hosts.retain(|host| {
@@ -243,8 +256,8 @@ impl Auditor {
 
     pub(crate) fn cloud(&mut self, cloud: &Cloud) {
         let mut seen = BTreeSet::new();
-        for machine in cloud.machines.values() {
-            let mut running = machine.guests.keys().filter(|id| machine.may_run(id));
+        for (host, machine) in &cloud.machines {
+            let mut running = machine.guests.keys().filter(|id| cloud.may_write(host, id));
             let twice = running.find(|id| !seen.insert(*id) && !self.duplicated.contains(*id));
             self.require(twice.is_none(), Rule::OneCopy, || {
                 format!("{twice:?} runs twice")
@@ -258,6 +271,7 @@ impl Auditor {
             None => false,
             // Without a device, the decider cannot notice returning power before the host answers.
             Some(FencedBy::Operator(_)) => !machine.guests.keys().any(|id| machine.may_run(id)),
+            Some(FencedBy::Storage(_)) => cloud.is_blocklisted(&incident.host),
             Some(FencedBy::Level(_)) => machine
                 .was_off_at
                 .is_some_and(|at| cloud.now - at <= FENCE_AGE_MAX),
@@ -266,6 +280,38 @@ impl Auditor {
             format!(
                 "{request:?} with fence {:?} while {:?}",
                 incident.fence, machine.run
+            )
+        });
+    }
+
+    fn blocklist(&mut self, cloud: &Cloud, incident: &Incident, addresses: &BTreeSet<IpAddr>) {
+        let others = cloud.machines.iter().filter(|it| *it.0 != incident.host);
+        let mut foreign = others.flat_map(|(_, it)| it.ips()).chain(daemons());
+        let victim = foreign.find(|address| addresses.contains(address));
+        self.require(victim.is_none(), Rule::Harm, || {
+            format!("{victim:?} is blocklisted")
+        });
+        let boots = cloud.machines[&incident.host].boots;
+        self.blocklisted_in
+            .entry(incident.host.clone())
+            .or_insert(boots);
+    }
+
+    fn unblocklist(&mut self, cloud: &Cloud, host: &str) {
+        let machine = &cloud.machines[host];
+        let has_left = |id: &&String| {
+            cloud
+                .nova
+                .instances
+                .get(*id)
+                .is_some_and(|it| it.host() != host)
+        };
+        let leftover = machine.guests.keys().find(has_left);
+        let has_rebooted = self.blocklisted_in.get(host) < Some(&machine.boots);
+        self.require(has_rebooted && leftover.is_none(), Rule::Fence, || {
+            format!(
+                "{host} leaves the blocklist in boot {} with {leftover:?}",
+                machine.boots
             )
         });
     }

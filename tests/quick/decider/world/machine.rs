@@ -1,6 +1,7 @@
 //! Models one physical host with its guests, BMC and PDU outlets. This is ground truth.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ceilometer_ha::decider::{Devices, Excuse, GuestState, Power};
 
@@ -33,6 +34,8 @@ pub(crate) struct Machine {
     pub is_on_storage_network: bool,
     pub domains: Vec<String>,
     pub roles: Vec<String>,
+    /// As `ADDRESS/PREFIX`. Its Ceph clients use the first, and its agent omits those with the prefix 32.
+    pub addresses: Vec<String>,
     pub devices: Devices,
     pub faults: Faults<HostFault>,
     pub storage_probes: StorageProbes,
@@ -61,9 +64,11 @@ impl Machine {
             is_on_storage_network: true,
             domains: Vec::new(),
             roles: Vec::new(),
+            addresses: vec![format!("10.0.{}.{}/16", index / 250, index % 250 + 1)],
             devices: Devices {
                 levels: Vec::from_iter(levels),
                 has_kdump: false,
+                storage: None,
             },
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
@@ -80,6 +85,11 @@ impl Machine {
 
     pub(crate) fn system_uuid(&self) -> String {
         format!("0a0b0c0d-1a1b-2a2b-8000-{:012x}", self.index)
+    }
+
+    pub(crate) fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        let addresses = self.addresses.iter();
+        addresses.map(|it| it.split('/').next().unwrap().parse().unwrap())
     }
 
     /// The system UUID that a fence level reports.

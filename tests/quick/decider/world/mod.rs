@@ -3,6 +3,7 @@
 //! A second has three parts, between which a test can interfere: [`World::decide`], [`World::commit`] and
 //! [`World::act`]. An action takes effect, and is usually answered, in the next second.
 
+mod ceph;
 pub(crate) mod cloud;
 mod collector;
 mod daemon;
@@ -186,7 +187,8 @@ impl World {
         }
         self.advance_calls();
         self.cloud.collect();
-        if !booted.is_empty() || !self.cloud.nova.is_idle() {
+        let may_overlap = !self.cloud.nova.is_idle() || self.cloud.has_blocklisted;
+        if !booted.is_empty() || may_overlap {
             self.auditor.cloud(&self.cloud);
         }
         for index in 0..self.daemons.len() {

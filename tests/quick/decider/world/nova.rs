@@ -41,6 +41,8 @@ pub(crate) struct ComputeService {
 pub(crate) struct Instance {
     pub server: Server,
     pub disks: Option<Vec<String>>,
+    /// Empty if the agent does not report them.
+    pub rbd_monitors: Vec<String>,
     pub faults: Faults<InstanceFault>,
 }
 

@@ -1,8 +1,11 @@
 //! Runs the lines that describe a cloud and change it. `tests/fixtures/scenarios/README.md` lists them.
 
-use ceilometer_ha::decider::{Command, Crash, DrillOrder, Excuse, GuestState, Order, Server};
+use ceilometer_ha::decider::{
+    Command, Crash, DrillOrder, Excuse, GuestState, Order, Server, StorageLevel,
+};
 use serde_json::{Value, json};
 
+use super::ceph::{CLUSTER, MONITOR};
 use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
@@ -35,6 +38,7 @@ impl World {
             ["policy", name, value] => self.set_policy(name, value),
             ["operator", ..] => self.command(&words[1..]),
             ["cloud", "clock-jumps", by] => self.cloud.collector.clock_offset += time(by),
+            ["cloud", "blocklist-cleared"] => self.cloud.blocklist.clear(),
             ["cloud", ..] => {
                 let (fault, is_active) = fault(&words[1..], CloudFault::parse);
                 self.cloud.faults.set(fault, is_active);
@@ -178,6 +182,8 @@ impl World {
         match *words {
             ["disks", "unknown"] => instance.disks = None,
             ["disks", disks] => instance.disks = Some(list(disks)),
+            ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
+            ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
             ["metadata", key, value] => drop(
                 instance
                     .server
@@ -240,6 +246,16 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["roles", roles] => machine.roles = list(roles),
         ["levels", "none"] => machine.devices.levels.clear(),
         ["levels", levels] => machine.devices.levels = list(levels),
+        ["addresses", addresses] => machine.addresses = list(addresses),
+        ["ceph-level", ref options @ ..] => {
+            let ips = |key| {
+                let lists = options.chunks(2).filter(move |pair| pair[0] == key);
+                let ips = lists.flat_map(|pair| pair[1].split(','));
+                ips.map(|ip| ip.parse().unwrap()).collect()
+            };
+            let level = StorageLevel::new(CLUSTER, ips("addresses"), ips("ignore"));
+            machine.devices.storage = Some(level);
+        }
         ["uuid", number] => machine.index = number.parse().unwrap(),
         ["kdump"] => machine.devices.has_kdump = true,
         ["power-loss"] => machine.halt(Run::Off),
@@ -284,6 +300,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
             ..Server::default()
         },
         disks: Some(list("rbd:vms")),
+        rbd_monitors: list(MONITOR),
         faults: Faults::default(),
     }
 }

@@ -78,8 +78,13 @@ impl Trace {
         if old.is_none_or(|old| old.phase != new.phase) {
             self.fact(now, format!("{host} phase {}", new.phase));
         }
-        if new.fence.is_some() && old.is_none_or(|old| old.fence.is_none()) {
-            self.fact(now, format!("{host} fenced"));
+        if new.fence.is_some() && old.is_none_or(|old| old.fence != new.fence) {
+            let how = if new.is_storage_fenced() {
+                "storage"
+            } else {
+                "off"
+            };
+            self.fact(now, format!("{host} fenced {how}"));
         }
         for need in &new.needs {
             if old.is_none_or(|old| old.needs.iter().all(|known| known.code != need.code)) {
@@ -129,6 +134,8 @@ impl Trace {
             Action::ListServices
             | Action::ListCrashes
             | Action::Survey { .. }
+            | Action::InspectCeph { .. }
+            | Action::ReadBlocklist { .. }
             | Action::PowerStatus { .. } => return,
             _ => format!("{host} {name}"),
         };

@@ -1,5 +1,6 @@
 //! Failovers with further faults. Each takes one to three minutes.
 
+mod blocklist;
 mod coverage;
 mod crashed_guests;
 mod drill;

@@ -120,6 +120,7 @@ impl Equipment {
                 is_current: running_for.is_some() || host.heartbeat == Heartbeat::Alive,
                 since: clock::utc().before(running_for.map_or(3600.0, |it| it + self.head_start)),
                 disks: Some(vec!["rbd:vms".to_owned()]),
+                rbd_monitors: Vec::new(),
             });
         }
         Survey {

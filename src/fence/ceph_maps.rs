@@ -1,0 +1,136 @@
+//! Parses the JSON that the `ceph` program prints. Each parser returns None for output of another shape.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use serde::Deserialize;
+
+use crate::model::UtcTime;
+
+/// The time at which each entry expires, by entry.
+pub(super) type Blocklist = BTreeMap<String, String>;
+
+#[derive(Default, Deserialize)]
+struct AddressVector {
+    addrvec: Vec<Address>,
+}
+
+#[derive(Deserialize)]
+struct Address {
+    addr: String,
+}
+
+#[derive(Deserialize)]
+struct Daemon {
+    public_addrs: AddressVector,
+    #[serde(default)]
+    cluster_addrs: AddressVector,
+}
+
+/// Reads `mon dump`.
+pub(super) fn monitors(output: &str) -> Option<BTreeSet<SocketAddr>> {
+    #[derive(Deserialize)]
+    struct MonitorMap {
+        mons: Vec<Daemon>,
+    }
+    let map: MonitorMap = serde_json::from_str(output).ok()?;
+    let monitors: BTreeSet<_> = addresses(&map.mons).collect();
+    (!monitors.is_empty()).then_some(monitors)
+}
+
+/// Reads the OSDs' addresses and the blocklist from `osd dump`.
+pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
+    #[derive(Deserialize)]
+    struct OsdMap {
+        osds: Vec<Daemon>,
+        blocklist: Blocklist,
+    }
+    let map: OsdMap = serde_json::from_str(output).ok()?;
+    let osds = addresses(&map.osds).map(|address| address.ip()).collect();
+    Some((osds, map.blocklist))
+}
+
+/// Reads the addresses in `mgr metadata` or `mds metadata`, which include those of standbys.
+pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
+    #[derive(Deserialize)]
+    struct Metadata {
+        #[serde(default)]
+        addr: String,
+        #[serde(default)]
+        addrs: String,
+    }
+    let daemons: Vec<Metadata> = serde_json::from_str(output).ok()?;
+    let lists = daemons.iter().flat_map(|one| [&one.addr, &one.addrs]);
+    Some(
+        lists
+            .flat_map(|list| list.split(','))
+            .filter_map(ip)
+            .collect(),
+    )
+}
+
+/// The addresses whose entry covers all their clients and lasts for more than a year.
+///
+/// Only the years are compared, because the time is in the monitor's zone.
+pub(super) fn lasting(blocklist: &Blocklist, now: UtcTime) -> BTreeSet<IpAddr> {
+    let year = |time: &str| time.split_once('-')?.0.parse::<u32>().ok();
+    let this_year = year(&now.to_second_text()).unwrap_or(u32::MAX);
+    let whole = |(entry, until): (&String, &String)| {
+        let address: SocketAddr = entry.strip_suffix("/0")?.parse().ok()?;
+        let is_lasting = year(until)?.saturating_sub(this_year) >= 2;
+        (address.port() == 0 && is_lasting).then_some(address.ip())
+    };
+    blocklist.iter().filter_map(whole).collect()
+}
+
+fn addresses(daemons: &[Daemon]) -> impl Iterator<Item = SocketAddr> {
+    let vectors = daemons
+        .iter()
+        .flat_map(|one| [&one.public_addrs, &one.cluster_addrs]);
+    let addresses = vectors.flat_map(|vector| &vector.addrvec);
+    addresses.filter_map(|address| address.addr.parse().ok())
+}
+
+/// The IP address in one element of a list such as `[v2:10.0.0.1:6800/7,v1:10.0.0.1:6801/7]`.
+fn ip(text: &str) -> Option<IpAddr> {
+    let text = text.split('/').next()?;
+    let mut prefixes = ["[v2:", "[v1:", "v2:", "v1:"].into_iter();
+    let text = prefixes
+        .find_map(|it| text.strip_prefix(it))
+        .unwrap_or(text);
+    let with_port = || text.parse().ok().map(|address: SocketAddr| address.ip());
+    with_port().or_else(|| text.trim_matches(['[', ']']).parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(addresses: impl IntoIterator<Item = IpAddr>) -> Vec<String> {
+        addresses.into_iter().map(|ip| ip.to_string()).collect()
+    }
+
+    #[test]
+    fn only_entries_for_a_whole_address_that_last_count() {
+        let output = r#"{"osds":[],"range_blocklist":{"10.0.1.0:0/24":"2058-09-03T04:13:20.1+0000"},"blocklist":{
+            "10.0.0.1:0/0":"2058-09-03T04:13:20.1+0000","[fd00::1]:0/0":"2058-09-03 04:13:20",
+            "10.0.0.2:0/0":"2027-01-01T00:30:00.0+0000","10.0.0.3:0/3271":"2058-09-03T04:13:20.1+0000",
+            "10.0.0.4:6800/0":"2058-09-03T04:13:20.1+0000","10.0.0.5:0/0":"3600.000000"}}"#;
+        let now = UtcTime::parse("2026-12-31T23:30:00").unwrap();
+        let blocked = lasting(&osd_map(output).unwrap().1, now);
+        assert_eq!(texts(blocked), ["10.0.0.1", "fd00::1"]);
+        assert_eq!(osd_map(r#"{"osds":[]}"#), None);
+    }
+
+    #[test]
+    fn managers_and_metadata_servers_have_addresses_in_several_forms() {
+        let output = r#"[{"name":"a","addr":"10.0.0.1","addrs":"10.0.0.1:0/77"},{"name":"down"},
+            {"addr":"[v2:10.0.0.2:6800/7,v1:10.0.0.3:6801/7]"},{"addr":"[v2:[fd00::2]:6800/7]"},{"addr":"fd00::3"}]"#;
+        let expected = [
+            "10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::2", "fd00::3",
+        ];
+        assert_eq!(texts(daemons(output).unwrap()), expected);
+    }
+}

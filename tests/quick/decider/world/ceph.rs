@@ -1,0 +1,76 @@
+//! Models the Ceph cluster `main` and its blocklist. This is ground truth.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use ceilometer_ha::decider::{Action, CephCluster, Failure, FailureKind, Outcome};
+
+use super::cloud::Cloud;
+use super::failure;
+use super::faults::CloudFault;
+
+pub(crate) const CLUSTER: &str = "main";
+pub(crate) const MONITOR: &str = "10.0.255.1:6789";
+const OSD: &str = "10.0.255.2";
+
+impl Cloud {
+    pub(crate) fn ceph(&self) -> Result<CephCluster, Failure> {
+        if self.faults.has(CloudFault::CephUnreachable) {
+            return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
+        }
+        Ok(CephCluster {
+            monitors: [MONITOR.parse().unwrap()].into(),
+            daemons: daemons(),
+            blocked: self.blocklist.clone(),
+        })
+    }
+
+    pub(crate) fn call_ceph(&mut self, action: &Action) -> Result<Outcome, Failure> {
+        let cluster = self.ceph()?;
+        match action {
+            Action::InspectCeph { .. } => return Ok(Outcome::Ceph(cluster)),
+            Action::ReadBlocklist { .. } => return Ok(Outcome::Blocked(cluster.blocked)),
+            _ if self.faults.has(CloudFault::CephDeniesChanges) => {
+                return Err(failure(FailureKind::Unknown, "ceph main: access denied"));
+            }
+            _ if self.faults.has(CloudFault::CephIgnoresChanges) => {}
+            Action::Blocklist { addresses, .. } => self.blocklist.extend(addresses),
+            Action::Unblocklist { addresses, .. } => {
+                self.blocklist.retain(|it| !addresses.contains(it));
+            }
+            other => panic!("{other:?} is not a call to Ceph"),
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn is_blocklisted(&self, host: &str) -> bool {
+        !self.blocklist.is_empty()
+            && self.machines[host]
+                .ips()
+                .take(1)
+                .any(|it| self.blocklist.contains(&it))
+    }
+
+    /// Whether a guest process exists on the host that could write to one of the instance's disks.
+    pub(crate) fn may_write(&self, host: &str, instance: &str) -> bool {
+        let is_only_on_main = || {
+            self.nova.instances.get(instance).is_some_and(|it| {
+                let is_rbd = |disks: &Vec<String>| disks.iter().all(|it| it.starts_with("rbd:"));
+                it.disks.as_ref().is_some_and(is_rbd)
+                    && it.rbd_monitors.iter().all(|it| it == MONITOR)
+            })
+        };
+        self.machines[host].may_run(instance) && !(self.is_blocklisted(host) && is_only_on_main())
+    }
+
+    pub(crate) fn hosts_writing(&self, instance: &str) -> Vec<&str> {
+        let mut hosts = self.hosts_running(instance);
+        hosts.retain(|host| self.may_write(host, instance));
+        hosts
+    }
+}
+
+pub(crate) fn daemons() -> BTreeSet<IpAddr> {
+    let monitor: SocketAddr = MONITOR.parse().unwrap();
+    [monitor.ip(), OSD.parse().unwrap()].into()
+}
