@@ -28,6 +28,7 @@ pub mod publishing;
 pub mod rabbitmq;
 pub mod relay;
 pub mod site;
+pub mod storage_servers;
 pub mod store;
 pub mod told;
 
