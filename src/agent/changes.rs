@@ -125,7 +125,7 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
             let status = GatewayStatus::from_code(code)?;
             let address = text("address").filter(|_| meter == "storage_gateway.status");
             let at = address.map_or_else(String::new, |address| format!(", at {address}"));
-            let words = format!("{}{at}", status.words());
+            let words = format!("{}{at}", text("error").unwrap_or(status.words()));
             Some((words, status != GatewayStatus::Answered))
         }
         "instance.state" => {
@@ -133,7 +133,11 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
             let state = instance_state_name(code).unwrap_or("unknown");
             Some((format!("{state} ({reason})"), BAD_REASONS.contains(&reason)))
         }
-        "pollster.failed" => Some((FailReason::from_code(code)?.words().to_owned(), true)),
+        "pollster.failed" => {
+            let reason = FailReason::from_code(code)?;
+            let detailed = text("error").map(|error| format!("{reason}: {error}"));
+            Some((detailed.unwrap_or_else(|| reason.words().to_owned()), true))
+        }
         _ => None,
     }
 }

@@ -6,6 +6,7 @@
 mod changes;
 mod clock_watch;
 mod health;
+mod lost_storage;
 pub mod once;
 pub(crate) mod plan;
 pub(crate) mod privileges;
@@ -30,6 +31,7 @@ use parking_lot::Mutex;
 
 use self::clock_watch::ClockWatch;
 use self::health::AgentHealth;
+use self::lost_storage::NfsServers;
 use self::privileges::RawSockets;
 use self::publishers::{Outlets, Publishers};
 use self::realtime::Realtime;
@@ -39,7 +41,7 @@ use self::shutdown::{Announcement, RunningInstances};
 use self::storage_paths::Endpoints;
 use self::task::{Mailbox, Role, Task};
 use crate::clock;
-use crate::config::Purpose;
+use crate::config::{Purpose, StorageProbeSettings};
 use crate::metrics::Metrics;
 use crate::model::{Secret, Shared, meters};
 use crate::pipeline::{Emitter, Source, tags};
@@ -139,6 +141,7 @@ struct Common {
     /// Every UDP publisher, with its path.
     udp_publishers: Shared<Vec<(String, Endpoints)>>,
     running_instances: Mutex<RunningInstances>,
+    nfs_servers: Mutex<NfsServers>,
     realtime: Realtime,
     stop: Stop,
 }
@@ -162,6 +165,7 @@ struct Handle {
     mailbox: Arc<Mailbox>,
     /// What its pollster was built from.
     context: Context,
+    probes: StorageProbeSettings,
 }
 
 impl Agent {
@@ -190,6 +194,7 @@ impl Agent {
             rung: AtomicBool::new(false),
             udp_publishers: Shared::new(Vec::new()),
             running_instances: Mutex::default(),
+            nfs_servers: Mutex::default(),
             realtime: Realtime::new(settings.process.realtime_scheduling),
             stop: Stop::default(),
         });
@@ -292,9 +297,11 @@ impl Agent {
             match tasks.get_mut(&key).filter(|handle| handle.mailbox.go_on()) {
                 Some(handle) => {
                     let context = self.context(&handle.mailbox, source, configuration);
-                    let is_same = handle.context.says_the_same(&context);
-                    let pollster = (!is_same).then(|| pollster.build(&context));
-                    handle.context = context;
+                    let probes = &configuration.storage_probes;
+                    let is_same = handle.context.says_the_same(&context)
+                        && (handle.probes == *probes || pollster.name() != VERDICT);
+                    let pollster = (!is_same).then(|| pollster.build_with(&context, probes));
+                    (handle.context, handle.probes) = (context, probes.clone());
                     handle.mailbox.change(role, pollster);
                 }
                 None => {
@@ -335,8 +342,9 @@ impl Agent {
         let mut readiness = self.common.health.readiness();
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
+        let probes = configuration.storage_probes.clone();
         let task = Task {
-            pollster: pollster.build(&context),
+            pollster: pollster.build_with(&context, &probes),
             rounds,
             role,
             schedule: Schedule::new(now, interval, who),
@@ -351,7 +359,11 @@ impl Agent {
             }
             task.run();
         })?;
-        Ok(Handle { mailbox, context })
+        Ok(Handle {
+            mailbox,
+            context,
+            probes,
+        })
     }
 
     fn context(

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::config::{Purpose, Settings};
 use crate::model::{Sample, Value, meters};
 use crate::pipeline::{Emitter, tags};
-use crate::pollsters::storage::{SharedMemory, names};
+use crate::pollsters::storage::{SharedMemory, StoragePollster, VERDICT, names};
 use crate::program::format::{Format, answer};
 use crate::program::reload::Reader;
 use crate::program::sender::Sending;
@@ -86,6 +86,9 @@ struct Shown {
     /// Why there is no other reading, of a `pollster.failed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
+    /// Why a service or path probe failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 /// What became of the readings on one path.
@@ -158,7 +161,14 @@ fn look(
     let (mut asked, mut limit) = (Vec::new(), ROUND_LEAST);
     for (source, pollster) in wanted(configuration) {
         limit = limit.max(source.interval);
-        let mut built = pollster.build(&context(configuration, source, memory, stop));
+        let context = context(configuration, source, memory, stop);
+        let mut built = match pollster.name() {
+            VERDICT => {
+                let probes = &configuration.storage_probes;
+                Box::new(StoragePollster::with_probes(&context, probes).one_shot())
+            }
+            _ => pollster.build(&context),
+        };
         let meters = source.meters.clone();
         let answer = begin("poll", move || {
             let begun = clock::now();
@@ -225,12 +235,14 @@ impl Shown {
         let reason = (sample.meter == meters::POLLSTER_FAILED)
             .then(|| sample.metadata.get("reason").and_then(Value::as_str))
             .flatten();
+        let error = sample.metadata.get("error").and_then(Value::as_str);
         Shown {
             meter: sample.meter.name.to_string(),
             resource_id: sample.resource_id.clone(),
             volume: sample.volume.as_f64(),
             unit: sample.meter.unit.to_string(),
             reason: reason.map(str::to_owned),
+            error: error.map(str::to_owned),
         }
     }
 }
@@ -295,7 +307,8 @@ impl Report {
             for shown in &round.readings {
                 let volume = format!("{} {}", shown.volume, shown.unit);
                 let (meter, volume) = (&shown.meter, volume.trim_end());
-                let reason = shown.reason.as_deref().unwrap_or_default();
+                let reason = [&shown.reason, &shown.error].into_iter().flatten();
+                let reason = Vec::from_iter(reason.map(String::as_str)).join(": ");
                 let line = format!("{meter} = {volume}  {}  {reason}", shown.resource_id);
                 let _ = writeln!(text, "    {}", line.trim_end());
             }

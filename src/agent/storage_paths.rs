@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::config::ComputeSettings;
+use crate::model::storage_probe::{LOST_STORAGE, is_ping};
 use crate::model::{GatewayStatus, Sample, Shared, Value, Volume, meters};
 use crate::pollsters::ping::path::Subnet;
 use crate::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
@@ -16,7 +17,7 @@ use crate::pollsters::storage::memory::gateway_key;
 /// The source and destination addresses of a UDP publisher, while it has a socket.
 pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;
 
-/// Adds `storage_network_paths` to a verdict of 0 among the samples of a poll.
+/// Adds `storage_network_paths` to a verdict of 0 that rests on pings alone.
 pub(super) fn annotate(
     samples: &mut [Sample],
     publishers: &[(String, Endpoints)],
@@ -24,7 +25,9 @@ pub(super) fn annotate(
     memory: &SharedMemory,
 ) {
     let is_lost = |sample: &Sample| {
-        sample.meter == meters::STORAGE_CONNECTIVITY && sample.volume == Volume::Int(0)
+        sample.meter == meters::STORAGE_CONNECTIVITY
+            && sample.volume == Volume::Int(0)
+            && !sample.metadata.contains_key(LOST_STORAGE)
     };
     if !samples.iter().any(is_lost) {
         return;
@@ -65,6 +68,9 @@ fn unanswered_gateway(sample: &Sample) -> Option<IpAddr> {
     ];
     let is_other = |status: &GatewayStatus| sample.volume == Volume::Int(status.code());
     if sample.meter != meters::GATEWAY_STATUS || others.iter().any(is_other) {
+        return None;
+    }
+    if !is_ping(sample.metadata.get("gateway")?.as_str()?) {
         return None;
     }
     let mut keys = ["address", "gateway"].into_iter();

@@ -227,8 +227,12 @@ impl Task {
                     &settings.compute,
                     &common.memory,
                 );
+                common.nfs_servers.lock().widen(&mut samples);
             }
-            [_, instances::NAME] => common.running_instances.lock().update(&samples),
+            [_, instances::NAME] => {
+                common.running_instances.lock().update(&samples);
+                common.nfs_servers.lock().update(&samples);
+            }
             _ => {}
         }
         samples.retain(|sample| wants(&self.role.meters, sample));

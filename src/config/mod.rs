@@ -37,6 +37,7 @@ mod secret_text;
 mod settings;
 mod sources;
 pub mod spec;
+mod storage_entries;
 mod subnet;
 mod substitution;
 mod transport;
@@ -74,6 +75,8 @@ pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declar
 pub(crate) use connection::{host_in, joined};
 pub(crate) use dns_name::is_dns_name;
 pub(crate) use notification_brokers::notification_brokers;
+#[cfg(feature = "agent")]
+pub(crate) use options::StorageProbeSettings;
 pub(crate) use options::{CatalogSettings, NotifySettings, RotationSettings};
 pub(crate) use problem::settle;
 

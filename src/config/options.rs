@@ -16,13 +16,14 @@ use std::time::Duration;
 use super::command::{CommandLine, PluginSpec};
 use super::decider::{ClusterMode, DeciderMode, SmtpTls};
 use super::quorum::Quorum;
-use super::rules::{database_url, gateways, http_url, interface, keystone_url, sources};
+use super::rules::{database_url, http_url, interface, keystone_url, sources};
 use super::spec::Form::Multi;
 use super::spec::Reload::Restart;
 use super::spec::{
     DEFAULT, Defaults, OptionSpec, OptionType, Reader, TRANSPORT_URL, TypedOption, Wrong, later,
     options, wrong,
 };
+use super::storage_entries;
 use super::subnet::Subnet;
 use super::transport::BrokerSettings;
 use super::value::{one_of, words};
@@ -235,9 +236,10 @@ options! {
 
     /// What the storage probes do.
     ComputeSettings in "compute" {
-        /// Storage gateways to ping. Prefer IP addresses: DNS may fail in an outage.
-        storage_server_address: Vec<String>, takes: "list of addresses or host names",
-            rule: gateways;
+        /// Storage gateways to ping, then services to probe: tcp://HOST:PORT, nfs://HOST, iscsi://HOST, or ceph://
+        /// followed by Ceph's mon_host. Prefer IP addresses: DNS may fail in an outage.
+        storage_server_address: Vec<String>, takes: "list of addresses, host names or services",
+            rule: storage_entries::servers;
         /// Pings per gateway per round; only one is sent while there is no loss. Four tell packet loss from an
         /// outage within a second.
         ping_count: u16 = "4", range: 1.0..=PING_COUNT_MAX as f64;
@@ -250,19 +252,30 @@ options! {
         ping_interval: Duration = "0.1", range: 0.01..=10.0;
         /// Seconds to wait for a reply. Shortened to fit the polling interval, but not below 0.2.
         ping_timeout: Duration = "0.5", range: 0.2..=60.0;
-        /// Gateways that must reply for storage to be reachable. any is the legacy behaviour and the least likely
-        /// to cause fencing.
+        /// Gateways that must reply for storage to be reachable; it applies separately to the services of each
+        /// scheme. any is the legacy behaviour and the least likely to cause fencing.
         storage_quorum: Quorum = "any";
-        /// Interface to ping from. Default: chosen by routing. A reply over a different network than before always
+        /// Interface to probe from. Default: chosen by routing. A reply over a different network than before always
         /// counts as lost.
         storage_interface: Option<String>, takes: "interface name", rule: interface;
-        /// Source addresses for pings. Default: chosen by routing.
+        /// Source addresses for probes. Default: chosen by routing.
         storage_source_address: Vec<IpAddr>, takes: "at most one IPv4 and one IPv6 address",
             rule: sources;
         /// This node's cluster, published as metadata `cluster` and `user_metadata.cluster`.
         cluster: Option<String>;
         /// Extra node metadata. Use stable values: each change adds a row to the `resource` table.
         host_tags: Vec<(String, String)>, takes: "list of key:value";
+    }
+
+    /// The I/O probes, and the timing of I/O and service probes.
+    #[non_exhaustive]
+    StorageProbeSettings in "compute" {
+        /// Files or block devices on shared storage, of which the agent reads the first 4 KiB with direct I/O.
+        storage_paths: Vec<String>, takes: "list of absolute paths", rule: storage_entries::paths;
+        /// Seconds between probes of a service or path while pings succeed. Otherwise they run in every poll.
+        storage_probe_interval: Duration = "2", range: 0.01..=3600.0;
+        /// Seconds that a service or path may take to respond before it counts as lost.
+        storage_probe_timeout: Duration = "5", range: 0.5..=60.0;
     }
 
     /// Which libvirt is asked, and for how long.

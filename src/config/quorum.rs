@@ -31,6 +31,15 @@ impl fmt::Display for Quorum {
 }
 
 impl Quorum {
+    /// The quorum for a backend with this many configured members, which may be fewer than another backend has.
+    #[cfg(feature = "agent")]
+    pub(crate) fn among(self, members: usize) -> Self {
+        match self {
+            Quorum::AtLeast(least) => Quorum::AtLeast(least.min(members)),
+            other => other,
+        }
+    }
+
     /// The number of gateways that must answer, of `n` configured ones. At least one: with no
     /// gateway nothing can be called reachable.
     pub fn needed(&self, n: usize) -> usize {

@@ -5,8 +5,9 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::connection::{Connection, host_in};
+use super::connection::Connection;
 use super::spec::{Wrong, wrong, wrong_part};
+use super::storage_entries::is_one_host;
 use super::value::{items, without_brackets};
 
 /// The longest interface name, as the kernel has it: IFNAMSIZ less the final zero.
@@ -21,22 +22,6 @@ pub(super) fn interface(text: &str, _: &Path) -> Result<String, Wrong> {
             "a network interface name of at most {INTERFACE_BYTES_MAX} characters"
         ))
     })
-}
-
-/// Addresses or host names that can answer a ping.
-pub(super) fn gateways(text: &str, _: &Path) -> Result<String, Wrong> {
-    let gateway = |item| {
-        let host = host_in(item).filter(|host| host.parse().map_or(true, |it| is_one_host(&it)));
-        let expected = "IPv4 or IPv6 addresses or host names, separated by commas";
-        host.ok_or_else(|| wrong_part(item, expected))
-    };
-    let gateways = items(text).map(gateway).collect::<Result<Vec<_>, _>>()?;
-    Ok(gateways.join(", "))
-}
-
-/// Whether an address can be that of one host.
-fn is_one_host(address: &IpAddr) -> bool {
-    !address.is_unspecified() && !address.is_multicast()
 }
 
 /// At most one address of each family.

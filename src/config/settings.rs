@@ -2,6 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::options::{
     CollectorSettings, ComputeSettings, ConsumeNotifier, CredentialSettings, DashboardSettings,
     DatabaseSettings, DeciderSettings, Dispatcher, Hypervisor, LibvirtSettings, LogSettings,
     NotifierSettings, PluginSettings, PublisherSettings, RatioMeaning, RotationSettings, Settings,
-    TrustSettings,
+    StorageProbeSettings, TrustSettings,
 };
 use super::problem::Severity::{Error, Warning};
 use super::quorum::Quorum;
@@ -22,6 +23,7 @@ use super::values::Values;
 use super::weak_secret::{Weakness, weakness};
 use super::{broker, notification_brokers};
 use crate::model::Secret;
+use crate::model::storage_probe::{backend, is_ping};
 
 /// The shortest time that a probe is given to come back: below it, a busy scheduler on either side
 /// looks like loss.
@@ -34,6 +36,12 @@ pub const RECEIVE_BUFFER: usize = 25 * 1024 * 1024;
 /// The most gateways of one node. A round to a thousand is what the probe was measured with; with
 /// more, the surplus is not dropped silently but the configuration refused.
 const GATEWAYS_MAX: usize = 1000;
+
+/// The most services of one node. Each of their addresses has a thread; a longer list is refused.
+const SERVICES_MAX: usize = 64;
+
+/// The most entries of `storage_paths`. Each has a thread; a longer list is refused.
+const PATHS_MAX: usize = 32;
 
 /// The most tags of one node. They travel with every reading, and a datagram has 64 KB at most; a
 /// configuration with more is refused.
@@ -268,8 +276,18 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
             gateways.push(gateway);
         }
     }
-    let count = gateways.len();
-    values.limit(option, (count, "gateways"), GATEWAYS_MAX);
+    let pinged = gateways.iter().filter(|name| is_ping(name)).count();
+    values.limit(option, (pinged, "gateways"), GATEWAYS_MAX);
+    values.limit(option, (gateways.len() - pinged, "services"), SERVICES_MAX);
+    let paths = StorageProbeSettings::read(values).storage_paths.len();
+    let option = &StorageProbeSettings::storage_paths;
+    values.limit(option, (paths, "paths"), PATHS_MAX);
+    let mut backends: BTreeMap<&str, usize> = BTreeMap::new();
+    for name in &gateways {
+        *backends.entry(backend(name)).or_default() += 1;
+    }
+    let count = backends.values().copied().max().unwrap_or_default();
+    let has_pair = backends.values().any(|members| *members == 2);
     compute.storage_server_address = gateways;
     let option = &ComputeSettings::storage_quorum;
     match compute.storage_quorum {
@@ -277,7 +295,7 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
             let message = format!("a quorum of {least} exceeds the number of gateways ({count})");
             values.report(Error, option, message);
         }
-        Quorum::Majority if count == 2 => {
+        Quorum::Majority if has_pair => {
             let message = "with two gateways, majority requires both: losing one marks storage as \
                 unreachable";
             values.report(Warning, option, message);

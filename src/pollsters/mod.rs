@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use crate::config::{Namespace, PluginSpec, Settings};
+use crate::config::{Namespace, PluginSpec, Settings, StorageProbeSettings};
 use crate::model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
 use crate::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
 
@@ -271,6 +271,18 @@ impl<'a> PollsterEntry<'a> {
     /// Whether its thread should go before others.
     pub fn is_urgent(self) -> bool {
         matches!(self, PollsterEntry::BuiltIn(entry) if entry.is_urgent)
+    }
+
+    /// Makes one, with the options that [`Context`] lacks.
+    pub(crate) fn build_with(
+        self,
+        context: &Context,
+        probes: &StorageProbeSettings,
+    ) -> Box<dyn Pollster> {
+        match self.name() {
+            storage::VERDICT => Box::new(storage::StoragePollster::with_probes(context, probes)),
+            _ => self.build(context),
+        }
     }
 
     /// Makes one.

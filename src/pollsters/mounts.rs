@@ -18,7 +18,8 @@ pub(crate) struct Mount {
     pub(crate) source: String,
     /// Its device number, as `MAJOR:MINOR`.
     pub(crate) device: String,
-    point: PathBuf,
+    /// Where it is mounted.
+    pub(crate) point: PathBuf,
 }
 
 impl Mount {

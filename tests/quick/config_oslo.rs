@@ -411,6 +411,7 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
         ("storage_server_address", _) => {
             one_of(&["10.0.0.1, gw", "[fd00::1]", "gw-1.x,\n\t10.0.0.2"])
         }
+        ("storage_paths", _) => one_of(&["/a, /b c", "/dev/x,\n\t/y"]),
         ("storage_source_address", _) => one_of(&["10.0.0.1, fd00::1"]),
         ("host_tags", _) => one_of(&["a:b, c:d"]),
         ("storage_interface", _) => "[a-z]{1,4}[0-9]".boxed(),

@@ -171,6 +171,11 @@ fn no_reply_is_too_strange() {
 }
 
 #[test]
+fn damaged_service_replies_are_handled() {
+    check_damaged("service_replies");
+}
+
+#[test]
 fn no_spool_is_too_strange() {
     check_damaged("spool");
 }

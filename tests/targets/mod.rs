@@ -16,6 +16,7 @@
 mod files;
 mod readings;
 mod replies;
+mod services;
 mod spool;
 
 /// A name, which is also that of the folder with its inputs, and what is done with the bytes.
@@ -59,6 +60,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "replies",
         run: replies::replies,
+    },
+    Target {
+        name: "service_replies",
+        run: services::service_replies,
     },
     Target {
         name: "spool",

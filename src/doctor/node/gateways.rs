@@ -1,16 +1,17 @@
-//! Checks each storage gateway, its route and the quorum, using the agent's own pollster.
+//! Checks each storage gateway, its route and the resulting verdict, using the agent's own pollster.
 
 use std::net::IpAddr;
 
-use super::{Node, pings};
+use super::{Node, pings, probes};
 use crate::agent;
 use crate::config::Quorum;
 use crate::doctor::{About, Check, Finding};
 use crate::model::{FailReason, GatewayStatus};
 use crate::pollsters::ping::path::{LocalPath, PathState};
 use crate::pollsters::ping::routes::interface_name;
-use crate::pollsters::storage::judge::{self, GatewayVerdict};
+use crate::pollsters::storage::judge::GatewayVerdict;
 use crate::pollsters::storage::memory::Compared;
+use crate::pollsters::storage::probes::verdict::{Storage, combine};
 use crate::pollsters::storage::{self, StoragePollster, VERDICT};
 
 /// How many rounds are tried where this very process was too late to judge one: it is one of many on a busy
@@ -28,23 +29,22 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     let mut rounds = (0..ROUNDS_MAX).map(|_| pollster.round());
     let round = rounds.find(|round| *round != late).unwrap_or(late);
     let about = Check::Storage.itself();
-    let judged = match round {
-        Ok(judged) => judged,
-        Err(reason @ FailReason::NotConfigured) => {
-            return vec![about.fail(reason.words(), reason.advice())];
-        }
-        Err(reason) => return vec![about.unseen(reason.words(), pings::advice(reason))],
-    };
-    let gateways = &node.settings().compute.storage_server_address;
-    let gateways = || gateways.iter().zip(&judged);
+    let ping_verdict = round.as_ref().map_err(|reason| *reason);
+    let ping_verdict = ping_verdict.and_then(|judged| pollster.ping_verdict(judged));
+    let judged = round.unwrap_or_default();
+    let reports = probes::run(node, &context);
+    let gateways = || pollster.gateways().iter().zip(&judged);
     let paths = gateways().filter_map(|(name, judged)| path(node, name, judged.address?));
     let mut findings: Vec<Finding> = paths.collect();
     findings.extend(gateways().map(|(name, judged)| gateway(node, name, judged)));
-    findings.push(storage(
-        about,
-        &judged,
-        node.settings().compute.storage_quorum,
-    ));
+    findings.extend(reports.iter().map(probes::finding));
+    let quorum = node.settings().compute.storage_quorum;
+    let verdict = combine(ping_verdict, &reports, quorum);
+    let rule = match reports.is_empty() {
+        true => quorum_rule(&judged, quorum),
+        false => format!("by pings, services and paths (storage_quorum = {quorum})"),
+    };
+    findings.push(storage(about, &verdict, &rule));
     findings
 }
 
@@ -93,21 +93,22 @@ fn gateway(node: &Node, name: &str, judged: &GatewayVerdict) -> Finding {
     }
 }
 
-fn storage(about: About<'_>, gateways: &[GatewayVerdict], quorum: Quorum) -> Finding {
+fn quorum_rule(gateways: &[GatewayVerdict], quorum: Quorum) -> String {
     let known = gateways.iter().filter(|gateway| gateway.has_answered);
     let known = known.count();
     let needed = quorum.needed(known);
-    let asked = format!("{needed} of {known} gateways must answer (storage_quorum = {quorum})");
-    match judge::storage(gateways, quorum) {
-        Some(true) => about.pass(format!("reachable: {asked}")),
-        Some(false) => about.fail(
-            format!("lost: {asked}"),
+    format!("{needed} of {known} gateways must answer (storage_quorum = {quorum})")
+}
+
+fn storage(about: About<'_>, verdict: &Result<Storage, FailReason>, rule: &str) -> Finding {
+    match verdict {
+        Ok(Storage::Reachable) => about.pass(format!("reachable: {rule}")),
+        Ok(Storage::Lost(_)) => about.fail(
+            format!("lost: {rule}"),
             "this node is reported as having lost its storage; see the gateway checks",
         ),
-        None => {
-            let reason = judge::why_no_verdict(gateways);
-            about.unseen(reason.words(), pings::advice(reason))
-        }
+        Err(reason @ FailReason::NotConfigured) => about.fail(reason.words(), reason.advice()),
+        Err(reason) => about.unseen(reason.words(), pings::advice(*reason)),
     }
 }
 

@@ -8,10 +8,12 @@ mod gateways;
 mod libvirt;
 mod mtu;
 mod pings;
+mod probes;
 mod publishers;
 mod routes;
 mod secrets;
 mod state;
+mod suggestions;
 mod user;
 
 use tokio::runtime::Handle;

@@ -6,7 +6,7 @@
 
 pub(crate) mod access;
 pub mod conversion;
-mod disks;
+pub(crate) mod disks;
 pub mod domain;
 pub mod hypervisor;
 pub mod instances;

@@ -285,7 +285,7 @@ fn keep_timestamps() {
 }
 
 /// A number that nobody can guess who doesn't see our packets.
-pub(super) fn random() -> u64 {
+pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 

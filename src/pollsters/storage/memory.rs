@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::ping::path::{Directness, Route, Subnet};
 use crate::config::ComputeSettings;
+use crate::model::storage_probe::LOCAL_DISK;
 
 /// Addresses of one name that are remembered and probed, the lowest first: a gateway has two, of IPv4 and IPv6, or a
 /// few. Further ones are neither probed nor missed.
@@ -45,6 +46,31 @@ pub(crate) struct MemorySnapshot {
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub(crate) legacy_interfaces: BTreeMap<IpAddr, String>,
+    /// The entries of `storage_paths` that were read successfully, by their probe's name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) paths: BTreeMap<String, PathLocation>,
+}
+
+/// What an entry of `storage_paths` is stored on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PathLocation {
+    /// None for a block device.
+    pub(crate) mount_point: Option<String>,
+    /// In the form of an instance's `disks`.
+    pub(crate) disks: Vec<String>,
+}
+
+impl PathLocation {
+    /// Whether it is on this node's root file system or own disks.
+    pub(crate) fn is_local(&self) -> bool {
+        self.mount_point.as_deref() == Some("/")
+            || self.disks.iter().all(|disk| disk.starts_with(LOCAL_DISK))
+    }
+
+    /// Whether this was a mount on top of the local storage where the path is now.
+    pub(crate) fn hid(&self, local: &PathLocation) -> bool {
+        !self.is_local() || self.mount_point != local.mount_point
+    }
 }
 
 /// A gateway's address with the settings under which it is probed: what it did under others proves nothing.
@@ -101,6 +127,7 @@ pub struct SharedMemory {
 struct VersionedMemory {
     memory: AgentMemory,
     legacy_interfaces: BTreeMap<IpAddr, String>,
+    paths: BTreeMap<String, PathLocation>,
     version: u64,
 }
 
@@ -109,7 +136,7 @@ impl SharedMemory {
     pub fn new(memory: AgentMemory) -> Self {
         Self::restore(MemorySnapshot {
             memory,
-            legacy_interfaces: BTreeMap::new(),
+            ..MemorySnapshot::default()
         })
     }
 
@@ -118,11 +145,13 @@ impl SharedMemory {
         let MemorySnapshot {
             memory,
             legacy_interfaces,
+            paths,
         } = snapshot;
         SharedMemory {
             inner: Arc::new(Mutex::new(VersionedMemory {
                 memory,
                 legacy_interfaces,
+                paths,
                 version: 0,
             })),
         }
@@ -171,6 +200,20 @@ impl SharedMemory {
         });
     }
 
+    /// Where a path was when it was last read, if it ever was.
+    pub(crate) fn path_location(&self, name: &str) -> Option<PathLocation> {
+        self.inner.lock().paths.get(name).cloned()
+    }
+
+    /// Records a successful read of a path.
+    pub(crate) fn path_was_read(&self, name: &str, location: &PathLocation) {
+        let mut inner = self.inner.lock();
+        if inner.paths.get(name) != Some(location) {
+            inner.paths.insert(name.to_owned(), location.clone());
+            inner.version += 1;
+        }
+    }
+
     /// Whether this libvirt ever answered.
     pub fn hypervisor_answered(&self, uri: &str) -> bool {
         self.inner.lock().memory.hypervisors.contains(uri)
@@ -193,6 +236,7 @@ impl SharedMemory {
         let snapshot = || MemorySnapshot {
             memory: inner.memory.clone(),
             legacy_interfaces: inner.legacy_interfaces.clone(),
+            paths: inner.paths.clone(),
         };
         (inner.version != seen).then(|| (inner.version, snapshot()))
     }

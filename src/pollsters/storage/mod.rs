@@ -1,25 +1,31 @@
-//! Probes the node's storage gateways and produces `storage_connectivity`.
+//! Probes the node's storage gateways, services and paths, and produces `storage_connectivity`.
 //!
 //! Each round probes all gateways concurrently. It also yields three meters per gateway, and `pollster.failed` for
 //! inconclusive results.
 //!
 //! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates the
-//! results and [`memory`] holds the persistent state.
+//! results and [`memory`] holds the persistent state. `probes` adds the services, which speak a [`protocol`], and the
+//! paths, which `io_probe` reads.
 
+pub(crate) mod io_probe;
 pub mod judge;
 pub mod memory;
 pub(crate) mod mtu;
 pub mod names;
+pub(crate) mod probes;
+pub mod protocol;
 pub mod round;
 
 use std::io;
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub use memory::{AgentMemory, SharedMemory};
 
 use self::judge::GatewayVerdict;
 use self::memory::{BestRoute, gateway_key};
+use self::probes::Probes;
+use self::probes::verdict::{ProbeReport, Storage, combine};
 use self::round::{Network, Rounds};
 use super::ping::path::{LocalPath, Subnet};
 use super::ping::prober::{self, ProbeResults};
@@ -28,8 +34,9 @@ use super::ping::routes::{self, Routes};
 use super::ping::{attempt, reason_of, verdict};
 use super::{Context, Pollster, failed};
 use crate::clock;
-use crate::config::{self, ComputeSettings};
-use crate::model::{FailReason, Sample, UtcTime, Volume, metadata, meters};
+use crate::config::{self, ComputeSettings, StorageProbeSettings};
+use crate::model::storage_probe::{self, LOST_STORAGE, is_ping};
+use crate::model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
 
 /// The pollster's name, under which the verdict fails.
 pub const VERDICT: &str = "storage_connectivity";
@@ -39,26 +46,45 @@ const GATEWAY: &str = "storage_gateway";
 /// Probes the storage gateways of one host.
 pub struct StoragePollster {
     host: String,
+    /// With only the gateways in `storage_server_address`.
     settings: ComputeSettings,
+    interval: Duration,
     plan: Plan,
     rounds: Rounds,
+    probes: Probes,
+    is_one_shot: bool,
 }
 
 impl StoragePollster {
-    /// A pollster for the gateways of `[compute] storage_server_address`.
+    /// A pollster for the gateways and services of `[compute] storage_server_address`.
     pub fn new(context: &Context) -> Self {
-        let settings = &context.settings.compute;
+        Self::with_probes(context, &StorageProbeSettings::default())
+    }
+
+    /// The same with `storage_paths` and the probes' timing.
+    pub(crate) fn with_probes(context: &Context, probes: &StorageProbeSettings) -> Self {
+        let mut settings = context.settings.compute.clone();
+        settings.storage_server_address.retain(|name| is_ping(name));
         StoragePollster {
+            interval: context.interval,
+            probes: Probes::new(context, probes),
+            is_one_shot: false,
             host: context.settings.host.clone(),
             plan: Plan {
                 count: settings.ping_count,
                 spacing: settings.ping_interval,
-                timeout: config::effective_timeout(context.interval, settings),
+                timeout: config::effective_timeout(context.interval, &settings),
                 enough: verdict::enough(settings.ping_count, settings.accepted_loss()),
             },
             rounds: Rounds::new(settings.clone(), context.memory.clone()),
-            settings: settings.clone(),
+            settings,
         }
+    }
+
+    /// Makes a poll wait for every service and path, for a command that polls only once.
+    pub(crate) fn one_shot(mut self) -> Self {
+        self.is_one_shot = true;
+        self
     }
 
     /// Has it send every probe in each round, for whoever looks once and wants to see how many are lost.
@@ -81,17 +107,49 @@ impl StoragePollster {
         self.rounds.round(&mut node)
     }
 
-    fn samples(&self, gateways: &[GatewayVerdict], at: UtcTime) -> Vec<Sample> {
-        let verdict = match judge::storage(gateways, self.settings.storage_quorum) {
-            Some(is_reached) => {
-                let meter = meters::STORAGE_CONNECTIVITY;
-                Sample::of_host(meter, is_reached.into(), &self.host, at)
-            }
-            None => failed(&self.host, VERDICT, judge::why_no_verdict(gateways), at),
+    /// The gateways that are pinged.
+    pub(crate) fn gateways(&self) -> &[String] {
+        &self.settings.storage_server_address
+    }
+
+    /// The verdict of the pings alone.
+    pub(crate) fn ping_verdict(&self, gateways: &[GatewayVerdict]) -> Result<bool, FailReason> {
+        let quorum = self.settings.storage_quorum.among(gateways.len());
+        judge::storage(gateways, quorum).ok_or_else(|| judge::why_no_verdict(gateways))
+    }
+
+    /// How long into a round it may wait for other probes: no longer than unanswered pings take, and not until the
+    /// next round.
+    fn wait_limit(&self) -> Duration {
+        let gaps = u32::from(self.plan.count.saturating_sub(1));
+        (self.plan.spacing * gaps + self.plan.timeout).min(self.interval * 4 / 5)
+    }
+
+    fn verdict_sample(&self, verdict: Result<Storage, FailReason>, at: UtcTime) -> Sample {
+        let verdict = match verdict {
+            Ok(verdict) => verdict,
+            Err(reason) => return failed(&self.host, VERDICT, reason, at),
         };
-        let mut samples = vec![verdict];
-        for (name, gateway) in self.settings.storage_server_address.iter().zip(gateways) {
-            samples.extend(self.gateway_samples(name, gateway, at));
+        let volume = (verdict == Storage::Reachable).into();
+        let mut sample = Sample::of_host(meters::STORAGE_CONNECTIVITY, volume, &self.host, at);
+        if let Storage::Lost(lost) = verdict
+            && !lost.is_empty()
+        {
+            let lost = Value::List(lost.into_iter().map(Value::from).collect());
+            sample.metadata.insert(LOST_STORAGE.to_owned(), lost);
+        }
+        sample
+    }
+
+    /// Like a gateway's samples, with the error and without a loss ratio.
+    fn probe_samples(&self, probe: &ProbeReport, at: UtcTime) -> Vec<Sample> {
+        let mut samples = self.gateway_samples(&probe.name, &probe.result, at);
+        samples.retain(|sample| !probe.is_pending && sample.meter != meters::GATEWAY_LOSS_RATIO);
+        for sample in &mut samples {
+            sample.metadata.remove("loss_threshold");
+            let error = probe.error.iter();
+            let error = error.map(|text| ("error".to_owned(), text.as_str().into()));
+            sample.metadata.extend(error);
         }
         samples
     }
@@ -108,7 +166,7 @@ impl StoragePollster {
         let threshold = self.settings.accepted_loss().to_string();
         metadata.insert("loss_threshold".to_owned(), threshold.into());
         // Of a name it says which of its addresses this is about.
-        if let (Some(address), Err(_)) = (gateway.address, name.parse::<IpAddr>()) {
+        if let (Some(address), None) = (gateway.address, storage_probe::address(name)) {
             metadata.insert("address".to_owned(), address.to_string().into());
         }
         let rtt = result.rtt.map(|rtt| i64::try_from(rtt.as_micros()));
@@ -127,12 +185,30 @@ impl StoragePollster {
 
 impl Pollster for StoragePollster {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
-        let gateways = self.round();
-        let at = clock::utc();
-        match gateways {
-            Ok(gateways) => self.samples(&gateways, at),
-            Err(reason) => vec![failed(&self.host, VERDICT, reason, at)],
+        let started = clock::now();
+        if !self.is_one_shot {
+            self.probes.begin(started);
         }
+        let (gateways, pings) = match self.round() {
+            Ok(gateways) => {
+                let pings = self.ping_verdict(&gateways);
+                (gateways, pings)
+            }
+            Err(reason) => (Vec::new(), Err(reason)),
+        };
+        let deadline = started + self.wait_limit();
+        let probes = match self.is_one_shot {
+            true => self.probes.once(),
+            false => self.probes.finish(pings, started, deadline),
+        };
+        let at = clock::utc();
+        let verdict = combine(pings, &probes, self.settings.storage_quorum);
+        let mut samples = vec![self.verdict_sample(verdict, at)];
+        for (name, gateway) in self.gateways().iter().zip(&gateways) {
+            samples.extend(self.gateway_samples(name, gateway, at));
+        }
+        samples.extend(probes.iter().flat_map(|it| self.probe_samples(it, at)));
+        samples
     }
 
     fn record(&mut self, labels: [&str; 2]) {

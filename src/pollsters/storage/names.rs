@@ -2,11 +2,13 @@
 //!
 //! Probe rounds use only cached addresses, so a hung resolver cannot delay them.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use super::SharedMemory;
 use crate::metrics::metrics;
+use crate::model::storage_probe;
 
 metrics! {
     /// What is counted of names.
@@ -20,13 +22,19 @@ pub const REFRESH: Duration = Duration::from_secs(60);
 /// How often names that didn't are.
 pub const RETRY: Duration = Duration::from_secs(2);
 
-/// The gateways among `configured` that are names.
+/// The host names among the `configured` gateways and services.
 pub fn names_in(configured: &[String]) -> Vec<String> {
-    configured
-        .iter()
-        .filter(|gateway| gateway.parse::<IpAddr>().is_err())
-        .cloned()
+    let mut seen = BTreeSet::new();
+    let hosts = configured.iter().filter_map(|entry| host_of(entry));
+    hosts
+        .filter(|host| host.parse::<IpAddr>().is_err() && seen.insert(*host))
+        .map(str::to_owned)
         .collect()
+}
+
+/// The host name or address of a gateway or service, without brackets. A path has none.
+pub(crate) fn host_of(entry: &str) -> Option<&str> {
+    Some(storage_probe::server(entry)?.trim_matches(['[', ']']))
 }
 
 /// Looks every name up once, and says when to do that again. Blocks.

@@ -12,6 +12,8 @@ use roff::{Roff, bold, roman};
 use super::output;
 use crate::config::options::OPTIONS;
 use crate::config::spec::OptionSpec;
+#[cfg(feature = "agent")]
+use crate::pollsters::storage::io_probe;
 
 /// What makes a program write its manual pages and completions into the directory that follows, and end.
 /// No help shows it: it is for whoever makes packages.
@@ -20,9 +22,15 @@ const GENERATE: &str = "--generate";
 /// The shells whose completions are written.
 const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
 
-/// Reads the arguments of this program; ends it where they are wrong, or ask for help.
+/// Reads the arguments of this program; ends it where they are wrong, or ask for help. A program that was started
+/// as the agent's I/O probe process does that work here, and never returns.
 pub fn arguments<Arguments: Parser>() -> Arguments {
     let words: Vec<_> = std::env::args_os().skip(1).collect();
+    #[cfg(feature = "agent")]
+    if words == [io_probe::HELPER_FLAG] {
+        io_probe::helper::run();
+        std::process::exit(0);
+    }
     if let [word, directory] = &words[..]
         && word == GENERATE
     {

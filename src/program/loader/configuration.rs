@@ -9,6 +9,8 @@ use super::decider_files::DeciderFiles;
 use super::files;
 #[cfg(feature = "agent")]
 use super::pipeline_file;
+#[cfg(feature = "agent")]
+use crate::config::StorageProbeSettings;
 use crate::config::{Change, Draft, Loaded, Problem, Purpose, SetOption, Settings};
 use crate::model::Secret;
 #[cfg(feature = "agent")]
@@ -32,6 +34,8 @@ pub(crate) struct Configuration {
     /// Without sources where no agent runs.
     #[cfg(feature = "agent")]
     pub(crate) pipeline: Pipeline,
+    #[cfg(feature = "agent")]
+    pub(crate) storage_probes: StorageProbeSettings,
     /// The options that something sets, and where.
     pub(crate) options: Vec<SetOption>,
     /// What was read of them.
@@ -131,8 +135,12 @@ impl Reader {
         // First, so that the next look finds what changes after it.
         let seen = look(&settings);
         #[cfg(feature = "agent")]
+        let storage_probes = StorageProbeSettings::from_draft(&texts);
+        #[cfg(feature = "agent")]
         let pipeline = match has_agent {
-            true => pipeline_file::load(&settings, self.args.strict, &mut warnings)?,
+            true => {
+                pipeline_file::load(&settings, &storage_probes, self.args.strict, &mut warnings)?
+            }
             false => Pipeline::default(),
         };
         #[cfg(feature = "decider")]
@@ -143,6 +151,8 @@ impl Reader {
             settings: Arc::new(settings),
             #[cfg(feature = "agent")]
             pipeline,
+            #[cfg(feature = "agent")]
+            storage_probes,
             options,
             texts,
             keys,

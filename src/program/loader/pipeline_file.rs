@@ -1,7 +1,7 @@
 //! Loads the pipeline file, adds the external probe targets from `hosts_file`, and checks both against the pollsters.
 
 use super::files;
-use crate::config::{Namespace, Problem, Settings, Severity, settle};
+use crate::config::{Namespace, Problem, Settings, Severity, StorageProbeSettings, settle};
 use crate::model::meters;
 use crate::pipeline::{self, Against, Pipeline, Publisher, Source};
 use crate::pollsters::hosts::NAME;
@@ -13,6 +13,7 @@ use crate::program::{DaemonError, output};
 /// Reads the pipeline, and adds what is odd about it to the warnings.
 pub(super) fn load(
     settings: &Settings,
+    probes: &StorageProbeSettings,
     strict: bool,
     warnings: &mut Vec<Problem>,
 ) -> Result<Pipeline, DaemonError> {
@@ -34,7 +35,10 @@ pub(super) fn load(
     let probes_storage = |source| {
         pollsters_of(source, settings).any(|it| it.name() == meters::STORAGE_CONNECTIVITY.name)
     };
-    if gateways == 0 && pipeline.sources.iter().any(probes_storage) {
+    if gateways == 0
+        && probes.storage_paths.is_empty()
+        && pipeline.sources.iter().any(probes_storage)
+    {
         let message = "no storage gateways are configured, so this node cannot detect a storage outage; \
                        list their addresses here";
         problems.push(Problem::new(Severity::Warning, message).about(option));

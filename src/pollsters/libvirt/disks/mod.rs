@@ -7,12 +7,12 @@ mod block;
 mod rbd;
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use self::block::BlockDevices;
-use super::domain::DiskSource;
+use super::domain::{DiskSource, Domain};
 use crate::pollsters::mounts::Mount;
 
 /// The most bytes in one instance's list, so that its state fits a small datagram. An `unknown` entry replaces the rest.
@@ -45,6 +45,42 @@ impl Backing {
             Backing::Local(disk) => format!("local:{disk}"),
             Backing::Unknown(what) => format!("unknown:{what}"),
         }
+    }
+}
+
+/// What a file is stored on, given its path without symbolic links.
+pub(crate) fn of_mounted_file(path: &Path) -> Vec<String> {
+    let backings = Resolver::new().file_system(path);
+    backings.iter().map(Backing::text).collect()
+}
+
+/// What is behind a block device, given as `MAJOR:MINOR`.
+pub(crate) fn of_device(number: &str) -> Vec<String> {
+    let backings = Resolver::new().devices.by_number(number);
+    backings.iter().map(Backing::text).collect()
+}
+
+/// What the disks of these domains are stored on, each with the `HOST[:PORT]` of the servers that the domains name.
+pub(crate) fn with_servers(domains: &[Domain]) -> BTreeMap<String, BTreeSet<String>> {
+    let resolver = Resolver::new();
+    let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for disk in domains.iter().flat_map(|domain| &domain.disk_sources) {
+        for backing in resolver.resolve(disk) {
+            let known = found.entry(backing.text()).or_default();
+            known.extend(servers(disk));
+        }
+    }
+    found
+}
+
+fn servers(disk: &DiskSource) -> Vec<String> {
+    match disk {
+        DiskSource::Network { servers, .. } => servers.clone(),
+        DiskSource::Block(path) => {
+            let portal = || path.split_once("-iscsi-")?.0.rsplit_once("ip-");
+            Vec::from_iter(portal().map(|(_, portal)| portal.to_owned()))
+        }
+        DiskSource::File(_) | DiskSource::Other(_) => Vec::new(),
     }
 }
 

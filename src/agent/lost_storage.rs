@@ -1,0 +1,89 @@
+//! Widens the NFS entries of `lost_storage` when instances' disks name a server in a way that cannot be compared.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! A disk on `nfs:filer:/nova` may well be on the lost server 10.0.0.1, while one on `nfs:10.0.0.2:/nova` is not.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use crate::model::storage_probe::LOST_STORAGE;
+use crate::model::{Sample, Value, meters};
+
+const NFS: &str = "nfs:";
+
+/// The NFS servers of this node's instances, as their disks spell them.
+#[derive(Debug, Default)]
+pub(super) struct NfsServers(BTreeSet<String>);
+
+impl NfsServers {
+    /// Applies the samples of an instance poll or of a batch of events.
+    pub(super) fn update(&mut self, samples: &[Sample]) {
+        if samples.iter().any(|it| it.meter == meters::INSTANCE_ROUND) {
+            self.0.clear();
+        }
+        let disks = samples.iter().flat_map(|sample| texts(sample, "disks"));
+        let servers = disks.filter_map(|disk| disk.strip_prefix(NFS)?.split_once(":/"));
+        self.0.extend(servers.map(|(server, _)| server.to_owned()));
+    }
+
+    /// Replaces the servers in a verdict's `lost_storage` by `nfs:` unless every disk's server can be compared.
+    pub(super) fn widen(&self, samples: &mut [Sample]) {
+        for sample in samples {
+            let (servers, mut lost): (BTreeSet<&str>, BTreeSet<&str>) = texts(sample, LOST_STORAGE)
+                .partition(|entry| entry.starts_with(NFS) && entry.ends_with(':'));
+            let is_comparable = |server: &String| {
+                let bare = server.trim_matches(['[', ']']);
+                let is_address = bare.parse().is_ok_and(|ip: IpAddr| ip.to_string() == bare);
+                is_address || servers.contains(&*format!("{NFS}{server}:"))
+            };
+            if servers.is_empty() || self.0.iter().all(is_comparable) {
+                continue;
+            }
+            lost.insert(NFS);
+            let lost = Value::List(lost.into_iter().map(Value::from).collect());
+            sample.metadata.insert(LOST_STORAGE.to_owned(), lost);
+        }
+    }
+}
+
+fn texts<'a>(sample: &'a Sample, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let list = match sample.metadata.get(key) {
+        Some(Value::List(list)) => &list[..],
+        _ => &[],
+    };
+    list.iter().filter_map(Value::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Meter, UtcTime, Volume, metadata};
+
+    fn sample(meter: Meter, key: &'static str, list: &str) -> Sample {
+        let list = Value::List(list.split(' ').map(Value::from).collect());
+        let at = UtcTime::from_unix_micros(0);
+        Sample::new(meter, Volume::Int(0), "r", at, metadata([(key, list)]))
+    }
+
+    #[test]
+    fn nfs_servers_are_widened_only_for_disks_with_another_name() {
+        let lost = "nfs:10.0.0.1: nfs:filer: rbd:";
+        let mut servers = NfsServers::default();
+        for (disks, expected) in [
+            ("nfs:alias:/a nfs:10.0.0.1:/b", "nfs: rbd:"),
+            ("nfs:filer:/a local:sda", lost),
+            ("nfs:10.0.0.2:/a nfs:[fd00::1]:/b", lost),
+            ("nfs:[FD00::1]:/b", "nfs: rbd:"),
+        ] {
+            servers.update(&[
+                sample(meters::INSTANCE_STATE, "disks", disks),
+                sample(meters::INSTANCE_ROUND, "other", ""),
+            ]);
+            let mut verdict = [sample(meters::STORAGE_CONNECTIVITY, LOST_STORAGE, lost)];
+            servers.widen(&mut verdict);
+            let widened = Vec::from_iter(texts(&verdict[0], LOST_STORAGE));
+            assert_eq!(widened.join(" "), expected, "{disks}");
+        }
+    }
+}

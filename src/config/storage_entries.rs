@@ -1,0 +1,269 @@
+//! Parses `storage_server_address` and `storage_paths` into the names under which their probes are reported.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! Ceph's `mon_host` contains commas itself, so `ceph://` applies to every following address up to the next scheme.
+//! Its syntax is that of `parse_ip_port_vec` and `entity_addrvec_t::parse` in Ceph.
+
+use std::net::IpAddr;
+use std::path::{Component, Path};
+
+use super::connection::{host_in, joined, server};
+use super::spec::{Wrong, wrong, wrong_part};
+use super::value::items;
+use crate::model::storage_probe::{ProbeKind, is_ping};
+
+const CEPH_V2_PORT: u16 = 3300;
+const CEPH_V1_PORT: u16 = 6789;
+
+/// Each scheme with its default port. `tcp://` has none, and 0 is rejected.
+const SCHEMES: [(ProbeKind, u16); 4] = [
+    (ProbeKind::Tcp, 0),
+    (ProbeKind::Ceph, CEPH_V2_PORT),
+    (ProbeKind::Nfs, 2049),
+    (ProbeKind::Iscsi, 3260),
+];
+
+/// The longest entry of `storage_paths`. With the host name it must fit a resource ID of 255 characters.
+const PATH_BYTES_MAX: usize = 160;
+
+/// Normalises `storage_server_address`. Gateways come first, so that the result parses to itself.
+pub(super) fn servers(text: &str, _: &Path) -> Result<String, Wrong> {
+    let mut names = Vec::new();
+    let mut in_mon_host = false;
+    for item in split(text, |c| c == ',') {
+        if in_mon_host && !item.contains("://") || is_ceph(item) {
+            in_mon_host = true;
+            names.extend(monitors(item)?);
+        } else if item.contains("://") {
+            in_mon_host = false;
+            names.push(service(item)?);
+        } else {
+            names.push(gateway(item)?);
+        }
+    }
+    names.sort_by_key(|name| !is_ping(name));
+    Ok(names.join(", "))
+}
+
+/// Normalises `storage_paths`.
+pub(super) fn paths(text: &str, _: &Path) -> Result<String, Wrong> {
+    let mut paths: Vec<&str> = Vec::new();
+    for item in items(text) {
+        let path = Path::new(item);
+        let is_plain = !item.ends_with('/')
+            && !item.contains(char::is_control)
+            && !path.components().any(|part| part == Component::ParentDir);
+        if !path.is_absolute() || !is_plain || item.contains(" /") {
+            let expected = "absolute paths of files or block devices, separated by commas";
+            return Err(wrong_part(item, expected));
+        }
+        if item.len() > PATH_BYTES_MAX {
+            let expected = format!("a path of at most {PATH_BYTES_MAX} bytes; use a symbolic link");
+            return Err(wrong_part(item, expected));
+        }
+        if !paths.iter().any(|other| Path::new(other) == path) {
+            paths.push(item);
+        }
+    }
+    Ok(paths.join(", "))
+}
+
+/// Whether an address can be that of one host.
+pub(super) fn is_one_host(address: &IpAddr) -> bool {
+    !address.is_unspecified() && !address.is_multicast()
+}
+
+fn is_usable(host: &str) -> bool {
+    host.parse().map_or(true, |address| is_one_host(&address))
+}
+
+/// Splits at separators outside brackets, and drops blanks and empty parts.
+fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &str> {
+    let mut depth = 0_usize;
+    let parts = text.split(move |c| {
+        match c {
+            '[' => depth += 1,
+            ']' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        depth == 0 && is_separator(c)
+    });
+    parts.map(str::trim).filter(|part| !part.is_empty())
+}
+
+fn without_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    let (start, rest) = text.split_at_checked(prefix.len())?;
+    start.eq_ignore_ascii_case(prefix).then_some(rest)
+}
+
+fn gateway(item: &str) -> Result<String, Wrong> {
+    let expected = "IPv4 or IPv6 addresses, host names or services such as tcp://HOST:PORT, separated by commas";
+    let host = host_in(item).filter(|host| is_usable(host));
+    host.ok_or_else(|| wrong_part(item, expected))
+}
+
+fn service(item: &str) -> Result<String, Wrong> {
+    let found = SCHEMES
+        .into_iter()
+        .find_map(|(kind, port)| Some((kind, port, without_prefix(item, kind.prefix())?)));
+    // A URL with a password must not be repeated in the message.
+    let shown = item.rsplit_once('@').map_or(item, |(_, rest)| rest);
+    let Some((kind, port, rest)) = found else {
+        let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
+        return Err(wrong_part(shown, expected));
+    };
+    name(kind, rest.trim_end_matches('/'), port).ok_or_else(|| {
+        let port = if port == 0 { ":PORT" } else { "[:PORT]" };
+        let expected = format!(
+            "{}HOST{port} without a user or path, IPv6 in brackets, and commas between entries",
+            kind.prefix()
+        );
+        wrong_part(shown, expected)
+    })
+}
+
+fn name(kind: ProbeKind, address: &str, default_port: u16) -> Option<String> {
+    let (host, port) = server(address, default_port).filter(|(host, _)| is_usable(host))?;
+    Some(format!("{}{}", kind.prefix(), joined(&host, port)))
+}
+
+/// Whether an item starts a `mon_host`. Ceph's typed addresses need no scheme.
+fn is_ceph(item: &str) -> bool {
+    let mut starts = [ProbeKind::Ceph.prefix(), "[v2:", "[v1:", "v2:", "v1:"].into_iter();
+    starts.any(|start| without_prefix(item, start).is_some())
+}
+
+/// One name for each monitor in a part of a `mon_host`.
+fn monitors(item: &str) -> Result<Vec<String>, Wrong> {
+    let expected = "Ceph monitors as in mon_host, such as ceph://10.0.0.1 or \
+        ceph://[v2:10.0.0.1:3300,v1:10.0.0.1:6789]";
+    let words = split(item, |c| c == ';' || c.is_whitespace())
+        .map(|word| without_prefix(word, ProbeKind::Ceph.prefix()).unwrap_or(word))
+        .map(|word| word.trim_matches(['"', '\'']))
+        .filter(|word| !word.is_empty());
+    let names: Vec<String> = words
+        .map(|word| monitor(word).ok_or_else(|| wrong_part(word, expected)))
+        .collect::<Result<_, _>>()?;
+    match names.is_empty() {
+        true => Err(wrong(expected)),
+        false => Ok(names),
+    }
+}
+
+/// A monitor given by one address or by a bracketed vector of them, of which the msgr2 address is probed.
+fn monitor(word: &str) -> Option<String> {
+    if let Some(name) = monitor_address(word) {
+        return Some(name);
+    }
+    let vector = word.strip_prefix('[')?.strip_suffix(']')?;
+    let mut addresses: Vec<&str> = split(vector, |c| c == ',').collect();
+    addresses.sort_by_key(|address| without_prefix(address, "v2:").is_none());
+    let names: Option<Vec<String>> = addresses.into_iter().map(monitor_address).collect();
+    names?.into_iter().next()
+}
+
+/// `[TYPE:]HOST[:PORT][/NONCE]`
+fn monitor_address(text: &str) -> Option<String> {
+    let types = [
+        ("v1:", CEPH_V1_PORT),
+        ("v2:", CEPH_V2_PORT),
+        ("any:", CEPH_V2_PORT),
+    ];
+    let typed = types
+        .into_iter()
+        .find_map(|(prefix, port)| Some((without_prefix(text, prefix)?, port)));
+    let (text, port) = typed.unwrap_or((text, CEPH_V2_PORT));
+    let (address, nonce) = text.split_once('/').unwrap_or((text, ""));
+    let name = name(ProbeKind::Ceph, address, port)?;
+    nonce.chars().all(|c| c.is_ascii_digit()).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Result<String, String> {
+        servers(text, Path::new("")).map_err(|wrong| wrong.found.unwrap_or_default())
+    }
+
+    #[test]
+    fn services_get_their_canonical_names() {
+        for (text, expected) in [
+            ("NFS://Filer/", "nfs://Filer:2049"),
+            ("iscsi://fd00::0:1", "iscsi://[fd00::1]:3260"),
+            ("tcp://[FD00::1]:24007", "tcp://[fd00::1]:24007"),
+            ("nfs://10.0.0.1:20490, gw", "gw, nfs://10.0.0.1:20490"),
+            (
+                "gw, ceph://a, b, nfs://c, d",
+                "gw, d, ceph://a:3300, ceph://b:3300, nfs://c:2049",
+            ),
+        ] {
+            assert_eq!(parsed(text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(parsed(expected).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn mon_host_is_accepted_as_pasted() {
+        let both = "ceph://10.0.0.1:3300, ceph://10.0.0.2:3300";
+        for text in [
+            "ceph://[v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0] [v2:10.0.0.2:3300/0,v1:10.0.0.2:6789/0]",
+            "ceph://[v1:10.0.0.1:6789,v2:10.0.0.1:3300],[v2:10.0.0.2:3300, v1:10.0.0.2:6789]",
+            "[v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0]\n[v2:10.0.0.2:3300/0]",
+            "ceph://10.0.0.1,10.0.0.2",
+            "ceph:// 10.0.0.1 10.0.0.2",
+            "ceph://10.0.0.1; 10.0.0.2;",
+            "ceph://\"10.0.0.1, 10.0.0.2\"",
+            "ceph://10.0.0.1 ceph://any:10.0.0.2",
+            "v2:10.0.0.1:3300/0,v2:10.0.0.2",
+        ] {
+            assert_eq!(parsed(text).as_deref(), Ok(both), "{text}");
+        }
+        for (text, expected) in [
+            (
+                "ceph://[v2:[fd00::1]:3300/0,v1:[fd00::1]:6789/0] [fd00::2] [fd00::3]:6789,fd00::4",
+                "ceph://[fd00::1]:3300, ceph://[fd00::2]:3300, ceph://[fd00::3]:6789, ceph://[fd00::4]:3300",
+            ),
+            (
+                "ceph://v1:10.0.0.1 mon-b.example:6789",
+                "ceph://10.0.0.1:6789, ceph://mon-b.example:6789",
+            ),
+        ] {
+            assert_eq!(parsed(text).as_deref(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_wrong_entry_but_no_password() {
+        for (text, found) in [
+            ("gw, tcp://10.0.0.1", "tcp://10.0.0.1"),
+            ("http://10.0.0.1", "http://10.0.0.1"),
+            ("nfs://filer:/export", "nfs://filer:/export"),
+            ("nfs://0.0.0.0", "nfs://0.0.0.0"),
+            ("nfs://a nfs://b", "nfs://a nfs://b"),
+            ("iscsi://user%secret@target", "target"),
+            ("ceph://10.0.0.1 10.0.0.300", "10.0.0.300"),
+            ("ceph://10.0.0.1/24x", "10.0.0.1/24x"),
+            ("ceph://[v2:10.0.0.1:3300", "[v2:10.0.0.1:3300"),
+            ("ceph://[v2:10.0.0.1,v1:]", "[v2:10.0.0.1,v1:]"),
+            ("ceph://", ""),
+        ] {
+            assert_eq!(parsed(text), Err(found.to_owned()), "{text}");
+        }
+    }
+
+    #[test]
+    fn paths_are_absolute_and_distinct() {
+        let parsed = |text: &str| paths(text, Path::new("/etc")).ok();
+        assert_eq!(
+            parsed("/mnt/a b,\n/dev/mapper/x, /mnt//a b").as_deref(),
+            Some("/mnt/a b, /dev/mapper/x")
+        );
+        let long = format!("/{}", "x".repeat(PATH_BYTES_MAX));
+        assert!(parsed(&long[..PATH_BYTES_MAX]).is_some());
+        for text in ["probe", "/mnt/", "/mnt/../x", "/a /b", "/a\n/b", &long] {
+            assert_eq!(parsed(text), None, "{text}");
+        }
+    }
+}

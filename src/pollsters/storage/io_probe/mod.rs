@@ -1,0 +1,124 @@
+//! Reads files and block devices through a helper process, so that a read that never returns blocks nothing here.
+//!
+//! The helper is this program, started with [`HELPER_FLAG`]. There is only one, for all paths and across reloads: it
+//! is replaced only after it has exited. Requests and results are lines of JSON on its standard input and output.
+
+pub(crate) mod helper;
+mod messages;
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+pub(crate) use self::messages::ReadResult;
+use self::messages::{Request, Response};
+
+/// The only argument of the helper process.
+pub(crate) const HELPER_FLAG: &str = "--io-probe-helper";
+
+/// The helper reports timeouts itself. If it is silent for this much longer, the fault is local.
+const HELPER_GRACE: Duration = Duration::from_secs(5);
+
+static HELPER: Mutex<Option<Helper>> = Mutex::new(None);
+
+/// The receivers of results by request ID; None once the helper's output has ended.
+type Waiting = Arc<Mutex<Option<BTreeMap<u64, Sender<ReadResult>>>>>;
+
+struct Helper {
+    child: Child,
+    waiting: Waiting,
+    next_id: u64,
+}
+
+/// Reads the first block of a file or device, bypassing the page cache.
+pub(crate) fn read(path: &Path, timeout: Duration) -> ReadResult {
+    let failed = |why: &str| ReadResult::Inconclusive(format!("the I/O probe process {why}"));
+    let (pid, result) = match send(path, timeout) {
+        Ok(sent) => sent,
+        Err(error) => return failed(&format!("is unavailable: {error}")),
+    };
+    result
+        .recv_timeout(timeout + HELPER_GRACE)
+        .unwrap_or_else(|_| {
+            let mut helper = HELPER.lock();
+            if let Some(helper) = helper.as_mut().filter(|it| it.child.id() == pid) {
+                helper.kill();
+            }
+            failed("did not respond")
+        })
+}
+
+/// Sends a request, starting the helper if needed. Returns its PID and the receiver of the result.
+fn send(path: &Path, timeout: Duration) -> io::Result<(u32, Receiver<ReadResult>)> {
+    let mut slot = HELPER.lock();
+    slot.take_if(|helper| matches!(helper.child.try_wait(), Ok(Some(_))));
+    let helper = match &mut *slot {
+        Some(helper) => helper,
+        None => slot.insert(Helper::start()?),
+    };
+    let sent = helper.send(path, timeout).inspect_err(|_| helper.kill());
+    Ok((helper.child.id(), sent?))
+}
+
+impl Helper {
+    fn start() -> io::Result<Self> {
+        close_fds::set_fds_cloexec_threadsafe(3, &[]);
+        // This link works even after an upgrade has replaced the program's file.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(helper::NAME).arg(HELPER_FLAG).current_dir("/");
+        // The environment may hold secrets.
+        let loader = std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH");
+        command.env_clear().envs(loader);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut helper = Helper {
+            child: command.stderr(Stdio::null()).spawn()?,
+            waiting: Arc::new(Mutex::new(Some(BTreeMap::new()))),
+            next_id: 0,
+        };
+        let (output, waiting) = (helper.child.stdout.take(), Arc::clone(&helper.waiting));
+        let receive = move || {
+            let lines = output.into_iter().flat_map(|it| BufReader::new(it).lines());
+            let responses = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
+            for Response { id, result } in responses {
+                if let Some(sender) = waiting.lock().as_mut().and_then(|all| all.remove(&id)) {
+                    let _ = sender.send(result);
+                }
+            }
+            waiting.lock().take();
+        };
+        let thread = std::thread::Builder::new().name("io probe".into());
+        if thread.spawn(receive).is_err() {
+            helper.kill();
+        }
+        Ok(helper)
+    }
+
+    fn send(&mut self, path: &Path, timeout: Duration) -> io::Result<Receiver<ReadResult>> {
+        let (sender, receiver) = mpsc::channel();
+        let (id, path) = (self.next_id, path.to_owned());
+        self.next_id += 1;
+        let line = serde_json::to_string(&Request { id, path, timeout })? + "\n";
+        let waiting = self
+            .waiting
+            .lock()
+            .as_mut()
+            .map(|all| all.insert(id, sender));
+        let input = self.child.stdin.as_mut().filter(|_| waiting.is_some());
+        let input = input.ok_or_else(|| io::Error::other("the previous one has not exited"))?;
+        input.write_all(line.as_bytes())?;
+        Ok(receiver)
+    }
+
+    /// Does not wait: a read in uninterruptible sleep delays the exit.
+    fn kill(&mut self) {
+        let _ = self.child.kill();
+        self.waiting.lock().take();
+    }
+}

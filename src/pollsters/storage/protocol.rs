@@ -1,0 +1,229 @@
+//! Builds the requests of service probes and parses their replies.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! Each exchange needs no credentials and changes nothing on the server. A refusal in the protocol's own terms, such as
+//! a demand for authentication, is a valid reply: only a running server can send it.
+
+/// The most bytes read from a server. An iSCSI login response has at most 8 KiB of text; a longer reply is invalid.
+pub const REPLY_BYTES_MAX: usize = 16 * 1024;
+
+const NFS_PROGRAM: u32 = 100_003;
+const RPC_LAST_FRAGMENT: u32 = 1 << 31;
+
+const ISCSI_HEADER_BYTES: usize = 48;
+const ISCSI_LOGIN_KEYS: &[u8] = b"InitiatorName=iqn.2010-10.org.openstack:ceilometer-ha\0\
+    SessionType=Discovery\0HeaderDigest=None\0DataDigest=None\0";
+/// The transit bit, from operational negotiation to the full feature phase.
+const ISCSI_LOGIN_FLAGS: u8 = 0x87;
+
+const CEPH_V1_BANNER: &[u8] = b"ceph v027";
+/// The server's and the client's address follow a msgr1 banner.
+const CEPH_V1_ADDRESS_BYTES: usize = 2 * 136;
+const CEPH_V2_BANNER: &[u8] = b"ceph v2\n";
+
+/// The protocol of a storage service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Protocol {
+    /// The banner that a Ceph daemon sends first, in msgr1 or msgr2.
+    Ceph,
+    /// The NULL procedure of NFS (RFC 5531).
+    Nfs,
+    /// A login to a discovery session (RFC 7143).
+    Iscsi,
+}
+
+/// What the bytes received so far amount to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reply {
+    /// More bytes are needed.
+    Incomplete,
+    /// The server is running.
+    Valid {
+        /// A request that ends the session, if one was opened.
+        logout: Option<Vec<u8>>,
+    },
+    /// Another protocol, a reply to another request, or a server without this service.
+    Invalid,
+}
+
+impl Protocol {
+    /// What to send after connecting. `token` is random and identifies the request.
+    pub fn request(self, token: u32) -> Vec<u8> {
+        match self {
+            Protocol::Ceph => Vec::new(),
+            Protocol::Nfs => {
+                // A call of RPC version 2 to procedure 0 of NFSv4, with empty credentials and verifier.
+                let call = [token, 0, 2, NFS_PROGRAM, 4, 0, 0, 0, 0, 0];
+                let words = [RPC_LAST_FRAGMENT | 40].into_iter().chain(call);
+                words.flat_map(u32::to_be_bytes).collect()
+            }
+            Protocol::Iscsi => iscsi_login(token),
+        }
+    }
+
+    /// Parses everything received in response to [`Self::request`].
+    pub fn reply(self, token: u32, bytes: &[u8]) -> Reply {
+        let reply = match self {
+            Protocol::Ceph => ceph_banner(bytes),
+            Protocol::Nfs => rpc_reply(token, bytes),
+            Protocol::Iscsi => iscsi_login_response(token, bytes),
+        };
+        reply.unwrap_or(Reply::Incomplete)
+    }
+}
+
+/// A valid reply, once all of its `length` bytes have arrived. Closing with unread data would reset the connection.
+fn complete(bytes: &[u8], length: usize, logout: Option<Vec<u8>>) -> Option<Reply> {
+    if length > REPLY_BYTES_MAX {
+        return Some(Reply::Invalid);
+    }
+    (bytes.len() >= length).then_some(Reply::Valid { logout })
+}
+
+fn word(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_be_bytes(*bytes.get(offset..)?.first_chunk()?))
+}
+
+fn ceph_banner(bytes: &[u8]) -> Option<Reply> {
+    if let Some(rest) = bytes.strip_prefix(CEPH_V2_BANNER) {
+        let payload = usize::from(u16::from_le_bytes(*rest.first_chunk()?));
+        complete(bytes, CEPH_V2_BANNER.len() + 2 + payload, None)
+    } else if bytes.starts_with(CEPH_V1_BANNER) {
+        complete(bytes, CEPH_V1_BANNER.len() + CEPH_V1_ADDRESS_BYTES, None)
+    } else {
+        let is_start = CEPH_V2_BANNER.starts_with(bytes) || CEPH_V1_BANNER.starts_with(bytes);
+        (!is_start).then_some(Reply::Invalid)
+    }
+}
+
+fn rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
+    const REPLY: u32 = 1;
+    const MSG_ACCEPTED: u32 = 0;
+    const MSG_DENIED: u32 = 1;
+    const SUCCESS: u32 = 0;
+    // From a server without NFSv4.
+    const PROG_MISMATCH: u32 = 2;
+
+    let length = (word(bytes, 0)? & !RPC_LAST_FRAGMENT) as usize + 4;
+    let valid = complete(bytes, length, None)?;
+    let field = |offset| word(bytes.get(..length)?, offset);
+    let accept_status = || field(24 + (field(20)? as usize).min(length).next_multiple_of(4));
+    let is_valid = (field(4), field(8)) == (Some(token), Some(REPLY))
+        && match field(12) {
+            Some(MSG_ACCEPTED) => matches!(accept_status(), Some(SUCCESS | PROG_MISMATCH)),
+            status => status == Some(MSG_DENIED),
+        };
+    Some(if is_valid { valid } else { Reply::Invalid })
+}
+
+/// A PDU from the first eight words of its header, and its data.
+fn iscsi_pdu(fields: [u32; 8], data: &[u8]) -> Vec<u8> {
+    let mut pdu: Vec<u8> = fields.into_iter().flat_map(u32::to_be_bytes).collect();
+    pdu.resize(ISCSI_HEADER_BYTES, 0);
+    pdu.extend(data);
+    pdu.resize(pdu.len().next_multiple_of(4), 0);
+    pdu
+}
+
+fn iscsi_login(token: u32) -> Vec<u8> {
+    let opcode = u32::from_be_bytes([0x43, ISCSI_LOGIN_FLAGS, 0, 0]);
+    let length = u32::try_from(ISCSI_LOGIN_KEYS.len()).unwrap_or_default();
+    // All nodes share the initiator name. A random ISID keeps one login from replacing another's session.
+    let isid = [0x8000_0000 | (token >> 16), token << 16];
+    let fields = [opcode, length, isid[0], isid[1], token, 0, 1, 0];
+    iscsi_pdu(fields, ISCSI_LOGIN_KEYS)
+}
+
+fn iscsi_login_response(token: u32, bytes: &[u8]) -> Option<Reply> {
+    const LOGIN_RESPONSE: u8 = 0x23;
+    const IMMEDIATE_LOGOUT: u32 = 0x4680_0000;
+
+    let [opcode, flags, ..] = word(bytes, 0)?.to_be_bytes();
+    if opcode & 0x3f != LOGIN_RESPONSE || word(bytes, 16)? != token {
+        return Some(Reply::Invalid);
+    }
+    let data = (word(bytes, 4)? & 0x00ff_ffff) as usize;
+    let (stat_sn, cmd_sn) = (word(bytes, 24)?, word(bytes, 28)?);
+    let is_logged_in = word(bytes, 36)? >> 24 == 0 && flags & 0x83 == 0x83;
+    let next = stat_sn.wrapping_add(1);
+    let logout = [IMMEDIATE_LOGOUT, 0, 0, 0, token, 0, cmd_sn, next];
+    let logout = is_logged_in.then(|| iscsi_pdu(logout, &[]));
+    complete(bytes, ISCSI_HEADER_BYTES + data.next_multiple_of(4), logout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOKEN: u32 = 0x0102_0304;
+    const VALID: Reply = Reply::Valid { logout: None };
+
+    fn words(words: &[u32]) -> Vec<u8> {
+        words.iter().flat_map(|word| word.to_be_bytes()).collect()
+    }
+
+    /// Parses a reply, after checking that no prefix of a valid one is decided early.
+    fn parse(protocol: Protocol, bytes: &[u8]) -> Reply {
+        let reply = protocol.reply(TOKEN, bytes);
+        for end in (0..bytes.len()).filter(|_| reply != Reply::Invalid) {
+            assert_eq!(protocol.reply(TOKEN, &bytes[..end]), Reply::Incomplete);
+        }
+        reply
+    }
+
+    #[test]
+    fn rpc_replies_count_unless_the_server_lacks_nfs() {
+        for (body, expected) in [
+            (&[TOKEN, 1, 0, 0, 0, 0][..], VALID),
+            (&[TOKEN, 1, 0, 0, 4, 9, 0], VALID),
+            (&[TOKEN, 1, 0, 0, 0, 2, 3, 3], VALID),
+            (&[TOKEN, 1, 1, 1, 5], VALID),
+            (&[TOKEN, 1, 0, 0, 0, 1], Reply::Invalid),
+            (&[TOKEN, 1, 0, 0, u32::MAX, 0], Reply::Invalid),
+            (&[TOKEN + 1, 1, 0, 0, 0, 0], Reply::Invalid),
+            (&[], Reply::Invalid),
+        ] {
+            let mark = RPC_LAST_FRAGMENT | u32::try_from(body.len() * 4).unwrap();
+            let bytes = words(&[&[mark], body].concat());
+            assert_eq!(parse(Protocol::Nfs, &bytes), expected, "{body:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_completed_iscsi_login_is_followed_by_a_logout() {
+        let response = |first, token, status| {
+            let header = [first, 3, 0, 0, token, 0, 7, 1, 1, status, 0, 0, 0];
+            parse(Protocol::Iscsi, &words(&header))
+        };
+        let logout = words(&[0x4680_0000, 0, 0, 0, TOKEN, 0, 1, 8, 0, 0, 0, 0]);
+        let logout = Some(logout);
+        assert_eq!(response(0x2387_0000, TOKEN, 0), Reply::Valid { logout });
+        assert_eq!(response(0x2304_0000, TOKEN, 0), VALID);
+        assert_eq!(response(0x2387_0000, TOKEN, 0x0201_0000), VALID);
+        assert_eq!(response(0x2387_0000, TOKEN + 1, 0), Reply::Invalid);
+    }
+
+    #[test]
+    fn both_ceph_banners_are_read_to_their_end() {
+        let v2 = [CEPH_V2_BANNER, &[16, 0], &[0; 16]].concat();
+        let v1 = [CEPH_V1_BANNER, &[0; CEPH_V1_ADDRESS_BYTES]].concat();
+        assert_eq!(parse(Protocol::Ceph, &v2), VALID);
+        assert_eq!(parse(Protocol::Ceph, &v1), VALID);
+        assert_eq!(parse(Protocol::Ceph, b"ceph v2\n\xff\xff"), Reply::Invalid);
+    }
+
+    #[test]
+    fn echoes_and_other_protocols_are_invalid() {
+        for protocol in [Protocol::Ceph, Protocol::Nfs, Protocol::Iscsi] {
+            for other in [&b"SSH-2.0-OpenSSH_9.2\r\n"[..], b"HTTP/1.1 400 Bad Request"] {
+                assert_eq!(parse(protocol, other), Reply::Invalid, "{protocol:?}");
+            }
+        }
+        for protocol in [Protocol::Nfs, Protocol::Iscsi] {
+            assert_eq!(parse(protocol, &protocol.request(TOKEN)), Reply::Invalid);
+        }
+    }
+}

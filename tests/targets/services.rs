@@ -1,0 +1,20 @@
+//! Replies of storage services to probes.
+
+use ceilometer_ha::pollsters::storage::protocol::{Protocol, REPLY_BYTES_MAX, Reply};
+
+const TOKEN: u32 = 0x0102_0304;
+
+/// Reading ends within the limit, further bytes change no decision, and a reply to another request never counts.
+pub(super) fn service_replies(bytes: &[u8]) {
+    for protocol in [Protocol::Ceph, Protocol::Nfs, Protocol::Iscsi] {
+        let reply = protocol.reply(TOKEN, bytes);
+        assert!(reply != Reply::Incomplete || bytes.len() < REPLY_BYTES_MAX);
+        for end in [bytes.len() / 2, bytes.len().saturating_sub(1)] {
+            let earlier = protocol.reply(TOKEN, &bytes[..end]);
+            assert!(earlier == Reply::Incomplete || earlier == reply);
+        }
+        if protocol != Protocol::Ceph && matches!(reply, Reply::Valid { .. }) {
+            assert_eq!(protocol.reply(TOKEN + 1, bytes), Reply::Invalid);
+        }
+    }
+}
