@@ -24,7 +24,8 @@ fn a_host_whose_bmc_died_with_its_power_is_blocklisted_evacuated_and_recovered()
     let id = region.wait_for_state("node-1", "evacuated")["id"].to_string();
     region.assert_evacuated("node-1", &region.instances);
     let entries = blocklist();
-    let entries = Vec::from_iter(entries.lines().filter_map(|line| line.split(' ').next()));
+    let mut entries = Vec::from_iter(entries.lines().filter_map(|line| line.split(' ').next()));
+    entries.sort_unstable();
     assert_eq!(entries, ["10.79.1.11:0/0", "10.79.2.11:0/0"]);
     let shown = region.compute_ha(&["incidents", &id]);
     let expected = json!({"cluster": "main", "addresses": ["10.79.1.11", "10.79.2.11"]});
