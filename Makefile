@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help run test test-system test-long test-servers test-hosts check-msrv packages rpm lint bench fuzz
+.PHONY: help programs demo run test test-system test-long test-servers test-hosts check-msrv packages rpm lint bench fuzz
 
 # sudo keeps neither the PATH nor the home of whoever called it, so look where rustup put Rust.
 ifeq ($(shell command -v cargo 2>/dev/null),)
@@ -11,7 +11,7 @@ export PATH := $(PATH):$(RUST_HOME)/.cargo/bin
 export RUSTUP_HOME ?= $(RUST_HOME)/.rustup
 endif
 
-# The demo keeps its database and state below this folder and writes nothing outside the clone.
+# `make run` keeps its database and state below this folder and writes nothing outside the clone.
 STANDALONE := $(CURDIR)/target/standalone
 SERVERS := $(CURDIR)/target/servers
 MSRV := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
@@ -20,10 +20,16 @@ QUICK_TESTS := $(shell grep -v '^#' .config/quick-tests)
 help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
-run: ## Build the demo and run it: agent, collector and decider in one process on this machine
+programs:
 	@scripts/install-build-parts
 	@[[ -e target/debug/ceilometer-ha-standalone ]] || echo 'The first build takes about three minutes on two cores.'
 	cargo build --bins
+
+demo: programs ## Watch a failover among simulated hosts at http://127.0.0.1:8780/
+	@mkdir -p target/tmp
+	@TMPDIR=target/tmp exec target/debug/ceilometer-ha-standalone --demo
+
+run: programs ## Monitor this machine: agent, collector, decider and dashboard in one process
 	@mkdir -p '$(STANDALONE)'
 	@echo
 	@echo 'The agent, collector and decider are running in one process; press Ctrl-C to stop. See the status with'

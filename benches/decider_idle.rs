@@ -2,7 +2,6 @@
 //!
 //! `cargo bench --bench decider_idle -- mariadb 1000 60 1` is 1,000 hosts for 60 s, each reporting every second; the
 //! default is `sqlite 1000 60 1`. With `outage`, all hosts but two then fall silent, and it measures again.
-//! `CEILOMETER_HA_PROGRAMS` names a directory with other builds of the programs.
 
 // A benchmark measures time and may stop at the first thing that is wrong.
 #![allow(
@@ -18,7 +17,6 @@
 mod support;
 
 use std::env;
-use std::path::PathBuf;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -50,8 +48,7 @@ fn main() {
     lines.extend(server.iter().map(|it| format!("connection = {}", it.url())));
     let config = site.collector_config(&lines);
     let command = |name: &str, arguments: &str| {
-        let directory = env::var_os("CEILOMETER_HA_PROGRAMS").map(PathBuf::from);
-        let mut command = Command::new(directory.map_or(program(name), |it| it.join(name)));
+        let mut command = Command::new(program(name));
         command.args(arguments.split_whitespace());
         command.arg("--config-file").arg(&config);
         command

@@ -12,7 +12,7 @@
 //! | 5 | [`program`] |
 //! | 6 | [`agent`], [`collector`], `decide` |
 //! | 7 | [`commands`], [`dashboard`], [`doctor`] |
-//! | 8 | [`standalone`] |
+//! | 8 | [`standalone`], `demo` |
 //!
 //! The modules without a link are public only for the programs, tests and benchmarks. They are not a stable interface.
 
@@ -78,5 +78,8 @@ pub mod dashboard;
 #[cfg(any(feature = "agent", feature = "decider"))]
 pub mod doctor;
 
+#[cfg(all(feature = "agent", feature = "collector", feature = "decider"))]
+#[doc(hidden)]
+pub mod demo;
 #[cfg(all(feature = "agent", feature = "collector", feature = "decider"))]
 pub mod standalone;

@@ -1,9 +1,10 @@
 //! The standalone program: agent, collector, decider and dashboard in one process.
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use ceilometer_ha::program::{self, ConfigArgs};
-use ceilometer_ha::standalone;
+use ceilometer_ha::{demo, standalone};
 use clap::Parser;
 
 /// Run the agent, collector, decider and dashboard in one process and show live status.
@@ -23,12 +24,33 @@ struct Args {
     /// Use the built-in defaults even if /etc/ceilometer/ceilometer_ha.conf exists
     #[arg(long)]
     defaults: bool,
+
+    /// Show a failover among six simulated hosts, with the dashboard at this loopback address; reads no configuration
+    /// and keeps nothing
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        num_args = 0..=1,
+        default_missing_value = "127.0.0.1:8780",
+        value_parser = loopback_address,
+        exclusive = true
+    )]
+    demo: Option<SocketAddr>,
 }
 
 fn main() -> ExitCode {
     let mut args: Args = program::arguments();
+    if let Some(listen) = args.demo {
+        return program::exit(demo::run(listen));
+    }
     if args.defaults || ConfigArgs::is_unconfigured::<Args>() {
         args.config.use_defaults::<Args>();
     }
     program::exit(standalone::run(&args.config))
+}
+
+fn loopback_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text.parse::<SocketAddr>().ok();
+    let address = address.filter(|address| address.ip().is_loopback() && address.port() != 0);
+    address.ok_or("expected a loopback address and a port, such as 127.0.0.1:8780")
 }

@@ -7,8 +7,12 @@ use std::convert::Infallible;
 use axum::extract::FromRequestParts;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
+use maud::Markup;
 
 use crate::status::i18n::Language;
+
+/// Renders an element above every page, given the URL of the dashboard's root.
+pub(crate) type Banner = fn(Language, &str) -> Markup;
 
 /// The request properties that affect how a page is rendered.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +20,7 @@ pub(super) struct Context {
     pub(super) language: Language,
     /// Number of directories between the dashboard's root and the page.
     depth: usize,
+    banner: Option<Banner>,
 }
 
 impl Context {
@@ -23,7 +28,13 @@ impl Context {
         Context {
             language: negotiate(accept_language),
             depth: path.matches('/').count().saturating_sub(1),
+            banner: None,
         }
+    }
+
+    pub(super) fn banner(self) -> Markup {
+        let render = |banner: Banner| banner(self.language, &self.url(""));
+        self.banner.map(render).unwrap_or_default()
     }
 
     /// A message without arguments.
@@ -48,7 +59,10 @@ impl<S: Sync> FromRequestParts<S> for Context {
             .headers
             .get(ACCEPT_LANGUAGE)
             .and_then(|value| value.to_str().ok());
-        Ok(Context::new(parts.uri.path(), accepted.unwrap_or_default()))
+        Ok(Context {
+            banner: parts.extensions.get().copied().flatten(),
+            ..Context::new(parts.uri.path(), accepted.unwrap_or_default())
+        })
     }
 }
 

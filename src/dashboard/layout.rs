@@ -89,6 +89,7 @@ fn frame(cx: Context, path: Option<&str>, title: &str, clock: &Markup, main: &Ma
                     }
                     p #clock data-offline=(cx.text("page-offline")) data-paused=(cx.text("page-paused")) { (clock) }
                 }
+                (cx.banner())
                 main #main tabindex="-1" { (main) }
             }
         }

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Router, middleware};
+use axum::{Extension, Router, middleware};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -25,6 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use tower_http::compression::CompressionLayer;
 
 use super::access::{self, Access, Peer};
+use super::context::Banner;
 use super::snapshot::SnapshotCache;
 use super::{api, coverage, failover, layout, live, pages, tls};
 use crate::config::Settings;
@@ -47,6 +48,8 @@ pub(crate) struct Dashboard {
     tls: Option<TlsAcceptor>,
     access: Arc<Access>,
     connection: Secret,
+    further_routes: Router,
+    banner: Option<Banner>,
 }
 
 impl Dashboard {
@@ -66,13 +69,24 @@ impl Dashboard {
             tls,
             access: Access::new(&settings.dashboard),
             connection: settings.database.connection.clone(),
+            further_routes: Router::new(),
+            banner: None,
         })
+    }
+
+    /// Adds routes, which get the same access checks, and a banner.
+    pub(crate) fn extended(self, further_routes: Router, banner: Banner) -> Self {
+        Dashboard {
+            further_routes,
+            banner: Some(banner),
+            ..self
+        }
     }
 
     /// Serves until the runtime ends.
     pub(crate) async fn serve(self) -> Infallible {
         let cache = Arc::new(SnapshotCache::new(&self.connection));
-        let routes = routes(&cache, self.access);
+        let routes = routes(&cache, self.access, self.further_routes).layer(Extension(self.banner));
         tokio::select! {
             never = cache.read() => never,
             never = accept(&self.listener, self.tls.as_ref(), &routes) => never,
@@ -121,7 +135,7 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, peer: Peer, routes:
     let _ = timeout(CONNECTION_LIMIT, serving).await;
 }
 
-fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>) -> Router {
+fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, further: Router) -> Router {
     Router::new()
         .route("/", get(pages::fleet))
         .route("/hosts/{host}", get(pages::host))
@@ -145,6 +159,7 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>) -> Router {
         .route("/v1/openapi.json", get(api::description))
         .route("/readyz", get(ready))
         .with_state(Arc::clone(cache))
+        .merge(further)
         .route(
             "/dashboard.css",
             get(async || asset("text/css", layout::STYLE)),

@@ -176,6 +176,7 @@ impl Leadership {
             cluster_modes: setup.policy.cluster_modes.clone(),
             is_stopped: decider.is_stopped,
             missing: setup.missing(),
+            hosts_in_shared_outage: self.term.as_ref().map_or(0, |it| it.hosts_in_shared_outage),
         };
         let is_current = |(old, due): &(_, Instant)| *old == status && clock::now() < *due;
         if !self.announced.as_ref().is_some_and(is_current) {

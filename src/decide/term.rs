@@ -12,7 +12,7 @@ use super::guard::Permit;
 use super::live::PreviewPublisher;
 use super::telemetry;
 use crate::decider::{
-    self, Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored,
+    self, Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
 };
 use crate::model::UtcTime;
 use crate::storage::journal::{Journal, JournalError};
@@ -23,6 +23,7 @@ pub(super) struct Term {
     pub(super) permit: Permit,
     /// The hosts whose evidence the next step needs fresh.
     pub(super) relied_on: BTreeSet<String>,
+    pub(super) hosts_in_shared_outage: usize,
     /// None after a step that could not be committed.
     pub(super) state: Option<State>,
     pub(super) coverage: Schedule,
@@ -44,6 +45,7 @@ impl Term {
             permit,
             state: Some(State::restore(stored)),
             relied_on: BTreeSet::new(),
+            hosts_in_shared_outage: 0,
             coverage: Schedule::default(),
             reads: JoinSet::new(),
             sender,
@@ -88,6 +90,9 @@ impl Term {
                 Ok(()) => {
                     report.events.iter().for_each(telemetry::log_event);
                     telemetry::show_leader(facts, &report, state.stored());
+                    let verdicts = report.verdicts.iter();
+                    let shared = verdicts.filter(|(_, it)| *it == Verdict::SharedStorageOutage);
+                    self.hosts_in_shared_outage = shared.count();
                     (self.state, self.relied_on) = (Some(state), report.relied_on);
                     self.previews = report.previews;
                     return Ok(actions);

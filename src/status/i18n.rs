@@ -224,6 +224,7 @@ mod tests {
         used.extend(decider_keys());
         for folder in [
             "src/status",
+            "src/demo",
             "src/dashboard",
             "src/dashboard/failover",
             "src/dashboard/coverage",

@@ -1,7 +1,6 @@
-"""Follows an incident in Chromium from failure to recovery, for tests/system/operator/incidents.rs.
+"""Follows the demo's incident in Chromium from failure to recovery, for tests/system/operator/demo.rs.
 
-The argument is the dashboard's URL. Prints `fail`, `expire` and `recover` when the test should fail a host, end
-its grace period and return it to service. If SCREENSHOTS names a directory, each stage is saved there.
+The argument is the dashboard's URL. If SCREENSHOTS names a directory, each stage is saved there.
 """
 import os
 import re
@@ -44,13 +43,13 @@ def check_countdown(page: Page) -> None:
 
 def check_evacuation(page: Page) -> None:
     expect(page.locator(".steps .done", has_text="Fenced")).to_contain_text("after")
-    expect(page.locator("#instances tr", has_text="db-1")).to_contain_text("on node-2")
+    expect(page.locator("#instances tr", has_text="db-4")).to_contain_text(re.compile("on compute-[^4]"))
     save(page, "evacuating")
-    expect(page.locator("h1 .badge")).to_have_text("evacuated")
     expect(page.locator(".steps .done", has_text="Instances recovered")).to_contain_text("after")
     expect(page.locator("#instances tbody tr", has_text="running on")).to_have_count(3)
     expect(page.locator("#journal tbody tr").first).to_contain_text("first evidence")
     expect(page.locator("#journal tbody tr", has_text="is recovered: running on")).to_have_count(3)
+    expect(page.locator("#journal")).to_contain_text("3 of 4 instances recovered, 1 opted out")
     save(page, "evacuated")
 
 
@@ -65,30 +64,29 @@ def check_accessibility(page: Page) -> None:
 
 
 def main() -> None:
-    expect.set_options(timeout=60_000)
+    expect.set_options(timeout=90_000)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
         fleet = visit(browser, "")
         card = fleet.locator(".failovers .card")
         expect(fleet.locator(".decider")).to_contain_text("auto")
+        expect(fleet.locator("#demo")).to_contain_text("are simulated")
         page = visit(browser, "incidents")
-        expect(page.locator("h1")).to_have_text("No open incidents")
-        print("fail", flush=True)
         expect(card).to_contain_text("Incident 1")
         # click() waits for a stable element, which live updates can prevent on a busy machine.
         page.get_by_role("link", name="Incident 1").dispatch_event("click")
         check_countdown(page)
         save(fleet, "fleet")
-        print("expire", flush=True)
         check_evacuation(page)
         check_accessibility(page)
         check_accessibility(fleet)
-        expect(page.locator(".decisions code")).to_have_text("compute-ha recover 1")
-        print("recover", flush=True)
         expect(page.locator(".headline")).to_contain_text("The host is back in service")
         expect(card).to_have_count(0)
         save(page, "closed")
         assert loads == ["/", "/incidents", "/incidents/1"], loads
+        fleet.get_by_role("button", name="Cut all storage").click()
+        expect(fleet.locator("main")).to_contain_text("No host is fenced for this")
+        save(fleet, "outage")
         browser.close()
     sys.exit("\n".join(errors) or None)
 

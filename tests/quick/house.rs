@@ -33,6 +33,7 @@ const TIERS: &[(&str, u8)] = &[
     ("commands", 7),
     ("dashboard", 7),
     ("doctor", 7),
+    ("demo", 8),
     ("standalone", 8),
 ];
 

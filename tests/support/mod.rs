@@ -125,8 +125,11 @@ pub fn run_unchecked(command: &mut Command) -> Output {
     })
 }
 
-/// A program of this package, as built for this test run.
+/// A program of this package, as built for this test run or from the directory `CEILOMETER_HA_PROGRAMS`.
 pub fn program(name: &str) -> PathBuf {
+    if let Some(directory) = std::env::var_os("CEILOMETER_HA_PROGRAMS") {
+        return std::path::absolute(directory).unwrap().join(name);
+    }
     match name {
         "ceilometer-polling-ha" => env!("CARGO_BIN_EXE_ceilometer-polling-ha").into(),
         "ceilometer-collector-ha" => env!("CARGO_BIN_EXE_ceilometer-collector-ha").into(),

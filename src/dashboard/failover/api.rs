@@ -62,6 +62,8 @@ struct DeciderStatusView<'a> {
     is_stopped: bool,
     /// The facts that it has no source for.
     missing: Vec<String>,
+    /// How many hosts the leader does not fence because no witness reaches their storage either.
+    hosts_in_shared_outage: usize,
 }
 
 /// Open incidents and then closed ones, each newest first.
@@ -283,6 +285,7 @@ fn decider(decider: &RunningDecider) -> DeciderView<'_> {
                 .map(|(cluster, mode)| (cluster.clone(), mode.to_string()))
                 .collect(),
             is_stopped: status.is_stopped,
+hosts_in_shared_outage: status.hosts_in_shared_outage,
             missing: status.missing.clone(),
         }
     });

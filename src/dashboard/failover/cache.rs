@@ -193,8 +193,9 @@ impl Failover {
         (self.has_run, self.last_entry, &self.open, previews).hash(&mut hasher);
         for decider in &self.deciders {
             let status = decider.status.as_ref();
+            let outage = status.map(|it| it.hosts_in_shared_outage);
             let status = status.map(|it| (it.mode, &it.cluster_modes, it.is_stopped));
-            (&decider.host, decider.is_leader, status).hash(&mut hasher);
+            (&decider.host, decider.is_leader, status, outage).hash(&mut hasher);
         }
         hasher.finish()
     }

@@ -65,6 +65,9 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
             li { (tr!(cx.language, "decider-leader", host = printable(&leader.host))) }
             @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
         }
+        @if let Some(count @ 1..) = failover.leader_status().map(|it| it.hosts_in_shared_outage) {
+            ul .failovers { li .card.busy { (tr!(cx.language, "decider-shared-outage", count = count)) } }
+        }
     }
 }
 

@@ -1,12 +1,13 @@
 //! Loads the settings, pipeline and keys together, at startup and on each reload.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
 #[cfg(feature = "decider")]
 use super::decider_files::DeciderFiles;
-use super::files;
+use super::files::{self, Environment};
 #[cfg(feature = "agent")]
 use super::pipeline_file;
 #[cfg(feature = "agent")]
@@ -24,6 +25,7 @@ pub(crate) struct Reader {
     args: ConfigArgs,
     purpose: Purpose,
     scope: fn(Draft) -> Draft,
+    environment: Environment,
     adjust: fn(&mut Settings),
 }
 
@@ -60,17 +62,36 @@ impl Reader {
             args: args.clone(),
             purpose,
             scope: |draft| draft,
+            environment: Environment::Read,
             adjust: |_| {},
+        }
+    }
+
+    /// A reader of this file that ignores the environment.
+    pub(crate) fn for_file_only(file: PathBuf, purpose: Purpose) -> Self {
+        let args = ConfigArgs {
+            config_file: vec![file],
+            config_dir: Vec::new(),
+            strict: false,
+            check_config: false,
+        };
+        Reader {
+            environment: Environment::Ignored,
+            ..Reader::new(&args, purpose)
         }
     }
 
     /// The reader of `compute-ha decide`.
     #[cfg(feature = "decider")]
     pub(crate) fn for_decider(args: &ConfigArgs) -> Self {
-        Reader {
-            scope: Draft::for_decider,
-            ..Reader::new(args, Purpose::Operator)
-        }
+        Reader::new(args, Purpose::Operator).deciding()
+    }
+
+    /// Makes an operator's reader read `[decider]` too.
+    #[cfg(feature = "decider")]
+    pub(crate) fn deciding(self) -> Self {
+        let scope = Draft::for_decider;
+        Reader { scope, ..self }
     }
 
     /// The telemetry secret; empty for the decider, which neither signs nor verifies.
@@ -88,7 +109,7 @@ impl Reader {
 
     /// Reads everything, for a start, and says on stderr what is odd about it: there is no log yet.
     pub(crate) fn read(&self) -> Result<Configuration, DaemonError> {
-        let loaded = files::load(&self.args, self.purpose, self.scope)?;
+        let loaded = files::load(&self.args, self.purpose, self.scope, self.environment)?;
         files::print(&loaded.warnings);
         let told = loaded.warnings.len();
         let configuration = self.complete(loaded)?;
@@ -102,7 +123,7 @@ impl Reader {
         &self,
         running: &Configuration,
     ) -> Result<(Configuration, Change), DaemonError> {
-        let loaded = files::load(&self.args, self.purpose, self.scope)?;
+        let loaded = files::load(&self.args, self.purpose, self.scope, self.environment)?;
         let (loaded, mut change) = loaded.after(&running.texts).map_err(DaemonError::Config)?;
         let new = self.complete(loaded)?;
         #[cfg(feature = "agent")]

@@ -19,9 +19,16 @@ const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
 /// The mode's bit that lets every user read.
 const READ_BY_OTHERS: u32 = 0o004;
 
+/// Whether `OS_*` variables and systemd's credentials override the files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Environment {
+    Read,
+    Ignored,
+}
+
 /// The usual way of [`load`]: says what is odd on stderr.
 pub fn load_settings(args: &ConfigArgs, purpose: Purpose) -> Result<Loaded, DaemonError> {
-    let loaded = load(args, purpose, |draft| draft)?;
+    let loaded = load(args, purpose, |draft| draft, Environment::Read)?;
     print(&loaded.warnings);
     Ok(loaded)
 }
@@ -33,12 +40,15 @@ pub(super) fn load(
     args: &ConfigArgs,
     purpose: Purpose,
     scope: fn(Draft) -> Draft,
+    environment: Environment,
 ) -> Result<Loaded, DaemonError> {
     let files = texts(args)?;
+    let is_read = environment == Environment::Read;
     let environment: Vec<(String, String)> = std::env::vars_os()
+        .filter(|_| is_read)
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let credentials = match std::env::var_os(CREDENTIALS) {
+    let credentials = match std::env::var_os(CREDENTIALS).filter(|_| is_read) {
         Some(folder) => sorted(Path::new(&folder))?
             .iter()
             .map(|path| secret(path))

@@ -65,7 +65,7 @@ impl Hangups {
     }
 
     /// Returns when SIGHUP comes; false if none can come any more.
-    pub(in crate::program) async fn next(&mut self) -> bool {
+    pub(crate) async fn next(&mut self) -> bool {
         self.0.recv().await.is_some()
     }
 }

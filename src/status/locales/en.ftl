@@ -231,6 +231,14 @@ page-coverage = Coverage
 page-events = Events
 page-pipeline = Pipeline
 page-as-of = As of
+demo-title = Demo.
+demo-banner = The hosts, their power and Nova are simulated; the collector, database, decider and dashboard are real. { $host } fails after { $count } s.
+demo-host = Host
+demo-cut-storage = Cut its storage
+demo-cut-power = Cut its power
+demo-stop-agent = Stop its agent
+demo-cut-all-storage = Cut all storage
+demo-repair = Repair everything
 page-skip = Skip to content
 page-offline = Disconnected from the server.
 page-paused = Updates are paused while you type, select text or have a section expanded.
@@ -419,6 +427,10 @@ decider-cluster-mode = Cluster { $cluster }:
 decider-leader = Leader: { $host }
 decider-standbys = Standby: { $hosts }
 decider-stopped = The stop file suspends all actions
+decider-shared-outage = Shared storage outage on { $count ->
+        [one] { $count } host
+       *[other] { $count } hosts
+    }. No host is fenced for this: too few other hosts reach the same storage, so moving instances would not help.
 decider-missing = Facts that the decider lacks: { $facts }
 mode-observe = (changes nothing)
 mode-approve = (fences after approval)

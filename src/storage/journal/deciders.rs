@@ -28,6 +28,9 @@ pub struct DeciderStatus {
     pub is_stopped: bool,
     /// The facts that it has no source for.
     pub missing: Vec<String>,
+    /// How many hosts the leader does not fence because no witness reaches their storage either.
+    #[serde(default)]
+    pub hosts_in_shared_outage: usize,
 }
 
 /// A decider that has announced itself within [`LEASE_DURATION`].

@@ -1,7 +1,5 @@
 //! A leader for the command tests: the real core and journal, over five scripted hosts.
 
-mod working;
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -14,7 +12,6 @@ use ceilometer_ha::decider::{
 use ceilometer_ha::storage::journal::DeciderStatus;
 use tokio::task::JoinHandle;
 
-use self::working::Equipment;
 use super::*;
 use crate::support::store::{EPOCH, reading_of};
 
@@ -30,7 +27,6 @@ pub(crate) struct Cloud {
 struct World {
     hosts: BTreeMap<String, Host>,
     services: BTreeMap<String, Service>,
-    equipment: Option<Equipment>,
 }
 
 fn name(node: u8) -> String {
@@ -46,10 +42,6 @@ impl Cloud {
             cancel_after: Duration::ZERO,
             ..Policy::default()
         };
-        Cloud::start_with(scratch, policy, None).await
-    }
-
-    async fn start_with(scratch: &Scratch, policy: Policy, equipment: Option<Equipment>) -> Cloud {
         let readings = Vec::from_iter((1..=5).map(|node| reading_of(&name(node), EPOCH, 1)));
         scratch.open().await.store(&readings).await.unwrap();
         let journal = journal(&scratch.url);
@@ -58,13 +50,13 @@ impl Cloud {
             cluster_modes: BTreeMap::new(),
             is_stopped: false,
             missing: Vec::new(),
+hosts_in_shared_outage: 0,
         };
         journal.announce("ctl-1", &status).await.unwrap();
         acquire(&journal).await.unwrap();
         let world = Arc::new(Mutex::new(World {
             hosts: (1..=5).map(|node| (name(node), healthy())).collect(),
             services: (1..=5).map(|node| (name(node), service(node))).collect(),
-            equipment,
         }));
         let leader = tokio::spawn(lead(journal, policy, status, Arc::clone(&world)));
         Cloud { world, leader }
@@ -196,9 +188,6 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
 
 impl World {
     fn execute(&mut self, request: &Request) -> Result<Outcome, Failure> {
-        if let Some(outcome) = self.operate(request) {
-            return Ok(outcome);
-        }
         let service = self.services.get_mut(&request.host);
         match (&request.action, service) {
             (Action::ListServices, _) => return Ok(Outcome::Services(self.services.clone())),

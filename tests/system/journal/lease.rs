@@ -63,6 +63,7 @@ on_each_engine! {
             cluster_modes: [("west".to_owned(), Mode::Auto)].into(),
             is_stopped: true,
             missing: vec!["Nova".to_owned()],
+hosts_in_shared_outage: 0,
         };
         leader.announce("ctl-2", &status).await.unwrap();
         standby.announce("ctl-1", &status).await.unwrap();

@@ -1,19 +1,23 @@
 //! The client and the shipped policy against a real Keystone and Nova. The checks share one lab.
+//!
+//! The demo's stand-in must pass those in `failover` too.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use ceilometer_ha::decider::FailureKind::{NotSent, Refused, Unknown};
-use ceilometer_ha::decider::Service;
+use ceilometer_ha::clock;
+use ceilometer_ha::decider::FailureKind::{NotSent, Refused};
+use ceilometer_ha::demo::{Cloud, Instance, SharedCloud, serve_nova};
 use ceilometer_ha::openstack::Nova;
 use serde_json::{Value as Json, json};
 
+use super::failover::Subject;
 use super::{UNUSED_ID, assert_fails, client};
+use crate::support::LIMIT;
 use crate::support::openstack::{OpenStack, Request};
-use crate::support::{LIMIT, wait_for};
 
 const POLICY: &str = include_str!("../../../packaging/nova-policy.yaml");
+const PLACEMENT_POLICY: &str = include_str!("../../../packaging/placement-policy.yaml");
 
 #[tokio::test]
 async fn the_evacuator_role_can_fail_over_and_nothing_else() {
@@ -21,40 +25,60 @@ async fn the_evacuator_role_can_fail_over_and_nothing_else() {
     let lab = OpenStack::start("[api]\nmax_limit = 2\n[DEFAULT]\nservice_down_time = 600\n");
     let nova = client(&lab.clouds_yaml("evacuator", ""), LIMIT);
     let [a, b, c, other] = lab.create_servers("small", ["node-1", "node-1", "node-1", "node-2"]);
-    let instances = [a, b, c];
-    lists_instances(&nova, &instances, &other).await;
     logs_in(&lab).await;
     renews_a_rejected_token(&lab).await;
-    starts_an_instance(&lab, &nova, &other).await;
     the_role_has_no_other_rights(&lab, &other);
-    takes_a_host_out_of_service(&lab, &nova, &instances[0]).await;
-    evacuates(&lab, &nova, &instances).await;
+    lab.nova(
+        &format!("POST /servers/{other}/action"),
+        &json!({"os-stop": null}),
+    );
+    lab.wait_for_server(&other, "to stop", |server| server["status"] == "SHUTOFF");
+    fs::write(lab.path("etc/policy.yaml"), PLACEMENT_POLICY).unwrap();
+    let subject = Subject {
+        clouds_yaml: lab.clouds_yaml("evacuator", ""),
+        instances: [a, b, c],
+        stopped: other.clone(),
+        set_running: &|is_running| {
+            lab.control(
+                if is_running { "start" } else { "kill" },
+                "nova-compute@node-1",
+            );
+        },
+    };
+    subject.check().await;
+    for id in &subject.instances {
+        assert_ne!(lab.server(id)["OS-EXT-SRV-ATTR:host"], "node-1");
+        assert_eq!(lab.migrations(id), ["completed"]);
+    }
     reports_missing_rights(&lab, &nova, &other).await;
 
     lab.control("kill", "keystone");
     assert_fails(nova.services().await, NotSent, lab.url("keystone"));
 }
 
-async fn service(nova: &Nova, host: &str) -> Service {
-    let mut services = nova.services().await.unwrap().into_iter();
-    services.find(|service| service.host == host).unwrap()
-}
-
-async fn lists_instances(nova: &Nova, instances: &[String], other: &str) {
-    assert_eq!(nova.services().await.unwrap().len(), 3);
-    let further = [other, UNUSED_ID, "detail", &instances[0]].map(str::to_owned);
-    let inventory = nova.inventory("node-1", &further, instances).await.unwrap();
-    assert_eq!(inventory.servers.len(), 4);
-    assert_eq!(inventory.migrations, []);
-    for server in inventory.servers {
-        let is_local = instances.contains(&server.id);
-        let host = if is_local { "node-1" } else { "node-2" };
-        assert_eq!(server.host.as_deref(), Some(host));
-        assert_eq!(server.name, format!("from {host}"));
-        assert_eq!(server.metadata["born"], host);
-        assert_eq!((&*server.vm_state, server.task_state), ("active", None));
-        assert_eq!(server.evacuation_started_at, None);
-    }
+#[tokio::test]
+async fn the_demos_nova_meets_the_same_contract() {
+    let instance = |(host, id): (&str, u8)| Instance {
+        id: format!("{}{id}", &UNUSED_ID[..35]),
+        metadata: [("born".to_owned(), host.to_owned())].into(),
+        vm_state: if host == "node-1" {
+            "active"
+        } else {
+            "stopped"
+        },
+        ..Instance::new(&format!("from {host}"), host)
+    };
+    let instances = [("node-1", 1), ("node-1", 2), ("node-1", 3), ("node-2", 4)].map(instance);
+    let [a, b, c, stopped] = instances.clone().map(|instance| instance.id);
+    let hosts = ["node-1", "node-2", "node-3"];
+    let cloud = SharedCloud::new(Cloud::new(&hosts, instances.into(), clock::utc()));
+    let subject = Subject {
+        clouds_yaml: serve_nova(cloud.clone()).await.unwrap(),
+        instances: [a, b, c],
+        stopped,
+        set_running: &|is_running| cloud.lock().set_power("node-1", is_running),
+    };
+    subject.check().await;
 }
 
 async fn logs_in(lab: &OpenStack) {
@@ -117,15 +141,6 @@ async fn renews_a_rejected_token(lab: &OpenStack) {
     assert!(tokens.len() == 3 && tokens[0] == tokens[1] && tokens[1] != tokens[2]);
 }
 
-async fn starts_an_instance(lab: &OpenStack, nova: &Nova, id: &str) {
-    assert_fails(nova.start(id).await, Refused, "409");
-    let action = format!("POST /servers/{id}/action");
-    lab.nova(&action, &json!({"os-stop": null}));
-    lab.wait_for_server(id, "to stop", |server| server["status"] == "SHUTOFF");
-    nova.start(id).await.unwrap();
-    lab.wait_for_server(id, "to start", |server| server["status"] == "ACTIVE");
-}
-
 fn the_role_has_no_other_rights(lab: &OpenStack, id: &str) {
     let image = &lab.server(id)["image"]["id"];
     let service = lab.service("node-3");
@@ -159,60 +174,6 @@ fn the_role_has_no_other_rights(lab: &OpenStack, id: &str) {
         let (status, answer) = lab.request("evacuator", "nova", &line.replace("ID", id), &body);
         assert_eq!(status, 403, "{line} {body}: {answer}");
     }
-}
-
-async fn takes_a_host_out_of_service(lab: &OpenStack, nova: &Nova, instance: &str) {
-    let id = service(nova, "node-1").await.id;
-    nova.disable(&id, &"\u{e9}".repeat(300)).await.unwrap();
-    let disabled = service(nova, "node-1").await;
-    assert_eq!(disabled.disabled_reason, Some("\u{e9}".repeat(255)));
-    nova.enable(&id).await.unwrap();
-    let healthy = service(nova, "node-1").await;
-    assert!(healthy.is_enabled && healthy.is_up && !healthy.is_forced_down);
-    assert!(healthy.updated_at.is_some());
-
-    lab.control("kill", "nova-compute@node-1");
-    assert_fails(nova.evacuate(instance).await, Refused, "still in use");
-    // Nova stores the change, and then waits for the dead host.
-    let impatient = client(&lab.clouds_yaml("evacuator", ""), Duration::from_secs(4));
-    assert_fails(impatient.disable(&id, "dead").await, Unknown, "timed out");
-    nova.force_down(&id, true).await.unwrap();
-    let dead = service(nova, "node-1").await;
-    assert!(!dead.is_enabled && !dead.is_up && dead.is_forced_down);
-    assert_eq!(dead.disabled_reason.as_deref(), Some("dead"));
-}
-
-async fn evacuates(lab: &OpenStack, nova: &Nova, instances: &[String]) {
-    for id in instances {
-        nova.evacuate(id).await.unwrap();
-    }
-    for id in instances {
-        lab.wait_for_server(id, "to move", |it| it["OS-EXT-SRV-ATTR:host"] != "node-1");
-        wait_for("its migration", || {
-            (lab.migrations(id) == ["done"]).then_some(())
-        });
-    }
-    let inventory = nova.inventory("node-1", instances, &instances[..1]).await;
-    let inventory = inventory.unwrap();
-    assert_eq!(
-        (inventory.servers.len(), inventory.migrations.len()),
-        (3, 3)
-    );
-    for server in inventory.servers {
-        let mut migrations = inventory.migrations.iter();
-        let migration = migrations.find(|it| it.instance == server.id).unwrap();
-        assert_eq!(
-            (&*migration.kind, &*migration.status),
-            ("evacuation", "done")
-        );
-        assert_eq!(migration.source.as_deref(), Some("node-1"));
-        assert_eq!(migration.destination, server.host);
-        assert_eq!(server.vm_state, "active");
-        let is_traced = server.id == instances[0];
-        assert_eq!(server.evacuation_started_at.is_some(), is_traced);
-    }
-    let id = service(nova, "node-1").await.id;
-    assert_fails(nova.force_down(&id, false).await, Refused, "400");
 }
 
 /// Nova reloads its policy file when it changes.

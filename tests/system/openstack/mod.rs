@@ -2,6 +2,7 @@
 
 mod clouds;
 mod contract;
+mod failover;
 mod faults;
 
 use std::fmt::Debug;

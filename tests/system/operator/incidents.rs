@@ -1,7 +1,6 @@
 //! Incidents on the dashboard and in the API, from reports of the real core.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use ceilometer_ha::clock;
@@ -10,7 +9,7 @@ use ceilometer_ha::model::{Secret, UtcTime, Volume, meters};
 use ceilometer_ha::storage::journal::Journal;
 use serde_json::{Value as Json, json};
 
-use super::served::{Served, script};
+use super::served::Served;
 use crate::journal::cloud::Cloud;
 use crate::support::process::Process;
 use crate::support::site::{Daemon, Site, reading, signed};
@@ -138,33 +137,6 @@ on_each_engine! {
         scratch.run("DELETE FROM ha_migration WHERE version >= 3").await;
         check_all();
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_follows_an_incident_from_failure_to_recovery_without_a_reload() {
-    let scratch = Scratch::sqlite();
-    let is_real_time = std::env::var_os("SCREENSHOTS").is_some();
-    let cloud = Cloud::start_working(&scratch, is_real_time).await;
-    let served = Served::start(&scratch.url);
-    compute_ha(&scratch, "compute-ha confirm-identity node-1").unwrap();
-    let mut browser = script("incident.py");
-    let browser = browser.arg(&served.url).stdout(Stdio::piped());
-    let mut browser = browser.spawn().unwrap();
-    let mut steps = Vec::new();
-    for step in BufReader::new(browser.stdout.take().unwrap()).lines() {
-        let step = step.unwrap();
-        match step.as_str() {
-            "fail" => cloud.cut_storage(0),
-            "expire" if is_real_time => {}
-            "expire" => cloud.cut_storage(600),
-            _ => obey(&scratch, &served, 1, &step),
-        }
-        steps.push(step);
-    }
-    assert!(browser.wait().unwrap().success());
-    assert_eq!(steps, ["fail", "expire", "recover"]);
-    served.shows("/incidents", &["No open incidents", "fenced after"]);
-    served.validate(&["200:/v1/incidents/1"]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod affected;
 mod coverage_page;
 mod dashboard;
+mod demo;
 mod doctor;
 mod first_run;
 mod incidents;

@@ -1,0 +1,141 @@
+//! Produces the samples that an agent on a simulated host would.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::cloud::{Cloud, Host, Instance, stable_uuid};
+use crate::model::{GatewayStatus, Metadata, Meter, Sample, Value, Volume, metadata, meters};
+
+/// How often agents poll.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many of the hosts also probe the others.
+pub(super) const OBSERVERS: u8 = 3;
+
+/// The networks' names and prefixes, from the ranges that are reserved for documentation.
+const MANAGEMENT: (&str, &str) = ("management", "198.51.100");
+const STORAGE: (&str, &str) = ("storage", "192.0.2");
+
+const GATEWAYS: [&str; 2] = ["192.0.2.201", "192.0.2.202"];
+
+/// The host's tags.
+pub(super) fn tags(host: &Host) -> Metadata {
+    let rack = format!("r{}", host.number.div_ceil(2));
+    metadata([("cluster", "demo".into()), ("rack", rack.into())])
+}
+
+/// One round, with one list for each pollster.
+pub(super) fn poll(cloud: &Cloud, host: &Host) -> [Vec<Sample>; 4] {
+    [
+        liveness(cloud, host),
+        storage(cloud, host),
+        instances(cloud, host),
+        external_probes(cloud, host),
+    ]
+}
+
+fn liveness(cloud: &Cloud, host: &Host) -> Vec<Sample> {
+    let sample = |meter: Meter, volume| Sample::of_host(meter, volume, &host.name, cloud.now);
+    let boot_id = stable_uuid(&format!("{} {}", host.name, host.booted_at.unix_micros()));
+    let addresses = [MANAGEMENT, STORAGE].map(|it| format!("{}/24", address(it, host)).into());
+    let (mut heartbeat, mut info) = (sample(meters::HEARTBEAT, 0), sample(meters::HOST, 1));
+    heartbeat.metadata.extend(metadata([
+        ("boot_id", boot_id.as_str().into()),
+        ("version", env!("CARGO_PKG_VERSION").into()),
+    ]));
+    info.metadata.extend(metadata([
+        ("boot_id", boot_id.into()),
+        ("addresses", Value::List(addresses.into())),
+    ]));
+    vec![heartbeat, info, sample(meters::HYPERVISOR_CONNECTIVITY, 1)]
+}
+
+fn storage(cloud: &Cloud, host: &Host) -> Vec<Sample> {
+    let status = match (host.has_storage_link, cloud.is_storage_down) {
+        (false, _) => GatewayStatus::LocalPathLost,
+        (true, true) => GatewayStatus::Silent,
+        (true, false) => GatewayStatus::Answered,
+    };
+    let (name, now) = (host.name.as_str(), cloud.now);
+    let is_up = status == GatewayStatus::Answered;
+    let verdict = Sample::of_host(meters::STORAGE_CONNECTIVITY, is_up.into(), name, now);
+    let mut samples = vec![verdict];
+    for gateway in GATEWAYS {
+        let sample = |meter, volume| {
+            let about = metadata([("node", name.into()), ("gateway", gateway.into())]);
+            Sample::new(meter, volume, format!("{name}/{gateway}"), now, about)
+        };
+        let loss = Volume::ratio(if is_up { 0.0 } else { 1.0 });
+        let rtt = Volume::Int(150 + now.unix_micros() % 61);
+        samples.push(sample(meters::GATEWAY_STATUS, Volume::Int(status.code())));
+        samples.push(sample(meters::GATEWAY_LOSS_RATIO, loss));
+        samples.extend(is_up.then(|| sample(meters::GATEWAY_RTT, rtt)));
+    }
+    samples
+}
+
+fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
+    let sample = |instance: &Instance| {
+        let (state, reason) = match instance.vm_state {
+            "active" => (1, "booted"),
+            _ => (5, "shutdown"),
+        };
+        let about = metadata([
+            ("node", host.name.as_str().into()),
+            ("host", host.name.as_str().into()),
+            ("name", instance.name.as_str().into()),
+            ("project", "demo".into()),
+            ("reason", reason.into()),
+            ("disks", Value::List(vec![instance.disk.into()])),
+        ]);
+        let (meter, id) = (meters::INSTANCE_STATE, instance.id.as_str());
+        Sample::new(meter, Volume::Int(state), id, cloud.now, about)
+    };
+    let mut samples = Vec::from_iter(cloud.instances_on(host).map(sample));
+    let count = i64::try_from(samples.len()).unwrap_or(i64::MAX);
+    let meter = meters::INSTANCE_ROUND;
+    samples.push(Sample::of_host(meter, count, &host.name, cloud.now));
+    samples
+}
+
+fn external_probes(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
+    let is_probed = |host: &&Host| observer.number <= OBSERVERS && host.number != observer.number;
+    let mut samples = Vec::new();
+    for host in cloud.hosts.iter().filter(is_probed) {
+        let (name, now) = (host.name.as_str(), cloud.now);
+        let is_up = host.is_running();
+        // An observer without its storage link has no result on that network, so it cannot report a host as down.
+        if is_up || observer.has_storage_link {
+            let meter = meters::HOST_CONNECTIVITY;
+            samples.push(Sample::of_host(meter, is_up.into(), name, now));
+        }
+        let storage = (STORAGE, is_up && host.has_storage_link);
+        let storage = observer.has_storage_link.then_some(storage);
+        for (network, is_up) in [(MANAGEMENT, is_up)].into_iter().chain(storage) {
+            let status = match is_up {
+                true => GatewayStatus::Answered,
+                false => GatewayStatus::Silent,
+            };
+            let about = metadata([
+                ("node", name.into()),
+                ("network", network.0.into()),
+                ("address", address(network, host).into()),
+            ]);
+            let sample = |(meter, volume)| {
+                let resource = format!("{name}/{}", network.0);
+                Sample::new(meter, Volume::Int(volume), resource, now, about.clone())
+            };
+            let volumes = [
+                (meters::HOST_NETWORK_CONNECTIVITY, is_up.into()),
+                (meters::HOST_NETWORK_STATUS, status.code()),
+            ];
+            samples.extend(volumes.map(sample));
+        }
+    }
+    samples
+}
+
+fn address((_, prefix): (&str, &str), host: &Host) -> String {
+    format!("{prefix}.{}", host.number)
+}

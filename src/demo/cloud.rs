@@ -1,0 +1,297 @@
+//! Models the demo's hosts, and what Nova records about them and their instances.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use sha2::{Digest, Sha256};
+
+use crate::model::{UtcTime, uuid};
+
+/// Nova's default `report_interval`.
+const REPORT_SECONDS: f64 = 10.0;
+
+/// Nova's default `service_down_time`.
+const DOWN_SECONDS: f64 = 60.0;
+
+const BOOT_SECONDS: f64 = 5.0;
+
+/// How long one evacuation takes. They run one after another.
+const REBUILD_SECONDS: f64 = 2.0;
+
+/// The simulated hosts and instances.
+#[derive(Debug)]
+pub struct Cloud {
+    pub(super) now: UtcTime,
+    pub(super) hosts: Vec<Host>,
+    pub(super) instances: Vec<Instance>,
+    pub(super) migrations: Vec<Migration>,
+    /// Whether the storage has failed for all hosts.
+    pub(super) is_storage_down: bool,
+}
+
+/// A compute node.
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) name: String,
+    /// From 1.
+    pub(super) number: u8,
+    pub(super) power: Power,
+    pub(super) booted_at: UtcTime,
+    /// None while the agent is stopped.
+    pub(super) agent_started_at: Option<UtcTime>,
+    pub(super) has_storage_link: bool,
+    pub(super) service: Service,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Power {
+    Off,
+    Booting { since: UtcTime },
+    Running,
+}
+
+/// Nova's record of a nova-compute.
+#[derive(Debug)]
+pub(super) struct Service {
+    pub(super) id: String,
+    pub(super) is_enabled: bool,
+    pub(super) disabled_reason: Option<String>,
+    pub(super) is_forced_down: bool,
+    pub(super) updated_at: UtcTime,
+}
+
+/// An instance, as Nova and its host's agent report it.
+#[derive(Debug, Clone)]
+pub struct Instance {
+    pub id: String,
+    pub name: String,
+    pub host: String,
+    /// `active`, `stopped` or `error`.
+    pub vm_state: &'static str,
+    pub metadata: BTreeMap<String, String>,
+    /// An entry of the `disks` metadata of `instance.state`.
+    pub disk: &'static str,
+}
+
+/// An evacuation.
+#[derive(Debug)]
+pub(super) struct Migration {
+    pub(super) instance: String,
+    pub(super) source: String,
+    pub(super) destination: Option<String>,
+    /// `accepted`, `done`, `completed` or `error`.
+    pub(super) status: &'static str,
+    pub(super) started_at: UtcTime,
+    /// From the request to the end, including the wait for earlier ones.
+    seconds: f64,
+}
+
+/// Why Nova rejects a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    BadRequest(String),
+    NotFound(String),
+    Conflict(String),
+}
+
+impl Instance {
+    /// An active instance on Ceph.
+    pub fn new(name: &str, host: &str) -> Self {
+        Instance {
+            id: stable_uuid(name),
+            name: name.to_owned(),
+            host: host.to_owned(),
+            vm_state: "active",
+            metadata: BTreeMap::new(),
+            disk: "rbd:vms",
+        }
+    }
+}
+
+impl Cloud {
+    /// A healthy cloud.
+    pub fn new(hosts: &[&str], instances: Vec<Instance>, now: UtcTime) -> Self {
+        let host = |(number, name): (u8, &&str)| Host {
+            name: (*name).to_owned(),
+            number,
+            power: Power::Running,
+            booted_at: now,
+            agent_started_at: Some(now),
+            has_storage_link: true,
+            service: Service {
+                id: stable_uuid(name),
+                is_enabled: true,
+                disabled_reason: None,
+                is_forced_down: false,
+                updated_at: now.before(number.into()),
+            },
+        };
+        Cloud {
+            now,
+            hosts: (1..).zip(hosts).map(host).collect(),
+            instances,
+            migrations: Vec::new(),
+            is_storage_down: false,
+        }
+    }
+
+    /// Switches a host's power. It then takes some seconds to boot.
+    pub fn set_power(&mut self, name: &str, is_on: bool) {
+        let since = self.now;
+        if let Some(host) = self.host_mut(name) {
+            host.power = match (host.power, is_on) {
+                (_, false) => Power::Off,
+                (Power::Off, true) => Power::Booting { since },
+                (power, true) => power,
+            };
+        }
+    }
+
+    pub(super) fn host(&self, name: &str) -> Option<&Host> {
+        self.hosts.iter().find(|host| host.name == name)
+    }
+
+    pub(super) fn host_mut(&mut self, name: &str) -> Option<&mut Host> {
+        self.hosts.iter_mut().find(|host| host.name == name)
+    }
+
+    pub(super) fn instances_on(&self, host: &Host) -> impl Iterator<Item = &Instance> {
+        self.instances.iter().filter(|it| it.host == host.name)
+    }
+
+    pub(super) fn migrations_of(&self, id: &str) -> impl Iterator<Item = &Migration> {
+        self.migrations.iter().filter(move |it| it.instance == id)
+    }
+
+    pub(super) fn instance(&self, id: &str) -> Result<&Instance, Refusal> {
+        let instance = self.instances.iter().find(|it| it.id == id);
+        instance.ok_or_else(|| Refusal::NotFound(format!("Instance {id} could not be found.")))
+    }
+
+    pub(super) fn is_up(&self, service: &Service) -> bool {
+        !service.is_forced_down && self.now.seconds_since(service.updated_at) < DOWN_SECONDS
+    }
+
+    /// Ends all faults. Power is left to the decider.
+    pub(super) fn repair(&mut self) {
+        self.is_storage_down = false;
+        for host in &mut self.hosts {
+            host.has_storage_link = true;
+            host.agent_started_at.get_or_insert(self.now);
+        }
+    }
+
+    /// Lets time pass: hosts boot, services report and evacuations end.
+    pub(super) fn advance(&mut self, now: UtcTime) {
+        self.now = now;
+        let mut booted = Vec::new();
+        for host in &mut self.hosts {
+            if matches!(host.power, Power::Booting { since } if now.seconds_since(since) >= BOOT_SECONDS)
+            {
+                (host.power, host.booted_at) = (Power::Running, now);
+                (host.agent_started_at, host.has_storage_link) = (Some(now), true);
+                booted.push(host.name.clone());
+            }
+            if host.is_running() && now.seconds_since(host.service.updated_at) >= REPORT_SECONDS {
+                host.service.updated_at = now;
+            }
+        }
+        booted.iter().for_each(|host| self.start_compute(host));
+        let mut migrations = std::mem::take(&mut self.migrations);
+        for migration in migrations.iter_mut().filter(|it| it.is_open()) {
+            if now.seconds_since(migration.started_at) >= migration.seconds {
+                self.finish(migration);
+            }
+        }
+        self.migrations = migrations;
+    }
+
+    /// Accepts an evacuation.
+    pub(super) fn evacuate(&mut self, id: &str, target: Option<&str>) -> Result<(), Refusal> {
+        let source = self.instance(id)?.host.clone();
+        if target == Some(&source) {
+            let message = "The target host can't be the same one.";
+            return Err(Refusal::BadRequest(message.to_owned()));
+        }
+        if self.host(&source).is_some_and(|it| self.is_up(&it.service)) {
+            let message = format!("Compute service of {source} is still in use.");
+            return Err(Refusal::BadRequest(message));
+        }
+        let queued = self.migrations.iter().filter(|it| it.is_open()).count();
+        self.migrations.push(Migration {
+            instance: id.to_owned(),
+            source,
+            destination: None,
+            status: "accepted",
+            started_at: self.now,
+            seconds: REBUILD_SECONDS * (queued + 1) as f64,
+        });
+        Ok(())
+    }
+
+    /// Starts a stopped instance.
+    pub(super) fn start(&mut self, id: &str) -> Result<(), Refusal> {
+        let state = self.instance(id)?.vm_state;
+        if state != "stopped" {
+            let message = format!("Cannot 'start' instance {id} while it is in vm_state {state}");
+            return Err(Refusal::Conflict(message));
+        }
+        let instances = self.instances.iter_mut().filter(|it| it.id == id);
+        instances.for_each(|instance| instance.vm_state = "active");
+        Ok(())
+    }
+
+    /// A starting nova-compute removes the evacuated guests, and finds the others stopped.
+    fn start_compute(&mut self, host: &str) {
+        for migration in &mut self.migrations {
+            if migration.source == host && migration.status == "done" {
+                migration.status = "completed";
+            }
+        }
+        for instance in &mut self.instances {
+            if instance.host == host && instance.vm_state == "active" {
+                instance.vm_state = "stopped";
+            }
+        }
+    }
+
+    /// Moves the instance to the available host with the fewest instances.
+    fn finish(&mut self, migration: &mut Migration) {
+        let available = self.hosts.iter().filter(|host| {
+            host.is_running() && host.service.is_enabled && self.is_up(&host.service)
+        });
+        let target = available.min_by_key(|host| self.instances_on(host).count());
+        migration.destination = target.map(|host| host.name.clone());
+        migration.status = target.map_or("error", |_| "done");
+        let instances = self.instances.iter_mut();
+        for instance in instances.filter(|it| it.id == migration.instance) {
+            match &migration.destination {
+                Some(host) => instance.host = host.clone(),
+                None => instance.vm_state = "error",
+            }
+            if migration.destination.is_some() && instance.vm_state == "error" {
+                instance.vm_state = "active";
+            }
+        }
+    }
+}
+
+impl Host {
+    pub(super) fn is_running(&self) -> bool {
+        self.power == Power::Running
+    }
+}
+
+impl Migration {
+    pub(super) fn is_open(&self) -> bool {
+        self.status == "accepted"
+    }
+}
+
+/// A UUID that depends only on the text.
+pub(super) fn stable_uuid(text: &str) -> String {
+    let digest = Sha256::digest(text);
+    let bits = digest.first_chunk().copied().unwrap_or_default();
+    uuid(u128::from_be_bytes(bits), 4)
+}

@@ -1,0 +1,84 @@
+//! Adds the demo's banner to the dashboard, and handles its buttons.
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::post;
+use maud::{Markup, html};
+
+use super::SharedCloud;
+use super::directory::Switches;
+use super::scenario::{FAIL_AFTER, FAILING_HOST, HOSTS};
+use crate::status::i18n::{Language, tr};
+
+/// The buttons' values and labels. The first three apply to the selected host.
+const ACTIONS: [(&str, &str); 5] = [
+    ("cut-storage", "demo-cut-storage"),
+    ("cut-power", "demo-cut-power"),
+    ("stop-agent", "demo-stop-agent"),
+    ("cut-all-storage", "demo-cut-all-storage"),
+    ("repair", "demo-repair"),
+];
+
+/// The route that the buttons post to.
+pub(super) fn routes(cloud: SharedCloud, switches: Switches) -> Router {
+    let routes = Router::new().route("/demo", post(handle));
+    routes.with_state((cloud, switches))
+}
+
+/// States what is simulated, and offers the faults. `root` is the dashboard's URL.
+pub(super) fn banner(language: Language, root: &str) -> Markup {
+    let seconds = FAIL_AFTER.as_secs();
+    html! {
+        aside #demo aria-label=(language.text("demo-title")) {
+            p {
+                strong { (language.text("demo-title")) } " "
+                (tr!(language, "demo-banner", host = FAILING_HOST, count = seconds))
+            }
+            form method="post" action=(format!("{root}demo")) {
+                select name="host" aria-label=(language.text("demo-host")) {
+                    @for host in HOSTS { option { (host) } }
+                }
+                @for (action, label) in ACTIONS {
+                    button name="action" value=(action) { (language.text(label)) }
+                }
+            }
+        }
+    }
+}
+
+async fn handle(
+    State((cloud, switches)): State<(SharedCloud, Switches)>,
+    headers: HeaderMap,
+    form: String,
+) -> Response {
+    let site = headers.get("sec-fetch-site");
+    if site.is_some_and(|site| site != "same-origin") {
+        return (StatusCode::FORBIDDEN, "Cross-site request rejected.\n").into_response();
+    }
+    let field = |name: &str| {
+        let mut fields = form_urlencoded::parse(form.as_bytes());
+        let (_, value) = fields.find(|(key, _)| key == name).unwrap_or_default();
+        value.into_owned()
+    };
+    let (action, name, mut cloud) = (field("action"), field("host"), cloud.lock());
+    match (action.as_str(), cloud.host_mut(&name)) {
+        ("cut-storage", Some(host)) => host.has_storage_link = false,
+        ("stop-agent", Some(host)) => host.agent_started_at = None,
+        ("cut-power", Some(host)) => {
+            if let Err(error) = switches.switch_off(&host.name) {
+                let message = format!("Failed to switch the power off: {error}\n");
+                return (StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
+            }
+        }
+        ("cut-all-storage", _) => cloud.is_storage_down = true,
+        ("repair", _) => cloud.repair(),
+        _ => {
+            let (actions, hosts) = (ACTIONS.map(|it| it.0).join(", "), HOSTS.join(", "));
+            let message = format!("action must be one of {actions}, and host one of {hosts}.\n");
+            return (StatusCode::BAD_REQUEST, message).into_response();
+        }
+    }
+    Redirect::to("./").into_response()
+}

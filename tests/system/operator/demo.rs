@@ -1,0 +1,159 @@
+//! `ceilometer-ha-standalone --demo`, as a newcomer uses it.
+
+use std::net::TcpListener;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value as Json, json};
+
+use super::dashboard::{PORT, get};
+use super::served::script;
+use crate::support::process::Process;
+use crate::support::site::Site;
+use crate::support::{program, run, run_unchecked, wait_within};
+
+/// The longest wait for a step of a failover.
+const STEP_LIMIT: Duration = Duration::from_secs(90);
+
+struct Demo {
+    url: String,
+    process: Process,
+    site: Site,
+}
+
+impl Demo {
+    fn start(environment: &[(&str, &str)]) -> Demo {
+        let site = Site::new();
+        let address = format!("{}:{PORT}", site.ip);
+        let directory = site.path("a b");
+        std::fs::create_dir(&directory).unwrap();
+        let mut command = Command::new(program("ceilometer-ha-standalone"));
+        command.args(["--demo", &address]).env("TMPDIR", directory);
+        let process = Process::start(command.envs(environment.to_vec()), &site.path("demo.log"));
+        process.wait_for_log("Press Ctrl-C");
+        let url = format!("http://{address}");
+        Demo { url, process, site }
+    }
+
+    /// Presses a button of the banner, and returns the HTTP status.
+    fn press(&self, form: &str, site: &str) -> u16 {
+        let header = format!("Sec-Fetch-Site: {site}");
+        get(&format!("{}/demo", self.url), &["-d", form, "-H", &header]).0
+    }
+
+    #[track_caller]
+    fn wait_for_text(&self, path: &str, text: &str) {
+        wait_within(STEP_LIMIT, text, || {
+            let page = get(&format!("{}{path}", self.url), &[]).1;
+            page.contains(text).then_some(()).ok_or(page)
+        });
+    }
+
+    /// Runs the command line that the demo printed, with other arguments.
+    fn compute_ha(&self, arguments: &str) -> Json {
+        let log = self.process.log();
+        let line = log.lines().find_map(|line| line.strip_prefix("CLI "));
+        let line = line
+            .unwrap()
+            .replace(" incidents", &format!(" {arguments}"));
+        let line = format!(r#"compute-ha() {{ "$PROGRAM" "$@" --format json; }}; {line}"#);
+        let mut shell = Command::new("bash");
+        shell.env("PROGRAM", program("compute-ha"));
+        serde_json::from_slice(&run_unchecked(shell.args(["-c", &line])).stdout).unwrap_or_default()
+    }
+
+    #[track_caller]
+    fn wait_for_verdict(&self, host: &str, verdict: &str) {
+        wait_within(STEP_LIMIT, &format!("{host} to be {verdict}"), || {
+            let report = self.compute_ha(&format!("explain {host}"));
+            let is_it = report["assessment"]["verdict"] == verdict;
+            is_it.then_some(()).ok_or(report.to_string())
+        });
+    }
+
+    /// The hosts of the incidents in which the power was switched off.
+    fn fenced_hosts(&self) -> Json {
+        let list = get(&format!("{}/v1/incidents", self.url), &[]).1;
+        let list: Json = serde_json::from_str(&list).unwrap();
+        let incidents = list["incidents"].as_array().unwrap().iter();
+        let fenced = incidents.filter(|incident| !incident["fenced_at"].is_null());
+        fenced.map(|incident| incident["host"].clone()).collect()
+    }
+}
+
+#[test]
+fn a_browser_follows_an_incident_from_failure_to_recovery_without_a_reload() {
+    let demo = Demo::start(&[]);
+    run(script("incident.py").arg(&demo.url));
+    assert_eq!(demo.fenced_hosts(), json!(["compute-4"]));
+    run(script("openapi.py").args([&demo.url, "200:/v1/incidents/1", "200:/v1/coverage"]));
+}
+
+#[test]
+fn a_stopped_agent_and_a_shared_outage_fence_nothing_but_a_power_cut_does() {
+    let demo = Demo::start(&[]);
+    let press = |form: &str| assert_eq!(demo.press(form, "same-origin"), 303);
+    press("action=cut-all-storage");
+    demo.wait_for_verdict("compute-1", "shared_storage_outage");
+    demo.wait_for_text("/", "No host is fenced for this");
+    demo.process.wait_for_log("simulating a storage link");
+
+    press("action=repair");
+    press("action=stop-agent&host=compute-6");
+    demo.wait_for_verdict("compute-4", "healthy");
+    demo.wait_for_verdict("compute-6", "agent_down");
+    assert_eq!(demo.fenced_hosts(), json!([]));
+
+    press("action=cut-power&host=compute-1");
+    demo.wait_for_verdict("compute-1", "failed_powered_off");
+    demo.wait_for_text("/incidents", "of 3 recovered");
+    assert_eq!(demo.fenced_hosts(), json!(["compute-1"]));
+
+    press("action=cut-storage&host=compute-3");
+    demo.wait_for_verdict("compute-3", "failed_storage");
+
+    assert_eq!(demo.press("action=repair", "cross-site"), 403);
+    assert_eq!(demo.press("action=cut-power&host=../x", "same-origin"), 400);
+}
+
+#[test]
+fn it_loads_no_configuration_or_credentials_and_leaves_no_files() {
+    let cloud = TcpListener::bind("127.0.0.1:0").unwrap();
+    cloud.set_nonblocking(true).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let clouds_file = folder.path().join("clouds.yaml");
+    let url = format!("http://{}", cloud.local_addr().unwrap());
+    let text = crate::support::openstack::clouds_yaml(&url, "admin", "");
+    crate::support::write_private(&clouds_file, text);
+    let clouds_file = clouds_file.to_str().unwrap();
+    let credentials = folder.path().join("credentials");
+    std::fs::create_dir(&credentials).unwrap();
+    std::fs::write(credentials.join("decider.clouds_file"), clouds_file).unwrap();
+
+    let demo = Demo::start(&[
+        ("OS_DECIDER__CLOUDS_FILE", clouds_file),
+        ("OS_CLIENT_CONFIG_FILE", clouds_file),
+        ("CREDENTIALS_DIRECTORY", credentials.to_str().unwrap()),
+        ("http_proxy", &url),
+    ]);
+    demo.wait_for_text("/coverage", "ci-runner");
+    demo.wait_for_text("/", "their power and Nova are simulated");
+    assert!(cloud.accept().is_err(), "the demo contacted another cloud");
+    assert!(demo.process.terminate().success());
+    let left = std::fs::read_dir(demo.site.path("a b")).unwrap();
+    assert_eq!(left.count(), 0);
+
+    for (arguments, cause) in [
+        (["--demo", "--config-file=ha.conf"], "cannot be used with"),
+        (["--demo", "--config-dir=."], "cannot be used with"),
+        (["--demo", "192.0.2.1:8780"], "expected a loopback address"),
+    ] {
+        let output =
+            run_unchecked(Command::new(program("ceilometer-ha-standalone")).args(arguments));
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(2) && errors.contains(cause),
+            "{errors}"
+        );
+    }
+}
