@@ -185,6 +185,7 @@ mod tests {
                 since: UtcTime::from_unix_micros(0),
                 disks: Some(vec!["rbd:vms".to_owned()]),
                 rbd_monitors: lists.iter().map(|list| (*list).to_owned()).collect(),
+                starts_on_boot: false,
             };
             let obstacle = unfenced_disk(Some(&guest), &monitors.into());
             assert_eq!(obstacle.is_none(), is_released, "{lists:?}");

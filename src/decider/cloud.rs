@@ -106,6 +106,9 @@ pub struct Guest {
     /// For each Ceph cluster that has one of those disks, some of its monitors, separated by commas.
     #[serde(default)]
     pub rbd_monitors: Vec<String>,
+    /// Whether libvirt starts it when the host boots.
+    #[serde(default)]
+    pub starts_on_boot: bool,
 }
 
 /// A guest that libvirt reports as crashed.

@@ -100,6 +100,7 @@ fn guest(host: &str, instance: String) -> Guest {
         since: now(),
         disks: Some(vec!["rbd:vms".to_owned()]),
         rbd_monitors: Vec::new(),
+        starts_on_boot: false,
     }
 }
 
@@ -337,6 +338,7 @@ const GAPS: &[(Protection, &str, Plant)] = &[
     (Unprotected, ":unknown_disk", |site| site.disk("unknown:file")),
     (Unprotected, ":unknown_disk", |site| drop(site.input.guests.remove(0))),
     (Protected, ":disk_rebuilt", |site| { site.disk("local:vdb"); site.input.policy.evacuate_local_disks = true; }),
+    (Protected, ":starts_on_boot", |site| site.input.guests[0].starts_on_boot = true),
     (Unprotected, ":instance_state", |site| site.server().vm_state = "paused".into()),
     (Protected, ":", |site| site.server().vm_state = "stopped".into()),
     (Unprotected, ":instance_state", |site| { site.server().vm_state = "error".into(); site.input.cloud.workloads[0].has_launched = false; }),

@@ -285,7 +285,7 @@ fn decider(decider: &RunningDecider) -> DeciderView<'_> {
                 .map(|(cluster, mode)| (cluster.clone(), mode.to_string()))
                 .collect(),
             is_stopped: status.is_stopped,
-hosts_in_shared_outage: status.hosts_in_shared_outage,
+            hosts_in_shared_outage: status.hosts_in_shared_outage,
             missing: status.missing.clone(),
         }
     });

@@ -104,7 +104,12 @@ impl<'a> Reports<'a> {
         };
         let blocked = blocker(server, tenancy).or_else(|| failed_evacuation(server, tenancy));
         let blocked = blocked.map(|why| Reason::InstanceBlocked.because(why));
-        let findings = [excluded, blocked, refusal(workload)];
+        let findings = [
+            excluded,
+            blocked,
+            refusal(workload),
+            autostart(server, tenancy),
+        ];
         findings.into_iter().flatten().collect()
     }
 
@@ -131,6 +136,13 @@ fn ineligible(obstacle: &Obstacle) -> Finding {
         Obstacle::Disk(_) | Obstacle::UnreportedDisks => Reason::UnknownDisk,
     };
     reason.because(obstacle.to_string())
+}
+
+fn autostart(server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
+    let message =
+        "libvirt starts it when its host boots, so it would run twice after an evacuation";
+    let guest = tenancy.own_guest(&server.id)?;
+    (guest.starts_on_boot).then(|| Reason::StartsOnBoot.because(message))
 }
 
 /// A failover adopts such a migration, and never retries it.

@@ -54,6 +54,7 @@ codes! {
         UnaffectedGuests = "unaffected_guests",
         FenceLevelUnusable = "fence_level_unusable",
         DiskRebuilt = "disk_rebuilt",
+        StartsOnBoot = "starts_on_boot",
         CapacityUnknown = "capacity_unknown",
         FlavorsHidden = "flavors_hidden",
     }
@@ -129,6 +130,7 @@ impl Reason {
             Reason::UnaffectedGuests => (Protected, "keep instances without shared disks on hosts of their own"),
             Reason::FenceLevelUnusable => (Protected, "repair or verify that level; the others are used meanwhile"),
             Reason::DiskRebuilt => (Protected, "move it to shared storage if its data matters"),
+            Reason::StartsOnBoot => (Protected, "run virsh autostart --disable UUID on its host"),
             Reason::CapacityUnknown => (Protected, "check Placement, and merge placement-policy.yaml into its policy"),
             Reason::FlavorsHidden => (Protected, "grant the policy rule os_compute_api:servers:show:flavor-extra-specs"),
         }

@@ -19,7 +19,7 @@ pub const LATEST_NAME: &str = "latest";
 
 /// What could prevent a recovery, or make it unsafe, and is visible neither in Nova's listings nor to the agents.
 pub const UNCHECKED: [&str; 4] = [
-    "guests that start when their host boots",
+    "guests that libvirt-guests or Nova starts at boot",
     "a vTPM that only the image requests",
     "Manila shares and accelerator ports",
     "scheduler constraints such as zones, server groups, NUMA and PCI devices",

@@ -9,10 +9,11 @@ use std::path::Path;
 use super::{Controller, fence_checks};
 use crate::clock;
 use crate::config::DeciderSettings;
-use crate::decider::{HostRecord, Incident};
+use crate::decider::{Guest, HostRecord, Incident};
 use crate::doctor::{Check, Finding, some_of};
 use crate::log::Chain;
 use crate::status::text::counted;
+use crate::storage::Database;
 use crate::storage::journal::{IncidentFilter, Journal, JournalError, RunningDecider};
 
 /// How many hosts or incidents a line names.
@@ -23,6 +24,7 @@ struct Stored {
     deciders: Vec<RunningDecider>,
     incidents: Vec<Incident>,
     hosts: BTreeMap<String, HostRecord>,
+    guests: Vec<Guest>,
 }
 
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
@@ -56,6 +58,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         incidents(&stored.incidents, is_running),
     ];
     findings.extend(stop_file(&stored.deciders, &settings.stop_file));
+    findings.extend(autostart(&stored.guests));
     if is_running {
         findings.extend(fence_checks::findings(
             &stored.hosts,
@@ -68,6 +71,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
 
 async fn read(controller: &Controller) -> Result<Stored, JournalError> {
     let journal = Journal::new(&controller.settings.database.connection)?;
+    let database = Database::new(&controller.settings.database.connection, false)?;
     let open = IncidentFilter {
         host: None,
         closed_since: clock::utc(),
@@ -78,10 +82,12 @@ async fn read(controller: &Controller) -> Result<Stored, JournalError> {
             deciders: journal.deciders().await?,
             incidents: journal.incidents(open).await?,
             hosts: journal.host_records().await?,
+            guests: database.all_guests().await?,
         })
     };
     let stored = stored.await;
     journal.close().await;
+    database.close().await;
     stored
 }
 
@@ -132,6 +138,14 @@ fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Finding> {
     };
     let advice = "to resume, remove `[decider] stop_file` there, and let the decider's user search its directory";
     Some(Check::Host.about("stop file").warn(found, advice))
+}
+
+fn autostart(guests: &[Guest]) -> Option<Finding> {
+    let starting = guests.iter().filter(|guest| guest.starts_on_boot);
+    let named = Vec::from_iter(starting.map(|it| format!("{} on {}", it.instance, it.host)));
+    let found = format!("libvirt starts {} at boot", some_of(&named, NAMED));
+    let advice = "run `virsh autostart --disable UUID` there; an evacuated guest would run twice when its host returns";
+    (!named.is_empty()).then(|| Check::Host.about("autostart").warn(found, advice))
 }
 
 fn incidents(open: &[Incident], is_running: bool) -> Finding {

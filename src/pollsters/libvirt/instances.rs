@@ -106,9 +106,12 @@ impl Instances {
                 return;
             }
             let definitions = self.link.ask(move |connection| {
-                let read = uuids
-                    .iter()
-                    .map(|uuid| Ok((*uuid, connection.xml_of(*uuid)?)));
+                let read = uuids.iter().map(|uuid| {
+                    let xml = connection.xml_of(*uuid)?;
+                    // The flag only feeds a warning, so an error must not lose the definition.
+                    let autostart = matches!(connection.autostart_of(*uuid), Ok(Some(true)));
+                    Ok((*uuid, xml, autostart))
+                });
                 read.collect::<Result<Vec<_>, _>>()
             });
             let Ok(definitions) = definitions else {
@@ -117,11 +120,12 @@ impl Instances {
                 return;
             };
             // Who has none has vanished meanwhile.
-            for (uuid, xml) in definitions {
+            for (uuid, xml, autostart) in definitions {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
                     let disks = resolver.describe(&definition.disk_sources);
                     let monitors = resolver.rbd_monitors(&definition.disk_sources);
                     self.inventory.set_disks(uuid, disks, monitors);
+                    self.inventory.set_autostart(uuid, autostart);
                     self.inventory.define(uuid, definition);
                 }
             }

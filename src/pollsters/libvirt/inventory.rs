@@ -43,6 +43,8 @@ struct Instance {
     rbd_monitors: Vec<String>,
     /// Whether `disks` or `rbd_monitors` changed since it was last reported.
     has_new_disks: bool,
+    /// Whether libvirt starts it when the host boots.
+    autostart: bool,
     /// When its definition was last asked for.
     read_at: Option<Instant>,
     /// When `instance` and `power.state` were last told, with which state and metadata.
@@ -111,6 +113,12 @@ impl Inventory {
             instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
             instance.has_new_disks |= instance.rbd_monitors != rbd_monitors;
             (instance.disks, instance.rbd_monitors) = (Some(disks), rbd_monitors);
+        }
+    }
+
+    pub(super) fn set_autostart(&mut self, uuid: Uuid, autostart: bool) {
+        if let Some(instance) = self.instances.get_mut(&uuid) {
+            instance.autostart = autostart;
         }
     }
 
@@ -236,6 +244,9 @@ impl Instance {
         if !self.rbd_monitors.is_empty() {
             let lists = self.rbd_monitors.iter().map(|list| list.as_str().into());
             metadata.insert("rbd_monitors".to_owned(), Value::List(lists.collect()));
+        }
+        if self.autostart {
+            metadata.insert("autostart".to_owned(), Value::Bool(true));
         }
         Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
     }

@@ -21,6 +21,8 @@ struct Metadata {
     disks: Option<Vec<String>>,
     #[serde(deserialize_with = "or_default")]
     rbd_monitors: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    autostart: bool,
 }
 
 impl Database {
@@ -65,6 +67,7 @@ impl FromRow for Guest {
             since,
             disks: metadata.disks,
             rbd_monitors: metadata.rbd_monitors,
+            starts_on_boot: metadata.autostart,
         })
     }
 }

@@ -122,7 +122,7 @@ async fn the_lease_incidents_and_stored_checks_are_reported() {
         cluster_modes: [].into(),
         is_stopped: true,
         missing: Vec::new(),
-hosts_in_shared_outage: 0,
+        hosts_in_shared_outage: 0,
     };
     fs::create_dir(site.path("decider")).unwrap();
     write_private(&site.path("decider/fence_devices.yaml"), "hosts:");

@@ -50,7 +50,7 @@ impl Cloud {
             cluster_modes: BTreeMap::new(),
             is_stopped: false,
             missing: Vec::new(),
-hosts_in_shared_outage: 0,
+            hosts_in_shared_outage: 0,
         };
         journal.announce("ctl-1", &status).await.unwrap();
         acquire(&journal).await.unwrap();
@@ -233,6 +233,7 @@ impl World {
             since: UtcTime::from_unix_micros(0),
             disks: Some(vec!["rbd:vms".to_owned()]),
             rbd_monitors: Vec::new(),
+            starts_on_boot: false,
         };
         let inventory = Inventory {
             servers: vec![server],

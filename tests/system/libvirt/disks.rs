@@ -1,13 +1,16 @@
-//! The `disks` metadata of `instance.state`, with a real libvirt.
+//! The `disks` and `autostart` metadata of `instance.state`, with a real libvirt.
 
 use std::fs;
+use std::process::Command;
 
 use serde_json::json;
 
 use crate::support::guest::Guest;
 use crate::support::hypervisor::Hypervisor;
 use crate::support::node::{HOUR, Node};
-use crate::support::{query, wait_for_value};
+use crate::support::site::HOST;
+use crate::support::told::Told;
+use crate::support::{program, query, wait_for_value};
 
 #[track_caller]
 fn wait_for_disks(node: &Node, disks: &[&str]) {
@@ -35,4 +38,26 @@ fn disks_follow_hot_plug_and_a_file_in_a_container_is_not_called_local() {
     wait_for_disks(&node, &["unknown:file"]);
     hypervisor.virsh(&["detach-disk", "guest", "sda", "--live"]);
     wait_for_disks(&node, &[]);
+}
+
+#[test]
+fn doctor_names_the_guests_that_start_on_boot() {
+    let hypervisor = Hypervisor::new();
+    for name in ["manual", "automatic"] {
+        let file = hypervisor.path("guest.xml").display().to_string();
+        fs::write(&file, Guest::idle(name).xml(None, "/dev/null")).unwrap();
+        hypervisor.virsh(&["define", &file]);
+    }
+    hypervisor.virsh(&["autostart", "automatic"]);
+    let node = Node::new(&hypervisor.read_only_uri(), 10.0, HOUR);
+    let _agent = node.agent();
+    node.wait_for_rounds(1);
+
+    let mut doctor = Command::new(program("compute-ha"));
+    doctor.env("OS_DECIDER__MODE", "auto");
+    let config = node.site.collector_config("");
+    let told = Told::by(doctor.args(["doctor", "--config-file"]).arg(config));
+    let uuid = hypervisor.virsh(&["domuuid", "automatic"]);
+    let found = format!("libvirt starts {} on {HOST} at boot", uuid.trim());
+    told.expect(("host", "autostart"), "warn", &found, "--disable");
 }

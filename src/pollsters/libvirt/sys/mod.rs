@@ -138,6 +138,16 @@ impl LibvirtConnection {
         })
     }
 
+    /// Whether libvirt starts a domain when the host boots; None if there is no such domain.
+    pub(super) fn autostart_of(&self, uuid: Uuid) -> Result<Option<bool>, LibvirtFailure> {
+        self.about(uuid, |domain| {
+            let mut autostart = 0;
+            // SAFETY: the domain is valid, and the result goes to a local variable.
+            let status = unsafe { sys::virDomainGetAutostart(domain, &raw mut autostart) };
+            (status == 0).then_some(autostart != 0)
+        })
+    }
+
     /// What Ceilometer's meters are made from, of one domain; None if there is no such domain.
     pub fn statistics_of(&self, uuid: Uuid) -> Result<Option<Counters>, LibvirtFailure> {
         self.about(uuid, |domain| {

@@ -92,6 +92,7 @@ impl Collector {
                         since: *since,
                         disks: None,
                         rbd_monitors: Vec::new(),
+                        starts_on_boot: false,
                     });
                 }
             }
