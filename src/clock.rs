@@ -22,7 +22,8 @@ pub fn monotonic() -> Duration {
 /// The time since boot, including any suspend, which the monotonic clock omits. A lease that expired while the
 /// machine slept must not look valid. `Duration::MAX` if it cannot be read, so that every deadline has passed.
 #[cfg(feature = "decider")]
-pub(crate) fn uptime() -> Duration {
+#[doc(hidden)]
+pub fn uptime() -> Duration {
     use nix::time::{ClockId, clock_gettime};
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
 }

@@ -19,7 +19,7 @@ use super::term::Term;
 use crate::clock;
 use crate::decider::Decider;
 use crate::log::Chain;
-use crate::storage::journal::{DeciderStatus, Journal, JournalError, LEASE_DURATION};
+use crate::storage::journal::{DeciderStatus, Journal, JournalError, Tenure};
 
 /// How often the lease is renewed and the decider announces itself: two attempts can fail before the lease expires.
 const RENEW_PERIOD: Duration = Duration::from_secs(3);
@@ -74,14 +74,12 @@ impl Leadership {
         if clock::now() < self.lease_due {
             return Ok(());
         }
-        // The request follows this moment, so the permit ends before the lease does.
-        let valid_until = clock::uptime().saturating_add(LEASE_DURATION);
         let longest_effect = setup.policy.longest_effect();
         let tenure = match &self.term {
             Some(term) => Some(self.journal.renew(term.token, longest_effect).await?),
             None => self.journal.acquire(&decider.host, longest_effect).await?,
         };
-        let Some(lease) = tenure.map(|tenure| tenure.lease) else {
+        let Some(Tenure { lease, valid_until }) = tenure else {
             self.lease_due = clock::now() + ACQUIRE_PERIOD;
             return Ok(());
         };

@@ -1,6 +1,6 @@
 //! Acquires, renews and releases the lease that makes one decider the leader.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sqlx::AssertSqlSafe;
 
@@ -23,8 +23,8 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 pub struct Tenure {
     /// A renewal moves its `settled_at` if the database's clock has jumped.
     pub lease: Lease,
-    /// No effect may start after this.
-    pub valid_until: Instant,
+    /// The uptime after which no effect may start.
+    pub valid_until: Duration,
 }
 
 impl Journal {
@@ -36,7 +36,7 @@ impl Journal {
         host: &str,
         longest_effect: Duration,
     ) -> Result<Option<Tenure>, JournalError> {
-        let started = clock::now();
+        let started = clock::uptime();
         let (row, now) = query!(self.writer, |session| Ok(read(session).await?))?;
         let Some(wait) = self.timers.lock().wait_if_free(&row, now) else {
             return Ok(None);
@@ -76,7 +76,7 @@ impl Journal {
         token: u64,
         longest_effect: Duration,
     ) -> Result<Tenure, JournalError> {
-        let started = clock::now();
+        let started = clock::uptime();
         transaction!(self, |session| {
             let settled_at = self.hold(session, token).await?.settled_at;
             let text = "UPDATE ha_lease SET longest_effect = ? WHERE id = 1 AND longest_effect < ?";
@@ -142,11 +142,11 @@ impl Journal {
 }
 
 /// `started` precedes the statement that extended the lease, so the holder stops before others see it expire.
-fn tenure(token: u64, settled_at: i64, started: Instant) -> Tenure {
+fn tenure(token: u64, settled_at: i64, started: Duration) -> Tenure {
     let settled_at = UtcTime::from_unix_micros(settled_at);
     Tenure {
         lease: Lease { token, settled_at },
-        valid_until: started + LEASE_DURATION,
+        valid_until: started.saturating_add(LEASE_DURATION),
     }
 }
 

@@ -119,7 +119,7 @@ mod long {
             let old = leader.renew(1, EFFECT).await.unwrap();
             age_lease(&scratch, 3600).await;
             let tenure = wait_for("the takeover", async || acquire(&standby).await);
-            assert!(clock::now() >= old.valid_until);
+            assert!(clock::uptime() >= old.valid_until);
             assert_waits(tenure, 60.0);
         }
     }
