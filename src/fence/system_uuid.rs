@@ -11,21 +11,13 @@ use super::agent::{IPMI_PASSWORD_VARIABLE, ipmitool};
 use super::device::Device;
 use super::process::{self, Deadline, Invocation};
 use crate::log::Chain;
-use crate::model::hyphenated;
+use crate::model::{hyphenated, is_placeholder};
 
 /// The largest Redfish document that is read; a system has about 10 kB.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 /// The most redirects that are followed, all within the BMC.
 const REDIRECTS_MAX: usize = 3;
-
-/// UUIDs that vendors ship on many boards, besides those made of one repeated byte.
-const PLACEHOLDERS: [u128; 3] = [
-    0x03000200_0400_0500_0006_000700080009,
-    0x12345678_1234_5678_90ab_cddeefaabbcc,
-    // Dell, without a service tag.
-    0x4c4c4544_0000_2010_8020_80c04f202020,
-];
 
 /// The UUID in the device's byte order. None if the device has none, reports a placeholder or fails.
 pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> {
@@ -180,16 +172,6 @@ fn parse(text: &str) -> Option<u128> {
     u128::from_str_radix(&digits, 16).ok().filter(|_| is_uuid)
 }
 
-/// Compares sorted bytes, which covers every byte order.
-fn is_placeholder(bits: u128) -> bool {
-    let sorted = |bits: u128| {
-        let mut bytes = bits.to_be_bytes();
-        bytes.sort_unstable();
-        bytes
-    };
-    bits == bits.rotate_left(8) || PLACEHOLDERS.map(sorted).contains(&sorted(bits))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -202,6 +184,8 @@ mod tests {
             ("03000200-0400-0500-0006-000700080009", true),
             ("00020003-0004-0005-0006-000700080009", true),
             (" 09 00 08 00 07 00 06 00 00 05 00 04 00 02 00 03\n", true),
+            ("fefefefe-fefe-fefe-fefe-fefefefefefe", true),
+            // Supermicro: zeros and a MAC address.
             ("00000000-0000-0000-0000-ac1f6b8a12c4", false),
             ("4c4c4544-0042-3510-8052-b4c04f564433", false),
         ] {

@@ -1,6 +1,14 @@
-//! Formats 128-bit identifiers as UUIDs (RFC 9562).
+//! Formats 128-bit identifiers as UUIDs (RFC 9562), and recognises placeholders for system UUIDs.
 //!
 //! Pure: no I/O and no clock.
+
+/// UUIDs that vendors ship on many boards, besides those made of one repeated byte.
+const PLACEHOLDERS: [u128; 3] = [
+    0x03000200_0400_0500_0006_000700080009,
+    0x12345678_1234_5678_90ab_cddeefaabbcc,
+    // Dell, without a service tag.
+    0x4c4c4544_0000_2010_8020_80c04f202020,
+];
 
 /// 128 bits as a UUID of this version, by whose bits and the variant's six of them are replaced.
 pub fn uuid(bits: u128, version: u8) -> String {
@@ -15,4 +23,14 @@ pub(crate) fn hyphenated(bits: u128) -> String {
         text.insert(at, '-');
     }
     text
+}
+
+/// Whether a system UUID identifies no machine. Compares sorted bytes, which covers every byte order.
+pub(crate) fn is_placeholder(bits: u128) -> bool {
+    let sorted = |bits: u128| {
+        let mut bytes = bits.to_be_bytes();
+        bytes.sort_unstable();
+        bytes
+    };
+    bits == bits.rotate_left(8) || PLACEHOLDERS.map(sorted).contains(&sorted(bits))
 }
