@@ -93,8 +93,8 @@ pub(crate) fn with_details(
 struct History<'a> {
     /// When an entry of `lost_storage` was reported, oldest first.
     losses: Vec<(UtcTime, &'a str)>,
-    /// When a service or path failed, oldest first.
-    failures: Vec<(UtcTime, &'a str)>,
+    /// When a service or path changed its status, and whether to a failure, oldest first.
+    statuses: Vec<(UtcTime, (&'a str, bool))>,
     /// The instances that changed, each with its arrival if that is among the changes.
     arrivals: BTreeMap<&'a str, Option<UtcTime>>,
 }
@@ -107,21 +107,25 @@ impl<'a> History<'a> {
             let arrival = row.before.is_none().then_some(row.since);
             self.arrivals.entry(&row.resource_id).or_insert(arrival);
         } else if row.meter == meters::GATEWAY_STATUS.name
-            && row.volume != 0.0
             && let Some((_, name)) = row.resource_id.split_once('/')
             && !is_ping(name)
         {
-            self.failures.push((row.since, name));
+            self.statuses.push((row.since, (name, row.volume != 0.0)));
         }
     }
 
+    /// The probes that failed during the event, or shortly before it and had not recovered.
     fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
-        // A probe can fail shortly before the verdict does.
-        between(
-            &self.failures,
-            event.at.before(TOGETHER_SECONDS),
-            event.until,
-        )
+        let start = event.at.before(TOGETHER_SECONDS);
+        let mut failed = BTreeSet::new();
+        for (at, (name, has_failed)) in between(&self.statuses, start, event.until) {
+            if has_failed {
+                failed.insert(name);
+            } else if at <= event.at {
+                failed.remove(name);
+            }
+        }
+        failed.into_iter()
     }
 
     fn affected(
@@ -134,7 +138,9 @@ impl<'a> History<'a> {
         let Some(details) = status.host_details.get(host) else {
             return Vec::new();
         };
-        let mut lost = Vec::from_iter(between(&self.losses, event.at, event.until).map(printable));
+        let mut lost = Vec::from_iter(
+            between(&self.losses, event.at, event.until).map(|(_, entry)| printable(entry)),
+        );
         if event.until.is_none() {
             lost.extend(details.impact.lost_storage.iter().cloned());
         }
@@ -171,13 +177,14 @@ impl<'a> History<'a> {
     }
 }
 
-/// The names in a period that may not have ended.
-fn between<'a>(
-    all: &[(UtcTime, &'a str)],
+/// The entries in a period that may not have ended.
+fn between<T: Copy>(
+    all: &[(UtcTime, T)],
     from: UtcTime,
     until: Option<UtcTime>,
-) -> impl Iterator<Item = &'a str> {
+) -> impl Iterator<Item = (UtcTime, T)> {
     let later = all.iter().skip(all.partition_point(|(at, _)| *at < from));
-    let within = later.take_while(move |(at, _)| until.is_none_or(|until| *at <= until));
-    within.map(|(_, name)| *name)
+    later
+        .copied()
+        .take_while(move |(at, _)| until.is_none_or(|until| *at <= until))
 }

@@ -227,6 +227,9 @@ on_each_engine! {
             guests.iter().for_each(|guest| set_guest(fleet, *guest, 1.0, "booted"));
         };
         keep(&mut fleet, &GUESTS);
+        set_probe(&mut fleet, "n1", PATH, 1.0);
+        fleet.run(1).await;
+        set_probe(&mut fleet, "n1", PATH, 0.0);
         // Below the quorum, this is not part of the loss.
         set_probe(&mut fleet, "n1", CEPH, 1.0);
         hang_nfs(&mut fleet).await;
