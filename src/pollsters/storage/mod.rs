@@ -150,6 +150,10 @@ impl StoragePollster {
             let error = probe.error.iter();
             let error = error.map(|text| ("error".to_owned(), text.as_str().into()));
             sample.metadata.extend(error);
+            let source = probe
+                .stored_on()
+                .map(|it| ("stored_on".to_owned(), it.into()));
+            sample.metadata.extend(source);
         }
         samples
     }

@@ -13,7 +13,7 @@ use super::service_probes::{expect_loss, lost_storage, wait_until_up};
 use crate::support::lab::{AgentConfig, Lab, gateway_status};
 use crate::support::process::{Process, signal};
 use crate::support::storage_servers::HangingMount;
-use crate::support::{program, run_unchecked, wait_for, wait_for_value};
+use crate::support::{program, query, run_unchecked, wait_for, wait_for_value};
 
 const GATEWAY: &str = "10.77.1.11";
 
@@ -128,6 +128,10 @@ fn only_a_path_on_shared_storage_vetoes_lost_pings() {
     config.compute = format!("{}, {local}", config.compute.trim());
     let (_collector, _agent) = (lab.collector(), lab.agent(&config));
     wait_until_up(&lab, &[&name, &format!("path:{local}")]);
+    let sql = "SELECT metadata ->> 'stored_on' AS source FROM ha_present \
+         WHERE meter = 'storage_gateway.status' ORDER BY source";
+    let sources = [None, Some("*"), Some("local:")].map(|it| json!({"source": it}));
+    assert_eq!(query(&lab.database(), sql), sources);
 
     lab.silence("gw1", true);
     lab.wait_for_node("lost pings", |it| gateway_status(it, GATEWAY) == "silent");

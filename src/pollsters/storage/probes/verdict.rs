@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::config::Quorum;
-use crate::model::storage_probe::{ANY_STORAGE, backend};
+use crate::model::storage_probe::{ANY_STORAGE, LOCAL_DISK, ProbeKind, backend};
 use crate::model::{FailReason, GatewayStatus};
 use crate::pollsters::ping::verdict::{PingResult, PingVerdict};
 use crate::pollsters::storage::judge::{self, GatewayVerdict};
@@ -81,6 +81,15 @@ pub(crate) struct ProbeReport {
 }
 
 impl ProbeReport {
+    /// What tells the decider whether two hosts test the same storage under this name.
+    pub(crate) fn stored_on(&self) -> Option<String> {
+        if self.is_local {
+            return Some(LOCAL_DISK.to_owned());
+        }
+        let is_path = ProbeKind::of(&self.name) == ProbeKind::Path;
+        (is_path && !self.storage.is_empty()).then(|| self.storage.join(","))
+    }
+
     fn is_up(&self) -> bool {
         self.result.verdict.is_ok_and(|result| result.is_up())
     }
