@@ -2,6 +2,7 @@
 
 mod configuration;
 pub(crate) mod evidence;
+mod filtered_icmp;
 mod lifecycle;
 mod observe;
 mod restraint;

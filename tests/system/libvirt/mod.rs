@@ -3,6 +3,7 @@
 mod ceilometer;
 mod disks;
 mod faults;
+mod frozen_storage;
 mod hypervisor;
 mod instances;
 mod kolla;
