@@ -308,6 +308,15 @@ mod tests {
     }
 
     #[test]
+    fn paths_are_kept_without_a_new_format_version() {
+        let text = r#"{"version": 2, "epoch": 1, "gateways":
+            {"paths": {"path:/mnt/a": {"mount_point": "/mnt", "disks": ["nfs:filer:/a"]}}}}"#;
+        let (old, new) = (text.parse::<serde_json::Value>().unwrap(), upgraded(text));
+        assert_eq!(new["version"], 2);
+        assert_eq!(new["gateways"]["paths"], old["gateways"]["paths"]);
+    }
+
+    #[test]
     fn version_1_keeps_resolved_names_and_hypervisors() {
         let new = upgraded(
             r#"{"epoch": 1, "gateways": {"names": {"gw": "192.0.2.1"}, "hypervisors": ["qemu:///system"]}}"#,
