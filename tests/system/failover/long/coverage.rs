@@ -37,7 +37,10 @@ fn planted_gaps_are_named_and_a_failover_recovers_exactly_the_protected_instance
     });
     assert_eq!(report["summary"]["findings"], json!([]));
     let of_hosts = ["node-1", "node-2", "node-3"].map(|name| reasons(host(&report, name)));
-    assert_eq!(of_hosts, ["", "", "disabled_in_nova"]);
+    assert_eq!(
+        of_hosts,
+        ["ping_only", "ping_only", "disabled_in_nova ping_only"]
+    );
 
     region.crash("node-1");
     let outcomes = wait_within(STEP_LIMIT, "the end of all evacuations", || {
