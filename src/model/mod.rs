@@ -49,7 +49,8 @@ pub use state::{
 pub(crate) use time::as_text;
 pub use time::{ParseTimeError, UtcTime};
 pub(crate) use time_input::{Direction, parse_absolute_time, parse_time, parse_time_range};
-pub use uuid::uuid;
 #[cfg(feature = "decider")]
-pub(crate) use uuid::{hyphenated, is_placeholder};
+pub(crate) use uuid::hyphenated;
+pub(crate) use uuid::is_placeholder;
+pub use uuid::uuid;
 pub use value::{Value, as_count};
