@@ -1,8 +1,7 @@
 //! Measures the agent at rest with service and path probes, including its I/O probe process, and the CPU time that a
 //! probe costs each server. Needs root.
 //!
-//! `cargo bench --bench probes -- 120` measures for 120 s; the default is 60. `CEILOMETER_HA_PROGRAMS` names a
-//! directory with another build of the agent.
+//! `cargo bench --bench probes -- 120` measures for 120 s; the default is 60.
 
 // A benchmark measures time and may stop at the first thing that is wrong.
 #![allow(
@@ -16,7 +15,6 @@
 #[path = "../tests/support/mod.rs"]
 mod support;
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
@@ -48,11 +46,7 @@ fn main() {
     let ceph = Ceph::monitors_only(&[(lab.network("gw2"), "10.77.1.12")]);
     let _collector = lab.collector();
     let start = |config: &AgentConfig| {
-        let directory = env::var_os("CEILOMETER_HA_PROGRAMS").map(PathBuf::from);
-        let mut command = lab.command(
-            "node",
-            &directory.map_or(program(AGENT), |it| it.join(AGENT)),
-        );
+        let mut command = lab.command("node", &program(AGENT));
         command.arg("--config-file").arg(lab.agent_config(config));
         let agent = Process::start(&mut command, &lab.path("agent.log"));
         lab.wait_for_rounds(5);

@@ -29,6 +29,9 @@ use crate::model::storage_probe::{backend, is_ping};
 /// looks like loss.
 pub const EFFECTIVE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
+/// A third of the default grace period. Until its next probe, a host still counts as a witness for a hung server.
+const SAFE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// What the collector asks of the kernel for datagrams, in bytes: at 200,000 a second this rides out a tenth
 /// of a second of not being scheduled. The kernel doubles it for its own book-keeping.
 pub const RECEIVE_BUFFER: usize = 25 * 1024 * 1024;
@@ -279,9 +282,18 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
     let pinged = gateways.iter().filter(|name| is_ping(name)).count();
     values.limit(option, (pinged, "gateways"), GATEWAYS_MAX);
     values.limit(option, (gateways.len() - pinged, "services"), SERVICES_MAX);
-    let paths = StorageProbeSettings::read(values).storage_paths.len();
+    let probes = StorageProbeSettings::read(values);
     let option = &StorageProbeSettings::storage_paths;
-    values.limit(option, (paths, "paths"), PATHS_MAX);
+    values.limit(option, (probes.storage_paths.len(), "paths"), PATHS_MAX);
+    if probes.storage_probe_interval > SAFE_PROBE_INTERVAL {
+        let message = "above 10 s, hosts notice a hung server so far apart that the first may be fenced; \
+            keep it well below [decider] grace_period";
+        values.report(
+            Warning,
+            &StorageProbeSettings::storage_probe_interval,
+            message,
+        );
+    }
     let mut backends: BTreeMap<&str, usize> = BTreeMap::new();
     for name in &gateways {
         *backends.entry(backend(name)).or_default() += 1;

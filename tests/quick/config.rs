@@ -944,3 +944,12 @@ mod any_text {
         }
     }
 }
+
+#[test]
+fn a_probe_interval_that_could_get_a_healthy_host_fenced_is_warned_about() {
+    let is_warned = |seconds: u32| {
+        let loaded = load_one(&format!("[compute]\nstorage_probe_interval = {seconds}\n"));
+        lines(&loaded.unwrap().warnings).contains("the first may be fenced")
+    };
+    assert_eq!([10, 11].map(is_warned), [false, true]);
+}
