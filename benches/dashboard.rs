@@ -1,6 +1,6 @@
 //! What the dashboard costs, and how soon it shows a loss, on a fleet with three kinds of trouble: hosts without their storage,
-//! silent ones, and names that two agents use. Ten thousand hosts every 10 s unless a number is given. Prints each figure beside its
-//! limit. With `SHOT=FILE` it saves what the browser shows; 300 hosts give a picture like docs/dashboard.png.
+//! silent ones, and names that two agents use. Ten thousand hosts with 50 instances each report every second, unless another
+//! number of hosts is given. Prints each figure beside its limit. With `SHOT=FILE` it saves what the browser shows; 300 hosts give a picture like docs/dashboard.png.
 
 // A benchmark measures time and may stop at the first thing that is wrong.
 #![allow(
@@ -19,15 +19,18 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ceilometer_ha::model::Volume;
-use support::process::Process;
+use support::process::{Process, ticks};
 use support::site::{Site, reading, signed};
 use support::{program, query, run, wait_within};
 
 const HOSTS: usize = 10_000;
 const PAGES: usize = 50;
+const FOLLOWED_FOR: Duration = Duration::from_secs(30);
+/// As in live.js.
+const REFETCH_PAUSE: Duration = Duration::from_secs(5);
 /// A large fleet takes its time until all of it has reported.
 const START_LIMIT: Duration = Duration::from_secs(240);
 /// It tells of its loss while it is looked at. Before that the first page doesn't have it: it lists some hosts, by name.
@@ -52,8 +55,8 @@ fn main() {
     };
     let _collector = start("ceilometer-collector-ha", &[]);
     site.wait_for_health(support::site::Daemon::Collector);
-    let (all, interval) = (hosts.to_string(), if hosts > 1000 { "10" } else { "1" });
-    let fleet = ["--hosts", &all, "--interval", interval, "--for", "120"];
+    let all = hosts.to_string();
+    let fleet = ["--hosts", &all, "--instances", "50", "--for", "180"];
     let trouble = ["--cut", "40", "--silent", "2", "--double", "1"];
     let fleet = [&["simulate-fleet"], &fleet[..], &trouble].concat();
     let _fleet = start("compute-ha", &fleet);
@@ -78,6 +81,11 @@ fn main() {
         all_there.then_some(()).ok_or(text)
     });
 
+    let cores = follow(&page, &dashboard);
+    let limit = if hosts > 1000 { 0.1 } else { 0.03 };
+    println!("with an open page: {cores:.3} cores (limit {limit})");
+
+    tell(1);
     let mut pages: Vec<(f64, usize)> = (0..PAGES)
         .map(|_| {
             let (_, ms, bytes) = get(&page);
@@ -116,6 +124,24 @@ fn main() {
         next() - stored
     );
     browser.wait().unwrap();
+    let megabytes = dashboard.status("VmHWM") / 1000;
+    println!("peak memory: {megabytes} MB (limit 250)");
+}
+
+/// Holds the live stream open and refetches the page as a browser does. Returns the dashboard's share of a core.
+fn follow(page: &str, dashboard: &Process) -> f64 {
+    let mut live = Command::new("curl");
+    let live = live.args(["-sN", &format!("{page}live")]);
+    let mut live = live.stdout(Stdio::null()).spawn().unwrap();
+    let (began, before) = (Instant::now(), ticks(dashboard.pid()));
+    while began.elapsed() < FOLLOWED_FOR {
+        get(page);
+        std::thread::sleep(REFETCH_PAUSE);
+    }
+    let cpu_seconds = (ticks(dashboard.pid()) - before) as f64 / 100.0;
+    live.kill().unwrap();
+    live.wait().unwrap();
+    cpu_seconds / began.elapsed().as_secs_f64()
 }
 
 /// A page, in how many milliseconds it came, and how many bytes it took on the wire.

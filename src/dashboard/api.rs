@@ -1,6 +1,6 @@
 //! Implements the JSON API under `/v1` and generates its OpenAPI description.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response, Sse, sse};
 use futures_util::Stream;
 use serde::{Deserialize, Serialize};
+use tokio::task::block_in_place;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
@@ -74,7 +75,11 @@ pub(super) async fn fleet(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
-    tokio::task::block_in_place(|| unless_known(&snapshot, &headers, || json(&*snapshot.view)))
+    let answer = async {
+        let fleet = cache.fleet(&snapshot).await?;
+        block_in_place(|| json(&fleet))
+    };
+    unless_known(&snapshot, &headers, answer).await
 }
 
 /// Pagination parameters.
@@ -114,8 +119,8 @@ struct DetailedHost<'a> {
 }
 
 impl<'a> DetailedHost<'a> {
-    fn of(snapshot: &'a FleetSnapshot, host: &'a HostView) -> Self {
-        let details = snapshot.details(host);
+    fn of(status: &'a FleetStatus, host: &'a HostView) -> Self {
+        let details = status.host_details.get(&host.host);
         DetailedHost { host, details }
     }
 }
@@ -142,14 +147,17 @@ pub(super) async fn hosts(
         return Err(ApiError::new(StatusCode::BAD_REQUEST, &trouble));
     }
     let snapshot = cache.latest().await?;
-    unless_known(&snapshot, &headers, || {
-        let mut hosts = filter.hosts(&snapshot.view);
-        hosts.sort_unstable_by_key(|host| &host.host);
-        let hosts = part.of(&hosts, |host| &host.host).iter();
-        json(&Vec::from_iter(
-            hosts.map(|host| DetailedHost::of(&snapshot, host)),
-        ))
-    })
+    let answer = async {
+        let hosts = filter.hosts(&snapshot.view, &snapshot.index).into_iter();
+        let mut names = Vec::from_iter(hosts.map(|host| host.host.as_str()));
+        names.sort_unstable();
+        let names = part.of(&names, |name| name).iter().copied().collect();
+        let status = cache.hosts(&snapshot, &names).await?;
+        let mut hosts = Vec::from_iter(status.hosts.iter().map(|it| DetailedHost::of(&status, it)));
+        hosts.sort_unstable_by_key(|it| &it.host.host);
+        block_in_place(|| json(&hosts))
+    };
+    unless_known(&snapshot, &headers, answer).await
 }
 
 /// Get one host.
@@ -172,8 +180,10 @@ pub(super) async fn host(
     let unknown = || ApiError::new(StatusCode::NOT_FOUND, "host not found");
     let name = snapshot.view.host_name(&host);
     let name = name.map_err(|why| ApiError::new(StatusCode::NOT_FOUND, &why))?;
-    let host = snapshot.host(name).ok_or_else(unknown)?;
-    json(&DetailedHost::of(&snapshot, host))
+    let name = snapshot.host(name).ok_or_else(unknown)?.host.as_str();
+    let status = cache.hosts(&snapshot, &[name].into()).await?;
+    let host = status.hosts.first().ok_or_else(unknown)?;
+    json(&DetailedHost::of(&status, host))
 }
 
 /// Instance filters.
@@ -187,6 +197,37 @@ pub(super) struct InstanceFilter {
     uuid: Option<String>,
     /// Only instances that do, or do not, depend on storage that has failed.
     affected: Option<bool>,
+}
+
+impl InstanceFilter {
+    /// The hosts that must be read to list this page of instances.
+    fn hosts<'a>(
+        &'a self,
+        snapshot: &'a FleetSnapshot,
+        page: &Pagination,
+    ) -> Result<BTreeSet<&'a str>, ApiError> {
+        if let Some(name) = &self.host {
+            let host = snapshot.view.host_name(name);
+            return Ok([host.map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why))?].into());
+        }
+        if let Some(uuid) = &self.uuid {
+            return Ok(snapshot.index.hosts_of(uuid));
+        }
+        let details = snapshot.view.host_details.iter();
+        let affected =
+            details.map(|(host, it)| (host.as_str(), it.impact.affected_instances.len()));
+        let skipped = match self.affected {
+            Some(true) => return Ok(affected.filter(|it| it.1 > 0).map(|it| it.0).collect()),
+            Some(false) => affected.map(|it| it.1).sum(),
+            None => 0,
+        };
+        let limit = page.limit.and_then(|limit| usize::try_from(limit).ok());
+        // Twice the limit, in case instances were deleted since they were indexed.
+        let count = limit.map_or(usize::MAX, |it| {
+            it.saturating_mul(2).saturating_add(skipped)
+        });
+        Ok(snapshot.index.hosts_of_page(&page.after, count))
+    }
 }
 
 /// An instance on one host, with the state of its storage.
@@ -212,31 +253,26 @@ struct DetailedInstance<'a> {
 )]
 pub(super) async fn instances(
     State(cache): State<Arc<SnapshotCache>>,
-    Query(InstanceFilter {
-        host,
-        uuid,
-        affected,
-    }): Query<InstanceFilter>,
+    Query(filter): Query<InstanceFilter>,
     Query(part): Query<Pagination>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
-    unless_known(&snapshot, &headers, || {
-        let mut all: Vec<&PlacedInstanceView> = snapshot.view.instances.iter().collect();
-        let host = host.as_deref().map(|name| snapshot.view.host_name(name));
-        let host =
-            (host.transpose()).map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why))?;
-        all.retain(|one| host.is_none_or(|host| one.host == host));
-        all.retain(|one| uuid.as_ref().is_none_or(|uuid| one.uuid == *uuid));
-        let detailed = all.into_iter().map(|instance| {
-            let details = snapshot.view.host_details.get(&instance.host);
+    let answer = async {
+        let hosts = filter.hosts(&snapshot, &part)?;
+        let status = cache.hosts(&snapshot, &hosts).await?;
+        let InstanceFilter { uuid, affected, .. } = &filter;
+        let all = status.instances.iter();
+        let all = all.filter(|one| uuid.as_ref().is_none_or(|uuid| one.uuid == *uuid));
+        let detailed = all.map(|instance| {
+            let details = status.host_details.get(&instance.host);
             let affected = details.is_some_and(|it| it.is_affected(&instance.uuid));
             DetailedInstance { instance, affected }
         });
-        let all =
-            Vec::from_iter(detailed.filter(|one| affected.is_none_or(|it| one.affected == it)));
-        json(&part.of(&all, |one| &one.instance.uuid))
-    })
+        let all = detailed.filter(|one| affected.is_none_or(|it| one.affected == it));
+        block_in_place(|| json(&part.of(&Vec::from_iter(all), |one| &one.instance.uuid)))
+    };
+    unless_known(&snapshot, &headers, answer).await
 }
 
 /// The time parameters of [`EventQuery`].
@@ -365,17 +401,17 @@ pub(super) async fn description() -> Response {
 }
 
 /// An answer with the mark of its snapshot, or the word that nothing but ages has changed since the one that the asker has.
-fn unless_known(
+async fn unless_known(
     snapshot: &FleetSnapshot,
     headers: &HeaderMap,
-    answer: impl FnOnce() -> Result<Response, ApiError>,
+    answer: impl Future<Output = Result<Response, ApiError>>,
 ) -> Result<Response, ApiError> {
     let mark = format!("W/\"{:016x}\"", snapshot.mark_of_all);
     let known = headers.get(IF_NONE_MATCH).and_then(|it| it.to_str().ok());
     let is_known = known.is_some_and(|known| known.split(',').any(|one| one.trim() == mark));
     let answer = match is_known {
         true => StatusCode::NOT_MODIFIED.into_response(),
-        false => answer()?,
+        false => answer.await?,
     };
     // `no-store` would keep a browser from sending the mark along.
     Ok(([(ETAG, mark.as_str()), (CACHE_CONTROL, "no-cache")], answer).into_response())

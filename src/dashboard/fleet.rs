@@ -16,9 +16,8 @@ use super::layout::{
     natural_key, state_label, table, with_code,
 };
 use super::snapshot::FleetSnapshot;
-use crate::model::Place;
 use crate::status::i18n::{code_name, tr};
-use crate::status::{FleetView, HostState, HostView, Incident, ProblemKind};
+use crate::status::{FleetView, HostState, HostView, Incident, InstanceIndex, ProblemKind};
 
 /// How many hosts the table shows; filters lead to the others.
 const LISTED_MAX: usize = 200;
@@ -52,7 +51,7 @@ pub(super) fn page(
 ) -> Markup {
     let open = open_incidents(failover);
     let view = &snapshot.view;
-    let shown = filter.hosts(view);
+    let shown = filter.hosts(view, &snapshot.index);
     let main = html! {
         h1 { (heading(cx, snapshot, open)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
@@ -303,15 +302,14 @@ impl Filter {
     }
 
     /// Those that it chooses, in the order of their problems.
-    pub(super) fn hosts<'v>(&self, view: &'v FleetView) -> Vec<&'v HostView> {
+    pub(super) fn hosts<'v>(
+        &self,
+        view: &'v FleetView,
+        index: &InstanceIndex,
+    ) -> Vec<&'v HostView> {
         let name = self.name.trim().to_lowercase();
         let has_name = |text: &str| text.to_lowercase().contains(&name);
-        let instances = view.instances.iter().filter(|instance| {
-            !name.is_empty()
-                && instance.place != Place::Gone
-                && (instance.uuid == name || instance.name.as_deref().is_some_and(has_name))
-        });
-        let with_instance: BTreeSet<&str> = instances.map(|one| one.host.as_str()).collect();
+        let with_instance = index.search(&name);
         let troubled = view.problems.iter();
         let troubled = troubled
             .filter(|problem| !self.problem.is_empty() && code_name(problem.kind) == self.problem);

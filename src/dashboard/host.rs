@@ -14,15 +14,17 @@ use super::timeline::History;
 use crate::model::{Place, StateRow};
 use crate::status::i18n::tr;
 use crate::status::text::printable;
-use crate::status::{GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
+use crate::status::{FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
 
 /// How many instances and how many readings are listed; the API has all.
 const LISTED_MAX: usize = 500;
 
+/// `host` is from `current`, which was read after the snapshot and has its instances.
 pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
     failover: &FailoverResult,
+    current: &FleetStatus,
     host: &HostView,
     history: &History,
 ) -> Markup {
@@ -30,11 +32,11 @@ pub(super) fn page(
     let problems: Vec<&Problem> = problems
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
         .collect();
-    let details = snapshot.details(host);
+    let details = current.host_details.get(&host.host);
     let main = html! {
         h1 { span translate="no" { (host.host) } " " (badge(cx, host)) (maintenance_badge(cx, details)) }
         ul .facts {
-            (storage(cx, snapshot, host))
+            (storage(cx, current, host))
             @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
             @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
             @if let Some(details) = details { (facts(cx, details)) }
@@ -51,12 +53,12 @@ pub(super) fn page(
             }
         }
         (history.render(cx, host))
-        (gateways(cx, snapshot, host))
-        (sources(cx, snapshot, host))
-        (instances(cx, snapshot, host))
-        (readings(cx, snapshot, &history.data.states))
+        (gateways(cx, current, host))
+        (sources(cx, current, host))
+        (instances(cx, current, host))
+        (readings(cx, current, &history.data.states))
     };
-    layout::page(cx, snapshot, None, &host.host, &main)
+    layout::page_at(cx, current.now, None, &host.host, &main)
 }
 
 /// In place of the page of a host that nobody knows.
@@ -69,7 +71,7 @@ pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Mark
     layout::page(cx, snapshot, None, &title, &main)
 }
 
-fn storage(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
+fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let storage = &host.storage;
     let words = match (host.why_unknown(cx.language), storage.value) {
         (Some(reason), _) => tr!(cx.language, "host-storage-unknown", reason = reason),
@@ -78,7 +80,7 @@ fn storage(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
     };
     html! {
         li { (words) }
-        @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (lasting(snapshot.view.now, storage.verdict_seconds)) } }
+        @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (lasting(current.now, storage.verdict_seconds)) } }
     }
 }
 
@@ -92,8 +94,8 @@ fn facts(cx: Context, details: &HostDetails) -> Markup {
     }
 }
 
-fn gateways(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
-    let now = snapshot.view.now;
+fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+    let now = current.now;
     let figure = |gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str| {
         let value = value.filter(|_| !gateway.stale);
         value.map_or("–".to_owned(), |value| format!("{value:.digits$} {unit}"))
@@ -128,8 +130,8 @@ fn gateways(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
 }
 
 /// How it is heard, and how others see it.
-fn sources(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
-    let now = snapshot.view.now;
+fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+    let now = current.now;
     let rows = html! {
         @for path in &host.paths {
             tr {
@@ -160,11 +162,11 @@ fn sources(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
     )
 }
 
-fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
-    let all = snapshot.view.instances.iter();
+fn instances(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+    let all = current.instances.iter();
     let is_here = |one: &&PlacedInstanceView| one.host == host.host && one.place != Place::Gone;
     let mut here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
-    let details = snapshot.details(host);
+    let details = current.host_details.get(&host.host);
     let disks = |instance: &PlacedInstanceView| details?.disks.get(&instance.uuid);
     let is_affected =
         |one: &PlacedInstanceView| details.is_some_and(|it| it.is_affected(&one.uuid));
@@ -192,7 +194,7 @@ fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
                 td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
                 td translate="no" { (disks(instance).map_or("–".to_owned(), |disks| disks.join(", "))) }
                 td { code { (instance.uuid) } }
-                td { (lasting(snapshot.view.now, Some(instance.age_seconds))) }
+                td { (lasting(current.now, Some(instance.age_seconds))) }
             }
         }
     };
@@ -213,9 +215,9 @@ fn instances(cx: Context, snapshot: &FleetSnapshot, host: &HostView) -> Markup {
 }
 
 /// All that it says, as it said it.
-fn readings(cx: Context, snapshot: &FleetSnapshot, states: &[StateRow]) -> Markup {
+fn readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
     let rows = states.iter().take(LISTED_MAX);
-    let now = snapshot.view.now;
+    let now = current.now;
     let rows = html! {
         @for row in rows {
             tr {

@@ -1,6 +1,7 @@
 //! Serves the read-only dashboard and its JSON API (`compute-ha serve`).
 //!
-//! One task polls the database while clients are connected, and all requests share its result ([`snapshot`]). Pages
+//! One task polls the database while clients are connected, and all requests share its result ([`snapshot`]). It
+//! reads only the hosts that have changed or are due ([`tracker`]); instances are read when a request needs them. Pages
 //! work without JavaScript; with it, they update when the state changes ([`live`]).
 
 mod access;
@@ -22,6 +23,7 @@ mod server;
 mod snapshot;
 mod timeline;
 mod tls;
+mod tracker;
 
 use crate::config::{Loaded, Purpose};
 use crate::program::signals::{End, Hangups};

@@ -56,12 +56,14 @@ pub(super) async fn host(
 ) -> Response {
     let page = async {
         let snapshot = cache.latest().await?;
-        let Some(view) = snapshot.host(&name) else {
+        let known = snapshot.host(&name).map(|host| host.host.as_str());
+        let current = cache.hosts(&snapshot, &known.into_iter().collect()).await?;
+        let Some(view) = current.hosts.first() else {
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };
-        let history = history(cx, &cache, &snapshot, view, query.span).await?;
+        let history = history(cx, &cache, &snapshot, (view, current.now), query.span).await?;
         let failover = cache.failover.soon().await;
-        let page = host::page(cx, &snapshot, &failover, view, &history);
+        let page = host::page(cx, &snapshot, &failover, &current, view, &history);
         Ok((StatusCode::OK, page))
     };
     respond(cx, page.await)
@@ -111,10 +113,10 @@ async fn history(
     cx: Context,
     cache: &SnapshotCache,
     snapshot: &FleetSnapshot,
-    host: &HostView,
+    (host, now): (&HostView, UtcTime),
     span: Span,
 ) -> Result<History, Arc<str>> {
-    let (name, now) = (host.host.as_str(), snapshot.view.now);
+    let name = host.host.as_str();
     let states = cache.states_of(name).await?;
     // The states may be newer than the snapshot.
     let changed = states.iter().map(|row| row.since);

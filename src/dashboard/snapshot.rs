@@ -2,56 +2,54 @@
 //!
 //! All clients share the cache, so database load does not grow with their number. Polling stops when there are none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
+use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 use super::coverage::CoverageCache;
 use super::failover::FailoverCache;
+use super::tracker::{CHUNK_HOSTS, Overview, Tracker};
 use crate::clock;
 use crate::log::Chain;
-use crate::model::{
-    ChangeRow, FigureRow, Fleet, LivenessRows, Resolved, Secret, StateRow, UtcTime,
-};
+use crate::model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
 use crate::status::i18n::Language;
-use crate::status::{self, DetailedEvent, FleetStatus, HostDetails, HostView, Incident, Problem};
-use crate::storage::{
-    ChangeCursor, Database, FleetChanges, SIGN_MICROS_MAX, StoreError, key_users,
+use crate::status::{
+    self, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails, HostView, Incident,
+    InstanceIndex, Problem, Selection,
 };
+use crate::storage::{Database, StoreError, key_users};
 
-/// The pause between two snapshots.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// How many times as long as a snapshot of the whole fleet took the pause after it is at least: a large fleet must not keep the
-/// database busy. In between only those are read who have news.
-const PAUSE_SHARE: u32 = 4;
-/// How much older than a pause a snapshot may be and still be shown.
-const GRACE: Duration = Duration::from_secs(1);
+/// The pause between two polls for changes.
+const POLL_PAUSE: Duration = Duration::from_millis(250);
+/// The minimum pause after a failure, which is followed by a read of the whole fleet.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// That pause is also this many times as long as the failed attempt took.
+const RETRY_PAUSE_FACTOR: u32 = 4;
+/// How long after the last poll a snapshot is still served.
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(2);
+/// The same for a partial snapshot.
+const PARTIAL_AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of samples read for a host's charts; beyond it, only every n-th is read. It is below the
 /// query's row limit, which would drop the newest samples.
 const SAMPLES_MAX: usize = 20_000;
 /// The choices for that n. They are primes, to avoid picking the same meter from every poll.
 const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
-/// How often it is asked who has news.
-const NEWS_EVERY: Duration = Duration::from_millis(250);
-/// How many that have news are read at once; the others come next.
-const NEWS_MAX: usize = 256;
-/// How long after a snapshot of the whole fleet news may be added to it.
-const NEWS_FOR: Duration = Duration::from_secs(600);
-/// How old the ages on a page may be, in seconds, where there is no news.
-const AGE_SECONDS_MAX: f64 = 5.0;
 /// How long the first page waits for a snapshot of the whole fleet, until one in brief has to do.
 const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The fleet at one moment.
 #[derive(Debug, Clone)]
 pub(super) struct FleetSnapshot {
-    /// What the database says of it.
+    /// Its status, without `instances` and the hosts' `disks`. [`SnapshotCache::hosts`] reads those.
     pub(super) view: Arc<FleetStatus>,
+    pub(super) index: Arc<InstanceIndex>,
+    contested: Arc<Contested>,
     /// Whether nothing is known but which hosts live and reach their storage.
     pub(super) is_partial: bool,
     /// What is wrong, in sentences.
@@ -62,12 +60,7 @@ pub(super) struct FleetSnapshot {
     pub(super) mark: u64,
     /// Differs too if an instance is otherwise, or elsewhere.
     pub(super) mark_of_all: u64,
-    /// From where on news are.
-    news: ChangeCursor,
-    /// When the whole fleet was looked at, and how long that took.
-    whole_at: Instant,
-    cost: Duration,
-    /// When it was made, or there was no news for it.
+    /// When the database was last polled for changes.
     checked_at: Instant,
 }
 
@@ -79,13 +72,14 @@ pub(super) struct SnapshotCache {
     pub(super) failover: FailoverCache,
     pub(super) coverage: CoverageCache,
     connection: Secret,
+    /// The connection for requests.
     database: OnceCell<Database>,
-    /// Another connection: the first one is busy for seconds where the fleet is large.
-    news: OnceCell<Database>,
+    /// The connection for polling, which must not wait for requests.
+    polled: OnceCell<Database>,
     newest: watch::Sender<Option<SnapshotResult>>,
     wanted: Notify,
-    /// Held by who adds news.
-    renewing: Mutex<()>,
+    /// Held while the instances of many hosts are read, which limits the memory that concurrent requests take.
+    bulk_read: Mutex<()>,
     /// The newest partial snapshot.
     brief: Mutex<Option<Arc<FleetSnapshot>>>,
 }
@@ -98,10 +92,10 @@ impl SnapshotCache {
             coverage: CoverageCache::default(),
             connection: connection.clone(),
             database: OnceCell::new(),
-            news: OnceCell::new(),
+            polled: OnceCell::new(),
             newest: watch::Sender::new(None),
             wanted: Notify::new(),
-            renewing: Mutex::new(()),
+            bulk_read: Mutex::new(()),
             brief: Mutex::new(None),
         }
     }
@@ -109,50 +103,37 @@ impl SnapshotCache {
     /// Reads until the runtime ends.
     pub(super) async fn read(&self) -> Infallible {
         tokio::select! {
-            never = self.read_whole() => never,
-            never = self.read_news() => never,
+            never = self.poll() => never,
             never = self.failover.read() => never,
         }
     }
 
-    async fn read_whole(&self) -> Infallible {
+    async fn poll(&self) -> Infallible {
+        let mut tracker = Tracker::default();
         loop {
             if self.newest.receiver_count() == 0 {
                 self.wanted.notified().await;
             }
             let began = clock::now();
-            let found = self.whole(began).await;
-            self.newest.send_replace(Some(found));
-            let pause = PAUSE_MIN.max((clock::now() - began) * PAUSE_SHARE);
+            let step = async { tracker.step(self.open(&self.polled).await?, began).await };
+            let mut pause = POLL_PAUSE;
+            let found = match step.await {
+                Ok(Some(overview)) => Some(Ok(Arc::new(block_in_place(|| {
+                    FleetSnapshot::new(overview)
+                })))),
+                Ok(None) => self.known().map(|known| known.map(|it| it.confirmed())),
+                Err(error) => {
+                    tracker = Tracker::default();
+                    pause = RETRY_PAUSE.max((clock::now() - began) * RETRY_PAUSE_FACTOR);
+                    Some(Err(describe(&error)))
+                }
+            };
+            self.newest.send_replace(found);
+            if let Ok(mut partial) = self.brief.try_lock() {
+                *partial = None;
+            }
             tokio::time::sleep(pause).await;
         }
-    }
-
-    /// Adds news while somebody follows.
-    async fn read_news(&self) -> Infallible {
-        loop {
-            tokio::time::sleep(NEWS_EVERY).await;
-            if self.newest.receiver_count() > 0
-                && let Some(Ok(snapshot)) = self.known()
-                && !snapshot.is_new()
-            {
-                self.renew().await;
-            }
-        }
-    }
-
-    async fn whole(&self, began: Instant) -> SnapshotResult {
-        let looked = async {
-            let database = self.database().await?;
-            let news = database.news_mark().await?;
-            Ok((database.fleet().await?, database.liveness().await?, news))
-        };
-        let snapshot = made(looked.await, began).await?;
-        // What came in the meantime was shown already.
-        Ok(match snapshot.cost > PAUSE_MIN {
-            true => self.with_news(&snapshot).await.unwrap_or(snapshot).into(),
-            false => snapshot.into(),
-        })
     }
 
     /// The newest snapshot or, where a large fleet lets somebody wait for it, at least which hosts live and reach their storage.
@@ -160,7 +141,7 @@ impl SnapshotCache {
         let mut in_brief = self.brief.lock().await;
         let began = clock::now();
         let known = in_brief.clone();
-        let known = known.filter(|snapshot| began < snapshot.checked_at + PAUSE_MIN);
+        let known = known.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
         // Somebody has waited in vain a moment ago.
         let patience = known
             .as_ref()
@@ -171,76 +152,26 @@ impl SnapshotCache {
         if let Some(snapshot) = known {
             return Ok(snapshot);
         }
-        let looked = async {
-            let database = self.open(&self.news).await?;
-            let news = database.news_mark().await?;
-            let fleet = database.fleet_in_brief().await?;
-            Ok((fleet, database.liveness().await?, news))
+        *in_brief = None;
+        let read = async {
+            let database = self.database().await?;
+            Ok((database.fleet_in_brief().await?, database.liveness().await?))
         };
+        let (fleet, liveness) = read.await.map_err(|error| describe(&error))?;
+        let make = move || {
+            FleetSnapshot::new(Overview {
+                status: FleetStatus::new(&fleet, liveness),
+                index: InstanceIndex::default(),
+                contested: Contested::default(),
+            })
+        };
+        let made = tokio::task::spawn_blocking(make).await;
         let snapshot = Arc::new(FleetSnapshot {
             is_partial: true,
-            ..made(looked.await, began).await?
+            ..made.map_err(|error| error.to_string())?
         });
         *in_brief = Some(Arc::clone(&snapshot));
         Ok(snapshot)
-    }
-
-    /// Adds news to the newest snapshot, unless somebody else just has. None if that can't be done, or if the whole fleet has to be looked
-    /// at anew.
-    async fn renew(&self) -> Option<Arc<FleetSnapshot>> {
-        let _alone = self.renewing.lock().await;
-        let snapshot = self.known()?.ok()?;
-        if snapshot.is_new() {
-            return Some(snapshot);
-        }
-        let renewed = Arc::new(self.with_news(&snapshot).await?);
-        self.newest.send_if_modified(|newest| match newest {
-            Some(Ok(known)) if Arc::ptr_eq(known, &snapshot) => {
-                *known = renewed;
-                true
-            }
-            // The whole fleet was looked at meanwhile.
-            _ => false,
-        });
-        self.known()?.ok()
-    }
-
-    async fn with_news(&self, snapshot: &FleetSnapshot) -> Option<FleetSnapshot> {
-        if clock::now() - snapshot.whole_at > NEWS_FOR {
-            return None;
-        }
-        let database = self.open(&self.news).await.ok()?;
-        let FleetChanges { fleet, mark: news } =
-            database.news(snapshot.news, NEWS_MAX).await.ok()?;
-        // Then all that it hears is unknown.
-        let is_silent = |age_seconds: f64| age_seconds * 1e6 > SIGN_MICROS_MAX as f64;
-        let were_silent = snapshot.view.collectors.iter();
-        let were_silent = were_silent.filter(|it| is_silent(it.age_seconds)).count();
-        let are_silent = fleet.collectors.iter();
-        let are_silent = are_silent.filter(|it| is_silent(it.age_seconds)).count();
-        if were_silent != are_silent {
-            return None;
-        }
-        if fleet.states.is_empty() && fleet.now.seconds_since(snapshot.view.now) < AGE_SECONDS_MAX {
-            return Some(FleetSnapshot {
-                news,
-                checked_at: clock::now(),
-                ..snapshot.clone()
-            });
-        }
-        let liveness = database.liveness().await.ok()?;
-        let renew = || {
-            FleetSnapshot::new(
-                snapshot.view.renewed(&fleet, liveness),
-                news,
-                snapshot.whole_at,
-            )
-        };
-        let renewed = tokio::task::block_in_place(renew);
-        Some(FleetSnapshot {
-            cost: snapshot.cost,
-            ..renewed
-        })
     }
 
     fn known(&self) -> Option<SnapshotResult> {
@@ -251,22 +182,57 @@ impl SnapshotCache {
     pub(super) async fn latest(&self) -> SnapshotResult {
         let mut newest = self.newest.subscribe();
         let known = newest.borrow_and_update().clone();
-        if let Some(Ok(snapshot)) = known {
-            if clock::now() < snapshot.checked_at + PAUSE_MIN + GRACE {
-                return Ok(snapshot);
-            }
-            if snapshot.cost > PAUSE_MIN
-                && let Some(renewed) = self.renew().await
-            {
-                self.wanted.notify_one();
-                return Ok(renewed);
-            }
+        if let Some(Ok(snapshot)) = known
+            && clock::now() < snapshot.checked_at + SNAPSHOT_AGE_MAX
+        {
+            return Ok(snapshot);
         }
         self.wanted.notify_one();
         // It ends only with the program.
         let _ = newest.changed().await;
         let found = newest.borrow().clone();
         found.unwrap_or_else(|| Err("the server is shutting down".into()))
+    }
+
+    /// Reads the current status of these hosts, with all their instances.
+    pub(super) async fn hosts(
+        &self,
+        snapshot: &FleetSnapshot,
+        names: &BTreeSet<&str>,
+    ) -> Result<FleetStatus, Arc<str>> {
+        let agents = snapshot.index.agents(|host| names.contains(host));
+        let finish = |read: Selection, liveness| read.into_hosts(names, &snapshot.view, liveness);
+        self.select(snapshot, &agents, finish).await
+    }
+
+    /// Reads the current status of the whole fleet, with all instances.
+    pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetStatus, Arc<str>> {
+        let agents = snapshot.index.agents(|_| true);
+        self.select(snapshot, &agents, Selection::into_fleet).await
+    }
+
+    async fn select(
+        &self,
+        snapshot: &FleetSnapshot,
+        agents: &[String],
+        finish: impl FnOnce(Selection, Option<LivenessRows>) -> FleetStatus,
+    ) -> Result<FleetStatus, Arc<str>> {
+        let _turn = match agents.len() > CHUNK_HOSTS {
+            true => Some(self.bulk_read.lock().await),
+            false => None,
+        };
+        let mut selection = Selection::new(snapshot.view.now);
+        let read = async {
+            let database = self.database().await?;
+            // Without agents, one empty chunk supplies the time and the collectors.
+            let empty = agents.is_empty().then_some(agents);
+            for names in agents.chunks(CHUNK_HOSTS).chain(empty) {
+                selection.add(&database.fleet_of(names).await?, &snapshot.contested);
+            }
+            database.liveness().await
+        };
+        let liveness = read.await.map_err(|error| describe(&error))?;
+        Ok(block_in_place(|| finish(selection, liveness)))
     }
 
     /// What happened from one moment to another, the newest first; to one host if one is named.
@@ -303,12 +269,15 @@ impl SnapshotCache {
             changes,
             &told,
         );
+        let losses = events.iter().filter(|it| it.kind == EventKind::StorageLost);
+        let lost: BTreeSet<&str> = losses.flat_map(|it| &it.hosts).map(|it| &**it).collect();
+        let read = match lost.is_empty() {
+            true => None,
+            false => Some(self.hosts(snapshot, &lost).await?),
+        };
+        let hosts = read.as_ref().unwrap_or(&snapshot.view);
         Ok(status::with_details(
-            language,
-            &snapshot.view,
-            events,
-            changes,
-            stretch.1,
+            language, hosts, events, changes, stretch.1,
         ))
     }
 
@@ -374,28 +343,22 @@ impl SnapshotCache {
     }
 }
 
-/// Makes a snapshot of what was read from a moment on. Ten thousand hosts take a while, in which others go on.
-async fn made(
-    read: Result<(Fleet, Option<LivenessRows>, ChangeCursor), StoreError>,
-    began: Instant,
-) -> Result<FleetSnapshot, Arc<str>> {
-    let (fleet, liveness, news) = read.map_err(|error| Chain(&error).to_string())?;
-    let make = move || FleetSnapshot::new(FleetStatus::new(&fleet, liveness), news, began);
-    let snapshot = tokio::task::spawn_blocking(make).await;
-    Ok(snapshot.map_err(|error| error.to_string())?)
+fn describe(error: &StoreError) -> Arc<str> {
+    Chain(error).to_string().into()
 }
 
 impl FleetSnapshot {
-    /// A snapshot that began then.
-    fn new(view: FleetStatus, news: ChangeCursor, began: Instant) -> Self {
-        let now = clock::now();
+    fn new(overview: Overview) -> Self {
+        let Overview {
+            status: view,
+            index,
+            contested,
+        } = overview;
         let mut hasher = DefaultHasher::new();
         mark(&view, &mut hasher);
+        index.disks_digest().hash(&mut hasher);
         let mark = hasher.finish();
-        for instance in &view.instances {
-            let state = (instance.place, &instance.state.words);
-            (&instance.host, &instance.uuid, state).hash(&mut hasher);
-        }
+        index.states_digest().hash(&mut hasher);
         FleetSnapshot {
             is_partial: false,
             incidents: status::incidents_in(
@@ -408,17 +371,19 @@ impl FleetSnapshot {
             chinese: Arc::default(),
             mark,
             mark_of_all: hasher.finish(),
-            news,
-            whole_at: began,
-            cost: now - began,
-            checked_at: now,
+            checked_at: clock::now(),
             view: Arc::new(view),
+            index: Arc::new(index),
+            contested: Arc::new(contested),
         }
     }
 
-    /// Whether it needs no news yet.
-    fn is_new(&self) -> bool {
-        clock::now() < self.checked_at + NEWS_EVERY
+    /// The same snapshot after a poll that found no reason for a new one.
+    fn confirmed(&self) -> Arc<Self> {
+        Arc::new(FleetSnapshot {
+            checked_at: clock::now(),
+            ..self.clone()
+        })
     }
 
     pub(super) fn problems(&self, language: Language) -> &[Problem] {
@@ -474,14 +439,7 @@ fn mark(view: &FleetStatus, hasher: &mut DefaultHasher) {
     for details in view.host_details.values() {
         let identity = (&details.boot_id, &details.system_uuid, &details.addresses);
         let notices = details.notices(Language::English);
-        (
-            details.liveness,
-            identity,
-            notices,
-            &details.disks,
-            &details.impact,
-        )
-            .hash(hasher);
+        (details.liveness, identity, notices, &details.impact).hash(hasher);
     }
     for collector in &view.collectors {
         (&collector.collector, collector.trouble.is_some()).hash(hasher);

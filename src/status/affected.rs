@@ -35,7 +35,7 @@ pub(crate) struct Resident {
     pub(super) uuid: String,
     name: Option<String>,
     /// None if the agent does not report them.
-    disks: Option<Vec<String>>,
+    pub(super) disks: Option<Vec<String>>,
     /// Since when it has had its last reported state.
     pub(super) since: UtcTime,
     pub(super) is_shut_off: bool,
@@ -99,7 +99,7 @@ pub(crate) struct Impact {
 
 impl Impact {
     /// Uses the last reported instances even if they are stale, since hung storage often hangs libvirt too.
-    pub(super) fn of(rows: &HostRows<'_>, residents: &[Resident]) -> Self {
+    pub(super) fn of(rows: &HostRows<'_>) -> Self {
         let mut impact = Impact {
             lost_storage: lost_storage(rows),
             ..Impact::default()
@@ -108,7 +108,7 @@ impl Impact {
             return impact;
         }
         let host = printable(rows.host);
-        for resident in residents.iter().filter(|one| one.gone_after.is_none()) {
+        for resident in Resident::all(rows).filter(|one| one.gone_after.is_none()) {
             match resident.affected_by(&host, &impact.lost_storage, None) {
                 Some(affected) => impact.affected_instances.push(affected),
                 None if resident.has_unknown_disks() => {

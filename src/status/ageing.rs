@@ -32,22 +32,21 @@ impl FleetView {
         for observer in &mut self.observers {
             observer.advance_ages(seconds);
         }
-        for PlacedInstanceView {
-            age_seconds,
-            confirmed_age_seconds,
-            ..
-        } in &mut self.instances
-        {
-            grow(
-                seconds,
-                [age_seconds].into_iter().chain(confirmed_age_seconds),
-            );
+        for instance in &mut self.instances {
+            instance.advance_ages(seconds);
         }
     }
 }
 
+impl PlacedInstanceView {
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
+        let ages = [&mut self.age_seconds].into_iter();
+        grow(seconds, ages.chain(&mut self.confirmed_age_seconds));
+    }
+}
+
 impl HostView {
-    fn advance_ages(&mut self, seconds: f64) {
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
         let StorageView {
             age_seconds,
             held_seconds,
@@ -89,7 +88,7 @@ impl HostView {
 }
 
 impl ObserverView {
-    fn advance_ages(&mut self, seconds: f64) {
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
         grow(seconds, [&mut self.age_seconds]);
         of_conflict(&mut self.conflict, seconds);
         of_heartbeat(&mut self.heartbeat, seconds);
@@ -128,7 +127,7 @@ fn of_heartbeat(heartbeat: &mut Option<HeartbeatView>, seconds: f64) {
     );
 }
 
-fn of_outside(views: &mut [OutsideView], seconds: f64) {
+pub(super) fn of_outside<'a>(views: impl IntoIterator<Item = &'a mut OutsideView>, seconds: f64) {
     for view in views {
         let networks = view.networks.iter_mut();
         let networks = networks.flat_map(|it| [&mut it.age_seconds, &mut it.held_seconds]);

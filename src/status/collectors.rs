@@ -7,40 +7,88 @@ use std::collections::BTreeMap;
 use super::text::printable;
 use super::view::{CollectorView, HostView};
 use crate::model::{
-    Fleet, INTERVAL, StateRow, UnknownReason, believed_for, declared_interval, is_same_host,
-    may_be_host, meters,
+    CollectorRow, Fleet, INTERVAL, ObserverRow, StateRow, UnknownReason, believed_for,
+    declared_interval, is_same_host, may_be_host, meters,
 };
 
 /// For how long a host may be overdue before its collector is said to be deaf, in seconds. Signs of life come each
 /// second, and until the next one nobody knows whether the host or the collector is at fault.
 const IN_DOUBT_SECONDS: f64 = 3.0;
 
-/// All collectors, by name.
-pub(super) fn collector_views(fleet: &Fleet) -> Vec<CollectorView> {
-    // The heartbeat of its newest life says whether a host is heard, or without one whatever it said last: a gateway that
-    // is gone ends readings of a host that is heard.
-    let mut beats: BTreeMap<&str, &StateRow> = BTreeMap::new();
-    for row in &fleet.states {
-        let known = beats.entry(&row.observer).or_insert(row);
-        let [rank, known_rank] =
-            [row, *known].map(|row| (row.epoch, row.meter == meters::HEARTBEAT.name));
-        if rank > known_rank || (rank == known_rank && row.age_seconds < known.age_seconds) {
-            *known = row;
+/// How an agent last reached a collector.
+#[derive(Debug, Clone)]
+pub(super) struct Contact {
+    pub(super) agent: ObserverRow,
+    /// None if it has no readings.
+    beat: Option<Beat>,
+}
+
+/// The reading that shows whether an agent is still received.
+#[derive(Debug, Clone, Copy)]
+struct Beat {
+    reason: Option<UnknownReason>,
+    /// Negative until it is overdue.
+    overdue_seconds: f64,
+}
+
+impl Contact {
+    /// One for each agent record.
+    pub(super) fn all(fleet: &Fleet) -> Vec<Contact> {
+        // The heartbeat of its newest life says whether a host is heard, or without one whatever it said last: a gateway that
+        // is gone ends readings of a host that is heard.
+        let mut beats: BTreeMap<&str, &StateRow> = BTreeMap::new();
+        for row in &fleet.states {
+            let known = beats.entry(&row.observer).or_insert(row);
+            let [rank, known_rank] =
+                [row, *known].map(|row| (row.epoch, row.meter == meters::HEARTBEAT.name));
+            if rank > known_rank || (rank == known_rank && row.age_seconds < known.age_seconds) {
+                *known = row;
+            }
+        }
+        let agents = fleet.observers.iter();
+        let agents = agents.filter(|agent| may_be_host(&agent.observer));
+        let contacts = agents.map(|agent| Contact {
+            agent: agent.clone(),
+            beat: beats.get(agent.observer.as_str()).map(|row| {
+                let declared = row.metadata.get(INTERVAL).and_then(declared_interval);
+                Beat {
+                    reason: row.verdict.reason(),
+                    overdue_seconds: row.age_seconds - believed_for(declared).as_secs_f64(),
+                }
+            }),
+        });
+        contacts.collect()
+    }
+
+    /// Whether its heartbeat was valid when it was read.
+    pub(super) fn is_current(&self) -> bool {
+        self.beat.is_some_and(|beat| beat.reason.is_none())
+    }
+
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
+        self.agent.age_seconds += seconds;
+        if let Some(beat) = &mut self.beat {
+            beat.overdue_seconds += seconds;
         }
     }
-    let views = fleet.collectors.iter().map(|row| {
-        let its = fleet.observers.iter();
-        let its = its.filter(|observer| {
-            observer.collector == row.collector && may_be_host(&observer.observer)
-        });
+}
+
+/// All collectors, by name.
+pub(super) fn collector_views<'a>(
+    collectors: &[CollectorRow],
+    contacts: impl Iterator<Item = &'a Contact> + Clone,
+) -> Vec<CollectorView> {
+    let views = collectors.iter().map(move |row| {
+        let its = contacts.clone();
+        let its = its.filter(|contact| contact.agent.collector == row.collector);
         // Readings from the collector's own machine do not show that it receives from the network.
         let machine = row
             .collector
             .rsplit_once(':')
             .map_or(&*row.collector, |it| it.0);
         let is_remote = |observer: &str| !is_same_host(observer, machine);
-        let has_remote = its.clone().any(|it| is_remote(&it.observer));
-        let reasons = its.filter_map(|it| Some((it, unheard(beats.get(it.observer.as_str())?))));
+        let has_remote = its.clone().any(|it| is_remote(&it.agent.observer));
+        let reasons = its.filter_map(|it| Some((&it.agent, unheard(it.beat?))));
         let reasons =
             reasons.filter(|(it, why)| why.is_some() || !has_remote || is_remote(&it.observer));
         let (its, reasons): (Vec<_>, Vec<Option<UnknownReason>>) = reasons.unzip();
@@ -84,15 +132,13 @@ pub(super) fn is_long_overdue(host: &HostView) -> bool {
 }
 
 /// Why a host isn't heard any more, by its heartbeat; None if it is heard, or may be.
-fn unheard(beat: &StateRow) -> Option<UnknownReason> {
-    let declared = beat.metadata.get(INTERVAL).and_then(declared_interval);
-    let overdue = beat.age_seconds - believed_for(declared).as_secs_f64();
-    let reason = beat.verdict.reason()?;
+fn unheard(beat: Beat) -> Option<UnknownReason> {
+    let reason = beat.reason?;
     match reason {
         UnknownReason::Silent | UnknownReason::CollectorSilent => Some(reason),
         // It lives, and is heard.
         UnknownReason::ClockOff => None,
-        _ => (overdue >= IN_DOUBT_SECONDS).then_some(reason),
+        _ => (beat.overdue_seconds >= IN_DOUBT_SECONDS).then_some(reason),
     }
 }
 
@@ -101,7 +147,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::model::{CollectorRow, Metadata, ObserverRow, UtcTime, Verdict};
+    use crate::model::{Metadata, UtcTime, Verdict};
 
     fn said(observer: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
         let at = UtcTime::from_unix_micros(0);
@@ -138,7 +184,7 @@ mod tests {
             rival: None,
             collector: "c".to_owned(),
         };
-        let views = collector_views(&Fleet {
+        let fleet = Fleet {
             now: UtcTime::from_unix_micros(0),
             observers: hosts.into_iter().map(observer).collect(),
             states: states.to_vec(),
@@ -151,8 +197,8 @@ mod tests {
                 lag_seconds: 0.1,
                 refused: BTreeMap::new(),
             }],
-        });
-        views[0].trouble
+        };
+        collector_views(&fleet.collectors, Contact::all(&fleet).iter())[0].trouble
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::affected::{self, Impact, Resident};
 use super::i18n::{Language, tr};
@@ -15,8 +15,7 @@ use super::rows::{HostRows, is_now, text_of, texts};
 use super::text::printable;
 use super::view::{FleetView, OutsideView};
 use crate::model::{
-    Liveness, LivenessRow, LivenessRows, Maintenance, Place, Shutdown, StateRow, UtcTime, Verdict,
-    meters,
+    Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown, StateRow, UtcTime, Verdict, meters,
 };
 
 /// A snapshot of all monitored hosts.
@@ -76,11 +75,17 @@ pub(crate) struct HostDetails {
     pub(crate) mtu_failures: Vec<MtuFailure>,
     /// What the writable disks of its instances are on, by UUID, as `KIND:SOURCE`.
     pub(crate) disks: BTreeMap<String, Vec<String>>,
-    #[serde(flatten)]
-    pub(crate) impact: Impact,
+    // Shared between snapshots, because in a mass outage it names every instance.
+    #[serde(flatten, serialize_with = "serialize_shared")]
+    #[cfg_attr(feature = "decider", schema(value_type = Impact))]
+    pub(crate) impact: Arc<Impact>,
     /// The instances that it has or once had, for past events.
     #[serde(skip)]
     pub(crate) residents: Arc<[Resident]>,
+}
+
+fn serialize_shared<S: Serializer>(impact: &Arc<Impact>, to: S) -> Result<S::Ok, S::Error> {
+    Impact::serialize(impact, to)
 }
 
 /// A gateway that full-size packets do not reach.
@@ -98,7 +103,7 @@ pub(crate) struct MtuFailure {
 }
 
 impl HostDetails {
-    /// The details that a host's own readings contain.
+    /// The details that a host's own readings contain, except for those of [`HostDetails::add_instances`].
     pub(super) fn of(rows: &HostRows<'_>) -> Self {
         let info = rows.get(&meters::HOST, rows.host);
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
@@ -115,13 +120,8 @@ impl HostDetails {
         });
         let mtu = rows.of_meter(&meters::GATEWAY_MTU).into_iter();
         let mtu = mtu.filter(|row| is_now(row) && row.volume == 0.0);
-        let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
-        let instances = instances.filter(|row| row.place != Some(Place::Gone));
-        let disks = instances.map(|row| (printable(&row.resource_id), texts(Some(row), "disks")));
-        let residents = Arc::from_iter(Resident::all(rows));
         HostDetails {
-            impact: Impact::of(rows, &residents),
-            residents,
+            impact: Arc::new(Impact::of(rows)),
             boot_id: text(heartbeat, "boot_id"),
             system_uuid: text(info, "system_uuid"),
             addresses: texts(info, "addresses"),
@@ -132,9 +132,16 @@ impl HostDetails {
                 since: row.since,
             }))
             .collect(),
-            disks: disks.filter(|(_, disks)| !disks.is_empty()).collect(),
             ..HostDetails::default()
         }
+    }
+
+    /// Adds the details that grow with the number of its instances.
+    pub(super) fn add_instances(&mut self, rows: &HostRows<'_>) {
+        self.residents = Resident::all(rows).collect();
+        let present = self.residents.iter().filter(|one| one.gone_after.is_none());
+        let disks = present.filter_map(|one| Some((one.uuid.clone(), one.disks.clone()?)));
+        self.disks = disks.filter(|(_, disks)| !disks.is_empty()).collect();
     }
 
     fn set_liveness(&mut self, row: LivenessRow) {

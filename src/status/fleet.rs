@@ -4,27 +4,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::collectors::collector_views;
+use super::agent::AgentStatus;
+use super::claims::{Claim, Duplicates};
+use super::collectors::{Contact, collector_views};
 use super::details::{Details, FleetStatus, HostDetails, set_liveness};
-use super::external::ExternalProbes;
 use super::i18n::Language;
 use super::identity::{ambiguous_words, match_names};
-use super::instances::{on_two_hosts, placed_instances};
 use super::problems::problems;
-use super::rows::HostRows;
+use super::rows::{HostRows, by_observer};
 use super::text::printable;
-use super::view::{FleetView, HostView, OutsideView, PlacedInstanceView};
-use crate::model::{Fleet, HostNames, LivenessRows, Place, Resolved, may_be_host, meters};
+use super::view::{CollectorView, FleetView, HostView, OutsideView, PlacedInstanceView};
+use crate::model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, meters};
 
 impl FleetStatus {
     /// Builds the status from current state and, if the database has that view, from `ha_host`.
     pub(crate) fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
         without_problems(fleet, &[]).judged(liveness)
-    }
-
-    /// Like [`renewed`]. Liveness is replaced for all hosts.
-    pub(crate) fn renewed(&self, news: &Fleet, liveness: Option<LivenessRows>) -> Self {
-        with_changes(&self.view, self.host_details.clone(), news).judged(liveness)
     }
 
     /// Resolves a name that an operator gave. Hosts that are only probed count too.
@@ -43,7 +38,8 @@ impl FleetStatus {
         }
     }
 
-    fn judged(mut self, liveness: Option<LivenessRows>) -> Self {
+    /// Adds liveness and problems, and sorts the hosts by them.
+    pub(super) fn judged(mut self, liveness: Option<LivenessRows>) -> Self {
         set_liveness(&mut self.host_details, &self.view, liveness);
         self.view.problems = problems(Language::English, &self);
         by_urgency(&mut self.view);
@@ -61,13 +57,7 @@ pub fn view(fleet: &Fleet) -> FleetView {
 pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
     let agents = before.hosts.iter().map(|it| &it.host);
     let agents = agents.chain(before.observers.iter().map(|it| &it.observer));
-    let details = agents.map(|name| (name.clone(), HostDetails::default()));
-    with_changes(before, details.collect(), news)
-        .judged(None)
-        .view
-}
-
-fn with_changes(before: &FleetView, mut details: Details, news: &Fleet) -> FleetStatus {
+    let mut details = Details::from_iter(agents.map(|name| (name.clone(), HostDetails::default())));
     let mut fleet = before.clone();
     fleet.advance_ages(news.now.seconds_since(before.now));
     fleet.now = news.now;
@@ -90,14 +80,10 @@ fn with_changes(before: &FleetView, mut details: Details, news: &Fleet) -> Fleet
         view: new,
         host_details,
     } = without_problems(news, &twice);
-    for (host, renewed) in host_details {
+    for (host, mut renewed) in host_details {
         // Matching names takes the whole fleet.
-        let known = details.entry(host).or_default();
-        *known = HostDetails {
-            aliases: std::mem::take(&mut known.aliases),
-            ambiguous_names: std::mem::take(&mut known.ambiguous_names),
-            ..renewed
-        };
+        (renewed.aliases, renewed.ambiguous_names) = (Vec::new(), Vec::new());
+        details.insert(host, renewed);
     }
     fleet.instances.retain(|one| !those.contains(&one.host));
     fleet.instances.extend(new.instances);
@@ -114,72 +100,85 @@ fn with_changes(before: &FleetView, mut details: Details, news: &Fleet) -> Fleet
         }
     }
     fleet.hosts.extend(new.into_values());
-    FleetStatus {
+    let status = FleetStatus {
         view: fleet,
         host_details: details,
-    }
+    };
+    status.judged(None).view
 }
 
 /// Groups the rows by host. `twice` lists instances, by host and UUID, already known to be on two hosts.
 fn without_problems(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetStatus {
-    let now = fleet.now;
-    let mut by_observer = by_observer(fleet);
-    let mut contested = on_two_hosts(&by_observer);
-    contested.extend(fleet.states.iter().filter_map(|row| {
-        let name = (row.observer.as_str(), row.resource_id.as_str());
+    let mut hosts = by_observer(fleet);
+    let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
+    let contested = Duplicates::among(claims.iter()).contested;
+    for row in &fleet.states {
+        let (host, uuid) = (row.observer.as_str(), row.resource_id.as_str());
         let is_there = row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
-        (is_there && twice.contains(&name)).then_some(name)
-    }));
-    for (host, uuid) in contested {
-        if let Some(rows) = by_observer.get_mut(host) {
+        if is_there
+            && twice.contains(&(host, uuid))
+            && let Some(rows) = hosts.get_mut(host)
+        {
             rows.on_two_hosts.insert(uuid);
         }
     }
-    let placed = by_observer.values().flat_map(placed_instances);
-    let mut instances: Vec<PlacedInstanceView> = placed.collect();
-    by_uuid(&mut instances);
+    let agents = hosts.into_iter().map(|(name, mut rows)| {
+        rows.mark_contested(&contested);
+        (name, AgentStatus::with_instances(&rows))
+    });
+    let collectors = collector_views(&fleet.collectors, Contact::all(fleet).iter());
+    assemble(fleet.now, agents, collectors)
+}
+
+/// Combines agents, given in the order of their names, into a status without liveness and problems.
+pub(super) fn assemble<'a>(
+    now: UtcTime,
+    agents: impl Iterator<Item = (&'a str, AgentStatus)>,
+    collectors: Vec<CollectorView>,
+) -> FleetStatus {
+    let mut view = FleetView {
+        now,
+        problems: Vec::new(),
+        hosts: Vec::with_capacity(agents.size_hint().0),
+        observers: Vec::new(),
+        instances: Vec::new(),
+        collectors,
+    };
+    let mut host_details = Details::new();
+    let (mut names, mut host_names, mut observer_names) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut targets, mut probes) = (Vec::new(), Vec::new());
+    for (name, mut agent) in agents {
+        names.push(name);
+        host_names.extend(agent.host.as_ref().map(|_| name));
+        view.hosts.extend(agent.host);
+        observer_names.extend(agent.observer.as_ref().map(|_| name));
+        view.observers.extend(agent.observer);
+        view.instances.append(&mut agent.instances);
+        host_details.insert(printable(name), agent.details);
+        for (target, probe) in agent.probes {
+            targets.push(target);
+            probes.push(probe);
+        }
+    }
+    by_uuid(&mut view.instances);
 
     // How others see a host, by host.
     let mut outside: BTreeMap<&str, Vec<OutsideView>> = BTreeMap::new();
-    let (mut itself, mut observers) = (Vec::new(), Vec::new());
-    for (host, rows) in &by_observer {
-        let about_others = ExternalProbes::of(rows);
-        let is_host = about_others.is_none() || rows.senses_itself();
-        if is_host {
-            itself.push(rows);
-        }
-        if let Some(about_others) = about_others {
-            let views = about_others.views();
-            observers.push((*host, about_others.observer_view(is_host, &views)));
-            for (host, view) in views {
-                outside.entry(host).or_default().push(view);
-            }
-        }
+    for (target, probe) in targets.iter().zip(probes) {
+        outside.entry(target).or_default().push(probe);
     }
-    let details = by_observer
-        .iter()
-        .map(|(host, rows)| (printable(host), HostDetails::of(rows)));
-    let mut host_details: Details = details.collect();
-    match_names(by_observer.keys().copied(), &mut outside, &mut host_details);
+    match_names(names.iter().copied(), &mut outside, &mut host_details);
     // One that is no host is shown once, as an observer, even if another looks at it.
-    for (host, observer) in observers.iter_mut().filter(|(_, view)| !view.is_host) {
-        observer.outside = outside.remove(host).unwrap_or_default();
+    let observers = observer_names.into_iter().zip(&mut view.observers);
+    for (name, observer) in observers.filter(|(_, view)| !view.is_host) {
+        observer.outside = outside.remove(name).unwrap_or_default();
     }
-    let mut hosts: Vec<HostView> = itself
-        .into_iter()
-        .map(|rows| rows.view(outside.remove(rows.host).unwrap_or_default()))
-        .collect();
+    for (name, host) in host_names.into_iter().zip(&mut view.hosts) {
+        host.outside = outside.remove(name).unwrap_or_default();
+    }
     let others = outside.into_iter();
-    hosts.extend(others.map(|(host, views)| HostRows::new(now, host).view(views)));
-
-    let view = FleetView {
-        now,
-        problems: Vec::new(),
-        hosts,
-        observers: observers.into_iter().map(|(_, view)| view).collect(),
-        instances,
-        collectors: collector_views(fleet),
-    };
+    let others = others.map(|(host, views)| HostRows::new(now, host).view(views));
+    view.hosts.extend(others);
     FleetStatus { view, host_details }
 }
 
@@ -200,30 +199,4 @@ fn by_urgency(fleet: &mut FleetView) {
     hosts.sort_by_cached_key(|view| (rank(&view.host), view.storage.verdict, view.host.clone()));
     let observers = &mut fleet.observers;
     observers.sort_by_cached_key(|view| (rank(&view.observer), view.observer.clone()));
-}
-
-/// What hosts say. What is known beside states and paths belongs to those that have any.
-fn by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
-    let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
-    let new = |host| HostRows::new(fleet.now, host);
-    for row in fleet.states.iter().filter(|row| may_be_host(&row.observer)) {
-        let host = row.observer.as_str();
-        hosts.entry(host).or_insert_with(|| new(host)).add(row);
-    }
-    for row in fleet.paths.iter().filter(|row| may_be_host(&row.observer)) {
-        let host = row.observer.as_str();
-        let rows = hosts.entry(host).or_insert_with(|| new(host));
-        rows.paths.push(row);
-    }
-    for row in &fleet.rounds {
-        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
-            rows.rounds.push(row);
-        }
-    }
-    for row in &fleet.observers {
-        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
-            rows.observer = Some(row);
-        }
-    }
-    hosts
 }

@@ -1,8 +1,6 @@
-//! Lists each host's instances and detects instances that are active on two hosts.
+//! Lists each host's instances.
 //!
 //! Pure: no I/O and no clock.
-
-use std::collections::BTreeMap;
 
 use super::rows::{HostRows, code_of, is_now, order, tally, text_of};
 use super::text::printable;
@@ -11,62 +9,6 @@ use super::view::{
     Trouble,
 };
 use crate::model::{Place, StateRow, instance_state_name, meters};
-
-/// How long after an instance began to run on one host another must have seen it to have it too, in seconds:
-/// one that migrates ends on the first host in the moment that it goes on at the second.
-const TWO_HOSTS_SECONDS: f64 = 2.0;
-
-/// libvirt's reasons for the pause of a guest that another host runs, or is about to.
-const MIGRATING: [&str; 3] = ["migration", "postcopy", "starting_up"];
-
-/// An instance that a host says that it has.
-struct Claim<'a> {
-    host: &'a str,
-    age_seconds: f64,
-    held_seconds: f64,
-}
-
-/// The instances that two hosts have and neither is migrating, by host and UUID: two may write to the same disks.
-/// What was seen on one host before the other had it is no such claim.
-pub(super) fn on_two_hosts<'a>(hosts: &BTreeMap<&'a str, HostRows<'a>>) -> Vec<(&'a str, &'a str)> {
-    let mut claims: BTreeMap<&str, Vec<Claim<'_>>> = BTreeMap::new();
-    for (host, rows) in hosts {
-        let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
-        for row in instances.filter(|row| is_claim(row)) {
-            claims.entry(&row.resource_id).or_default().push(Claim {
-                host,
-                age_seconds: row.age_seconds,
-                held_seconds: rows.held_seconds(row),
-            });
-        }
-    }
-    // Whether the one host saw it after the other had it.
-    let is_later = |one: &Claim<'_>, other: &Claim<'_>| {
-        one.age_seconds + TWO_HOSTS_SECONDS < other.held_seconds
-    };
-    let mut contested = Vec::new();
-    for (uuid, claims) in claims {
-        let is_contested = claims.iter().any(|one| {
-            let mut others = claims.iter().filter(|other| other.host != one.host);
-            others.any(|other| is_later(one, other) && is_later(other, one))
-        });
-        if is_contested {
-            contested.extend(claims.iter().map(|claim| (claim.host, uuid)));
-        }
-    }
-    contested
-}
-
-/// Whether a host says just now that it has an instance that may write.
-fn is_claim(row: &StateRow) -> bool {
-    let is_migrating = reason_of(row).is_some_and(|reason| MIGRATING.contains(&reason));
-    let state = state_name(row.volume);
-    let may_write = !matches!(state, None | Some("nostate" | "shutoff" | "crashed"));
-    is_now(row)
-        && row.place == Some(Place::There)
-        && may_write
-        && !(state == Some("paused") && is_migrating)
-}
 
 /// Every instance that a host ever told of, and whether it is there.
 pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
@@ -109,8 +51,8 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
         .iter()
         .map(|row| state_name(row.volume).unwrap_or("unknown"));
     let view = |row: &&StateRow| instance_view(rows, row);
-    let mut troubled: Vec<InstanceView> = there.iter().map(view).collect();
-    troubled.retain(|instance| instance.trouble.is_some());
+    let troubled = there.iter().filter(|row| fault_of(rows, row).is_some());
+    let mut troubled: Vec<InstanceView> = troubled.map(view).collect();
     troubled.sort_by(|a, b| (a.trouble, &a.name, &a.uuid).cmp(&(b.trouble, &b.name, &b.uuid)));
     let mut unconfirmed = at(Place::Unconfirmed);
     unconfirmed.sort_by_key(|row| std::cmp::Reverse(order(row)));
@@ -144,13 +86,17 @@ fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
         project: text("project"),
         state: CodeView::new(row.volume, known, None),
         reason: text("reason"),
-        trouble: match rows.on_two_hosts.contains(row.resource_id.as_str()) {
-            true => Some(Trouble::TwoHosts),
-            false => trouble_of(row),
-        },
+        trouble: fault_of(rows, row),
         age_seconds: row.age_seconds,
         held_seconds: rows.held_seconds(row),
         confirmed_age_seconds: row.confirmed_age_seconds,
+    }
+}
+
+fn fault_of(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
+    match rows.on_two_hosts.contains(row.resource_id.as_str()) {
+        true => Some(Trouble::TwoHosts),
+        false => trouble_of(row),
     }
 }
 
@@ -158,7 +104,7 @@ pub(super) fn is_shut_off(row: &StateRow) -> bool {
     state_name(row.volume) == Some("shutoff")
 }
 
-fn state_name(volume: f64) -> Option<&'static str> {
+pub(super) fn state_name(volume: f64) -> Option<&'static str> {
     instance_state_name(code_of(volume)?)
 }
 
@@ -174,6 +120,6 @@ pub(super) fn trouble_of(row: &StateRow) -> Option<Trouble> {
     }
 }
 
-fn reason_of(row: &StateRow) -> Option<&str> {
+pub(super) fn reason_of(row: &StateRow) -> Option<&str> {
     row.metadata.get("reason").and_then(|value| value.as_str())
 }

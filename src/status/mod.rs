@@ -7,6 +7,8 @@
 
 mod affected;
 mod ageing;
+mod agent;
+mod claims;
 mod collectors;
 mod details;
 mod event;
@@ -19,6 +21,7 @@ mod host_state;
 pub(crate) mod i18n;
 pub(crate) mod identity;
 mod incidents;
+mod instance_index;
 mod instances;
 mod nova;
 pub(crate) mod printer;
@@ -27,6 +30,8 @@ mod problem;
 mod problems;
 pub mod quarantine;
 mod rows;
+mod selection;
+mod summary;
 pub(crate) mod table;
 pub(crate) mod text;
 mod view;
@@ -45,8 +50,11 @@ pub(crate) use details::{FleetStatus, HostDetails};
 pub(crate) use event_details::{DetailedEvent, with_details};
 pub(crate) use events::{events_in, time_range};
 pub(crate) use incidents::incidents_in;
+pub(crate) use instance_index::InstanceIndex;
 pub(crate) use problems::problems as problems_in;
 pub(crate) use rows::gateway_status;
+pub(crate) use selection::Selection;
+pub(crate) use summary::{Contested, FleetSummary};
 
 pub use crate::model::{Place, UnknownReason};
 

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::text::printable;
 use super::view::CodeView;
 use crate::model::{
-    GatewayStatus, Meter, ObserverRow, PathRow, RoundRow, StateRow, UtcTime, Value,
+    Fleet, GatewayStatus, Meter, ObserverRow, PathRow, RoundRow, StateRow, UtcTime, Value,
+    may_be_host,
 };
 
 /// How far apart two readings of one round may be by their observer's clock, in seconds. A round
@@ -69,6 +70,32 @@ impl<'a> HostRows<'a> {
             .map(|(_, row)| *row)
             .collect()
     }
+}
+
+/// What hosts say. What is known beside states and paths belongs to those that have any.
+pub(super) fn by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
+    let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
+    let new = |host| HostRows::new(fleet.now, host);
+    for row in fleet.states.iter().filter(|row| may_be_host(&row.observer)) {
+        let host = row.observer.as_str();
+        hosts.entry(host).or_insert_with(|| new(host)).add(row);
+    }
+    for row in fleet.paths.iter().filter(|row| may_be_host(&row.observer)) {
+        let host = row.observer.as_str();
+        let rows = hosts.entry(host).or_insert_with(|| new(host));
+        rows.paths.push(row);
+    }
+    for row in &fleet.rounds {
+        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
+            rows.rounds.push(row);
+        }
+    }
+    for row in &fleet.observers {
+        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
+            rows.observer = Some(row);
+        }
+    }
+    hosts
 }
 
 /// Whether a reading says anything about now.

@@ -161,7 +161,7 @@ impl<'p> Table<'p> {
         }
         self.failures(host.failures_to_tell());
         let none = Impact::default();
-        let impact = self.details.get(&host.host).map_or(&none, |it| &it.impact);
+        let impact = self.details.get(&host.host).map_or(&none, |it| &*it.impact);
         self.affected(impact);
         if let Some(instances) = &host.instances {
             self.instances(instances, impact);

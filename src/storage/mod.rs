@@ -39,6 +39,7 @@ pub(crate) use self::maintenance::windows::MaintenanceChange;
 pub use self::plan::identity::IdentityConflict;
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::queries::CHANGES_MAX;
+pub(crate) use self::queries::change_feed::{ChangeFeed, Roster};
 pub use self::queries::export::StoredSample;
 pub use self::queries::fleet::{ChangeCursor, FleetChanges};
 pub use self::queries::host_keys::{HostKeyUse, users as key_users};

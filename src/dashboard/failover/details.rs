@@ -192,8 +192,11 @@ async fn instances(
     let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
         return Vec::new();
     };
-    let all = fleet.view.instances.iter();
-    all.filter(|it| it.host == incident.host && it.place != Place::Gone)
+    let Ok(host) = cache.hosts(&fleet, &[incident.host.as_str()].into()).await else {
+        return Vec::new();
+    };
+    let all = host.instances.iter();
+    all.filter(|it| it.place != Place::Gone)
         .map(|it| unplanned(&it.uuid, it.name.as_deref().unwrap_or_default(), REPORTED))
         .collect()
 }

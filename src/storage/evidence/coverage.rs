@@ -8,6 +8,7 @@ use super::rows::{self, HostRows};
 use crate::decider::Guest;
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
+use crate::storage::queries::name_lists::NAMES_MAX;
 
 impl Database {
     /// Every agent's reports of its guests.
@@ -25,7 +26,7 @@ impl Database {
         topology: &Topology,
     ) -> Result<BTreeMap<String, BTreeSet<String>>, StoreError> {
         let mut observers = BTreeMap::new();
-        for chunk in names.chunks(rows::NAMES_MAX) {
+        for chunk in names.chunks(NAMES_MAX) {
             let hosts = with_reader!(self, |session| rows::read_with(session, chunk, |_| true))?;
             for (name, rows) in hosts {
                 observers.insert(name, down_on_storage(rows, topology));

@@ -2,11 +2,11 @@
 
 use serde::Deserialize;
 
-use super::rows::ask_for;
 use crate::decider::{CRASH_AGE_MAX, Crash};
 use crate::model::UtcTime;
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
+use crate::storage::queries::name_lists::ask_for;
 use crate::storage::session::{DbSession, values};
 
 /// The hosts on which a guest went from an active state (1 to 4) to shutoff (5) or crashed (6).

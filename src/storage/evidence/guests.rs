@@ -2,11 +2,12 @@
 
 use serde::Deserialize;
 
-use super::rows::{ask_for, or_default};
+use super::rows::or_default;
 use crate::decider::{Guest, GuestState};
 use crate::model::{UtcTime, as_count, instance_state_name};
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
+use crate::storage::queries::name_lists::ask_for;
 use crate::storage::session::{DbSession, FromRow, SqlRow};
 
 pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \

@@ -25,6 +25,7 @@ use self::changes::Cursor;
 pub use self::host::Topology;
 use super::database::{Database, with_reader};
 use super::error::StoreError;
+use super::queries::name_lists::NAMES_MAX;
 use super::session::DbSession;
 use crate::decider::{Heartbeat, Host, Storage};
 use crate::model::{HostNames, UtcTime};
@@ -164,7 +165,7 @@ impl Evidence {
         names: &[String],
     ) -> Result<bool, StoreError> {
         let mut is_list_changed = false;
-        for chunk in names.chunks(rows::NAMES_MAX) {
+        for chunk in names.chunks(NAMES_MAX) {
             let mut found = rows::read(session, chunk).await?;
             for name in chunk {
                 is_list_changed |= match found.remove(name) {

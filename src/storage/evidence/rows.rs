@@ -1,19 +1,14 @@
 //! Reads what is stored about some hosts: their agents' records, their own readings, and others' probes of them.
 
 use std::collections::BTreeMap;
-use std::iter;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use sqlx::AssertSqlSafe;
 
 use crate::model::UtcTime;
 use crate::storage::error::StoreError;
-use crate::storage::session::{DbSession, FromRow, SqlRow, SqlValue};
-
-/// The most names in one statement. It is a power of two, and below the length at which MariaDB turns a list into a
-/// subquery.
-pub(super) const NAMES_MAX: usize = 256;
+use crate::storage::queries::name_lists::ask_for;
+use crate::storage::session::{DbSession, FromRow, SqlRow};
 
 /// Names with `@` belong to `compute-ha send-sample`.
 const AGENTS: &str = "SELECT who.observer, who.epoch, who.received_at, live.silent_since, \
@@ -107,7 +102,7 @@ pub(super) struct Metadata {
     pub(super) user_metadata: BTreeMap<String, String>,
 }
 
-/// Reads at most [`NAMES_MAX`] hosts in one snapshot. A name without an agent is left out.
+/// Reads at most `NAMES_MAX` hosts in one snapshot. A name without an agent is left out.
 pub(super) async fn read(
     session: &mut DbSession,
     names: &[String],
@@ -187,25 +182,6 @@ async fn readings(
     ask_for(session, "failed to read current readings", &text, names).await
 }
 
-/// Runs a query in which `(*)` stands for a list of names. Lists are padded to a power of two, so that few
-/// statements are prepared.
-pub(super) async fn ask_for<T: FromRow>(
-    session: &mut DbSession,
-    operation: &'static str,
-    text: &str,
-    names: &[String],
-) -> Result<Vec<T>, StoreError> {
-    let mut rows = Vec::new();
-    for chunk in names.chunks(NAMES_MAX) {
-        let count = chunk.len().next_power_of_two();
-        let marks = Vec::from_iter(iter::repeat_n("?", count)).join(",");
-        let text = AssertSqlSafe(text.replace("(*)", &format!("({marks})")));
-        let values = chunk.iter().cycle().take(count).map(SqlValue::from);
-        rows.extend(session.ask(operation, text, values.collect()).await?);
-    }
-    Ok(rows)
-}
-
 /// Deserializes a value, or the default if it has another type.
 pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
@@ -256,6 +232,7 @@ impl FromRow for Reading {
 
 #[cfg(test)]
 mod tests {
+    use sqlx::AssertSqlSafe;
     use sqlx::{Connection, Row, raw_sql};
 
     use super::*;

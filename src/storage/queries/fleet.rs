@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
 
+use super::name_lists::ask_for;
 use crate::model::{
     CollectorRow, Fleet, ObserverRow, PathRow, Place, Rival, RoundRow, StateRow, UtcTime, Verdict,
 };
@@ -37,12 +38,8 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
         rounds: session
             .ask("failed to read instance polling rounds", ROUNDS, vec![])
             .await?,
-        observers: session
-            .ask("failed to list reporting hosts", observers(), vec![])
-            .await?,
-        collectors: session
-            .ask("failed to list collectors", COLLECTORS, vec![])
-            .await?,
+        observers: agents(session).await?,
+        collectors: collectors(session).await?,
         states: session
             .ask("failed to read current host states", states(extent), vec![])
             .await?,
@@ -50,6 +47,11 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
     session
         .commit("failed to end the transaction after reading host states")
         .await?;
+    sort(&mut fleet);
+    Ok(fleet)
+}
+
+fn sort(fleet: &mut Fleet) {
     // Mostly they are in this order, and an engine that was asked for it would sort them all the same.
     fleet.states.sort_by(|a, b| {
         let [a, b] = [a, b].map(|row| (&row.observer, &row.meter, &row.resource_id));
@@ -60,7 +62,6 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
     let rounds = &mut fleet.rounds;
     rounds.sort_by(|a, b| (&a.observer, a.epoch, a.seq).cmp(&(&b.observer, b.epoch, b.seq)));
     fleet.observers.sort_by(|a, b| a.observer.cmp(&b.observer));
-    Ok(fleet)
 }
 
 /// The position of a fleet snapshot, from which later changes can be read.
@@ -135,55 +136,70 @@ pub(crate) async fn news(
         .ask("failed to list hosts with overdue readings", text, values)
         .await?;
     observers.extend(overdue);
-    let fleet = read_some(session, mark.at, &observers).await?;
+    let fleet = read_some(session, mark.at, &Vec::from_iter(observers)).await?;
     session
         .commit("failed to end the transaction after reading state changes")
         .await?;
     Ok(FleetChanges { fleet, mark })
 }
 
+/// Reads all rows of some observers, and every collector, in one snapshot.
+pub(super) async fn read_hosts(
+    session: &mut DbSession,
+    observers: &[String],
+) -> Result<Fleet, StoreError> {
+    session
+        .begin_read("failed to start a transaction to read host states")
+        .await?;
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let fleet = read_some(session, now, observers).await?;
+    session
+        .commit("failed to end the transaction after reading host states")
+        .await?;
+    Ok(fleet)
+}
+
 async fn read_some(
     session: &mut DbSession,
     now: UtcTime,
-    observers: &BTreeSet<String>,
+    names: &[String],
 ) -> Result<Fleet, StoreError> {
+    let [paths, rounds, observers, states] = of_names();
+    let operation = "failed to read current host states";
     let mut fleet = Fleet {
         now,
-        states: Vec::new(),
-        paths: Vec::new(),
-        rounds: Vec::new(),
-        observers: Vec::new(),
-        collectors: session
-            .ask("failed to list collectors", COLLECTORS, vec![])
-            .await?,
+        paths: ask_for(session, operation, &paths, names).await?,
+        rounds: ask_for(session, operation, &rounds, names).await?,
+        observers: ask_for(session, operation, &observers, names).await?,
+        collectors: collectors(session).await?,
+        states: ask_for(session, operation, &states, names).await?,
     };
-    for observer in observers {
-        let name = || values![observer];
-        let one = |text: &str, table: &str| {
-            AssertSqlSafe(format!("{text} WHERE {table}.observer = ?")).into_sql_str()
-        };
-        fleet.states.extend(states_of(session, observer).await?);
-        let text = one(paths().as_str(), "path");
-        let paths: Vec<PathRow> = session
-            .ask("failed to read the host's publisher URLs", text, name())
-            .await?;
-        fleet.paths.extend(paths);
-        let text = one(ROUNDS, "round");
-        let rounds: Vec<RoundRow> = session
-            .ask(
-                "failed to read the host's instance polling rounds",
-                text,
-                name(),
-            )
-            .await?;
-        fleet.rounds.extend(rounds);
-        let text = one(self::observers().as_str(), "who");
-        let itself: Vec<ObserverRow> = session
-            .ask("failed to read the host's agent record", text, name())
-            .await?;
-        fleet.observers.extend(itself);
-    }
+    sort(&mut fleet);
     Ok(fleet)
+}
+
+/// The queries for the paths, rounds, agent records and states of a list of observers.
+fn of_names() -> [String; 4] {
+    let states = states_where("metadata, paths", "observer IN (*)");
+    [
+        format!("{} WHERE path.observer IN (*)", paths().as_str()),
+        format!("{ROUNDS} WHERE round.observer IN (*)"),
+        format!("{} WHERE who.observer IN (*)", observers().as_str()),
+        states.as_str().to_owned(),
+    ]
+}
+
+pub(super) async fn collectors(session: &mut DbSession) -> Result<Vec<CollectorRow>, StoreError> {
+    session
+        .ask("failed to list collectors", COLLECTORS, vec![])
+        .await
+}
+
+/// Reads every agent's record.
+pub(super) async fn agents(session: &mut DbSession) -> Result<Vec<ObserverRow>, StoreError> {
+    session
+        .ask("failed to list reporting hosts", observers(), vec![])
+        .await
 }
 
 /// Reads all that one observer says.
@@ -258,12 +274,15 @@ impl FromRow for StateRow {
     }
 }
 
+/// How long after its last delivery a path is overdue, given the heartbeat's round as `beat`.
+pub(super) const PATH_TIMEOUT: &str = "coalesce(beat.believed_for, 90000000)";
+
 /// When each path was last heard, and whether that is within the time for which the observer's heartbeat is believed, or
 /// without one a reading that declares no interval.
 fn paths() -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
-         BETWEEN clock.now - coalesce(beat.believed_for, 90000000) AND clock.now + {FUTURE_MICROS_MAX} \
+         BETWEEN clock.now - {PATH_TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} \
          FROM ha_clock AS clock CROSS JOIN ha_path AS path LEFT JOIN ha_round AS beat \
          ON beat.observer = path.observer AND beat.round = {BEAT}"
     ))
@@ -408,7 +427,13 @@ mod tests {
         }
         let of_meter = "SELECT verdict FROM ha_present WHERE meter = 'storage_connectivity'";
         let brief = "SEARCH state USING INDEX ix_ha_state_meter (meter=?)";
+        let [path, round, who, state] =
+            of_names().map(|text| AssertSqlSafe(text.replace("(*)", "('a', 'b')")).into_sql_str());
         for (text, first) in [
+            (path, "SEARCH path USING PRIMARY KEY (observer=?)"),
+            (round, "SEARCH round USING PRIMARY KEY (observer=?)"),
+            (who, "SEARCH who USING PRIMARY KEY (observer=?)"),
+            (state, "SEARCH state USING PRIMARY KEY (observer=?)"),
             (of_meter.into_sql_str(), brief),
             (states(Extent::Brief), brief),
             (

@@ -1,9 +1,11 @@
 //! Read-only queries for current state, timelines and sample history.
 
+pub(super) mod change_feed;
 pub(super) mod export;
 pub(super) mod fleet;
 pub(super) mod host_keys;
 mod liveness;
+pub(super) mod name_lists;
 mod notifications;
 #[cfg(feature = "collector")]
 mod probe_targets;
@@ -36,6 +38,11 @@ impl Database {
     /// connectivity.
     pub async fn fleet_in_brief(&self) -> Result<Fleet, StoreError> {
         with_reader!(self, |session| fleet::read(session, Extent::Brief))
+    }
+
+    /// Like [`Database::fleet`] for some observers only.
+    pub(crate) async fn fleet_of(&self, observers: &[String]) -> Result<Fleet, StoreError> {
+        with_reader!(self, |session| fleet::read_hosts(session, observers))
     }
 
     /// The fleet as `compute-ha status` shows it.

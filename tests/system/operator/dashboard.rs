@@ -298,7 +298,10 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
         let count = collector["refused"].as_object().unwrap().len();
         (count > 0).then_some(()).ok_or(collector.to_string())
     });
-    assert!(get(&at("/pipeline"), &[]).1.contains("not msgpack"));
+    wait_until("the refusal on the pipeline page", || {
+        let page = get(&at("/pipeline"), &[]).1;
+        page.contains("not msgpack").then_some(()).ok_or(page)
+    });
     for path in ["/v1/events", "/v1/instances?uuid=1"] {
         assert_eq!(json(path), Json::Array(vec![]), "{path}");
     }

@@ -7,6 +7,7 @@ mod demo;
 mod doctor;
 mod first_run;
 mod incidents;
+mod large_fleet;
 mod long;
 mod released_interfaces;
 mod served;

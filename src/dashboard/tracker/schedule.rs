@@ -1,0 +1,188 @@
+//! Chooses which hosts to read next, within a budget of database rows for each reason to read.
+//!
+//! A row takes about 20 µs of CPU time. Within each reason, the host that was read longest ago comes first.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Every host is read again within this time, which catches whatever nothing else reveals, such as a renamed instance.
+pub(super) const REFRESH_PERIOD_MAX: Duration = Duration::from_secs(300);
+
+/// The rolling refresh reads at least this many rows per second, so a small fleet is read in full every second.
+const REFRESH_ROWS_PER_SECOND: f64 = 1000.0;
+
+/// The additional budget for hosts in an abnormal condition.
+const UNSETTLED_ROWS_PER_SECOND: f64 = 500.0;
+
+/// The budget for urgent changes per second of pause between polls: at most 70% of a core.
+const URGENT_ROWS_PER_SECOND: f64 = 120_000.0;
+
+/// The same for each other priority: at most 30% of a core, so that a starting fleet leaves the CPU to the collector
+/// and an urgent change waits for little other work.
+const OTHER_ROWS_PER_SECOND: f64 = 20_000.0;
+
+/// The size assumed for a host that was never read.
+const NEW_HOST_ROWS: usize = 60;
+
+/// Why a host must be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    /// No change is known.
+    Refresh,
+    Changed,
+    Urgent,
+}
+
+/// When each host was read, and which are waiting.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    hosts: BTreeMap<String, LastRead>,
+    waiting: BTreeMap<String, Priority>,
+    reads: u64,
+    urgent: Budget,
+    changed: Budget,
+    refresh: Budget,
+    /// These two limit how many hosts become due for a refresh.
+    rolling: Budget,
+    unsettled: Budget,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LastRead {
+    /// Its position in the order of all reads.
+    number: u64,
+    rows: usize,
+}
+
+impl Schedule {
+    pub(super) fn request(&mut self, hosts: impl IntoIterator<Item = String>, priority: Priority) {
+        for host in hosts {
+            let known = self.waiting.entry(host).or_insert(priority);
+            *known = priority.max(*known);
+        }
+    }
+
+    /// Records that a host was read. One without rows is forgotten.
+    pub(super) fn record(&mut self, host: &str, rows: usize) {
+        self.waiting.remove(host);
+        self.reads += 1;
+        let number = self.reads;
+        match rows {
+            0 => self.hosts.remove(host),
+            _ => (self.hosts).insert(host.to_owned(), LastRead { number, rows }),
+        };
+    }
+
+    /// The hosts that were read, in order.
+    pub(super) fn hosts(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.hosts.keys().map(String::as_str)
+    }
+
+    /// The waiting hosts of this priority to read after a pause.
+    pub(super) fn waiting(&mut self, priority: Priority, pause: Duration) -> BTreeSet<String> {
+        let (budget, rate) = match priority {
+            Priority::Urgent => (&mut self.urgent, URGENT_ROWS_PER_SECOND),
+            Priority::Changed => (&mut self.changed, OTHER_ROWS_PER_SECOND),
+            Priority::Refresh => (&mut self.refresh, OTHER_ROWS_PER_SECOND),
+        };
+        let waiting = self.waiting.iter().filter(|(_, its)| **its == priority);
+        let waiting = waiting.map(|(host, _)| host.as_str());
+        budget.spend(rate * pause.as_secs_f64(), waiting, &self.hosts)
+    }
+
+    /// The hosts to read although no change is known, given the time since the previous call.
+    pub(super) fn due<'a>(
+        &mut self,
+        unsettled: impl Iterator<Item = &'a str>,
+        elapsed: Duration,
+    ) -> BTreeSet<String> {
+        let (seconds, hosts) = (elapsed.as_secs_f64(), &self.hosts);
+        let rows: usize = hosts.values().map(|it| it.rows).sum();
+        let rate = REFRESH_ROWS_PER_SECOND.max(rows as f64 / REFRESH_PERIOD_MAX.as_secs_f64());
+        let all = hosts.keys().map(String::as_str);
+        let mut due = self.rolling.spend(rate * seconds, all, hosts);
+        let allowance = UNSETTLED_ROWS_PER_SECOND * seconds;
+        due.extend(self.unsettled.spend(allowance, unsettled, hosts));
+        due
+    }
+}
+
+/// The rows by which the previous choice exceeded its allowance. Unused allowance is not carried over.
+#[derive(Debug, Default)]
+struct Budget {
+    debt: f64,
+}
+
+impl Budget {
+    fn spend<'a>(
+        &mut self,
+        allowance: f64,
+        candidates: impl Iterator<Item = &'a str>,
+        hosts: &BTreeMap<String, LastRead>,
+    ) -> BTreeSet<String> {
+        let mut candidates = Vec::from_iter(candidates.map(|host| match hosts.get(host) {
+            Some(last) => (last.number, host, last.rows),
+            None => (0, host, NEW_HOST_ROWS),
+        }));
+        candidates.sort_unstable();
+        let (mut left, mut chosen) = (allowance - self.debt, BTreeSet::new());
+        for (_, host, rows) in candidates {
+            if left <= 0.0 {
+                break;
+            }
+            left -= rows as f64;
+            chosen.insert(host.to_owned());
+        }
+        self.debt = (-left).max(0.0);
+        chosen
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn fleet(hosts: usize, rows: usize) -> Schedule {
+        let mut schedule = Schedule::default();
+        (0..hosts).for_each(|host| schedule.record(&format!("{host:05}"), rows));
+        schedule
+    }
+
+    #[test]
+    fn a_small_fleet_is_refreshed_every_second_and_a_large_one_within_the_period() {
+        assert_eq!(fleet(50, 20).due(iter::empty(), SECOND).len(), 50);
+        let (mut schedule, mut read) = (fleet(10_000, 60), BTreeSet::new());
+        for _ in 0..REFRESH_PERIOD_MAX.as_secs() / 5 {
+            let due = schedule.due(iter::once("09999"), 5 * SECOND);
+            assert!(due.contains("09999") && due.len() < 170, "{}", due.len());
+            due.iter().for_each(|host| schedule.record(host, 60));
+            read.extend(due);
+        }
+        assert_eq!(read.len(), 10_000);
+    }
+
+    #[test]
+    fn a_backlog_delays_no_urgent_host_and_starves_none() {
+        let (mut schedule, mut read) = (fleet(1000, 100), BTreeSet::new());
+        let all = Vec::from_iter(schedule.hosts().map(str::to_owned));
+        schedule.request(["00999".to_owned()], Priority::Urgent);
+        schedule.request(all.clone(), Priority::Changed);
+        let urgent = schedule.waiting(Priority::Urgent, SECOND);
+        assert_eq!(Vec::from_iter(urgent), ["00999"]);
+        schedule.record("00999", 100);
+        for _ in 0..5 {
+            schedule.request(all.clone(), Priority::Changed);
+            let chosen = schedule.waiting(Priority::Changed, SECOND);
+            assert_eq!(chosen.len(), 200);
+            chosen.iter().for_each(|host| schedule.record(host, 100));
+            read.extend(chosen);
+        }
+        assert_eq!(read.len(), 1000);
+    }
+}

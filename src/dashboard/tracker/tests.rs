@@ -1,0 +1,209 @@
+//! Compares the tracker's status with a full read, on SQLite with a virtual clock.
+//!
+//! The rolling refresh would read these small fleets every second and hide missed changes, so it never becomes due.
+
+use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
+
+use super::*;
+use crate::model::{Evidence, Identity, Received, ReceivedMeter, Secret, UtcTime, Value};
+use crate::status::ProblemKind;
+
+const START: i64 = 1_800_000_000;
+
+struct Trial {
+    database: Database,
+    sql: SqliteConnection,
+    tracker: Tracker,
+    status: Option<FleetStatus>,
+    second: i64,
+    seqs: BTreeMap<String, u64>,
+    _folder: tempfile::TempDir,
+}
+
+impl Trial {
+    /// Hosts `a`, `b` and `c`, each with one instance, which the tracker has loaded.
+    async fn start() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("fleet.sqlite").display().to_string();
+        let url = Secret::new(format!("sqlite:///{file}"));
+        Database::dbsync(&url).await.unwrap();
+        let mut trial = Trial {
+            database: Database::open(&url).await.unwrap(),
+            sql: SqliteConnection::connect(&file).await.unwrap(),
+            tracker: Tracker::default(),
+            status: None,
+            second: 0,
+            seqs: BTreeMap::new(),
+            _folder: folder,
+        };
+        trial.wait(0).await;
+        for host in ["a", "b", "c"] {
+            trial.report(host, "compute.heartbeat", host, 1.0).await;
+            trial.report(host, "storage_connectivity", host, 1.0).await;
+            (trial.report(host, "instance.state", &format!("on-{host}"), 1.0)).await;
+        }
+        assert_eq!(trial.step().await, []);
+        trial
+    }
+
+    async fn run(&mut self, text: &str) {
+        let text = sqlx::raw_sql(AssertSqlSafe(text));
+        text.execute(&mut self.sql).await.unwrap();
+    }
+
+    fn now(&self) -> i64 {
+        (START + self.second) * 1_000_000
+    }
+
+    /// Advances the database's clock.
+    async fn wait(&mut self, seconds: i64) {
+        self.second += seconds;
+        let now = self.now();
+        let text = format!("DROP VIEW ha_clock; CREATE VIEW ha_clock AS SELECT {now} AS now");
+        self.run(&text).await;
+    }
+
+    /// Stores a reading that is valid for 30 s.
+    async fn report(&mut self, host: &str, meter: &str, resource: &str, volume: f64) {
+        let timestamp = Some(UtcTime::from_unix_micros(self.now()));
+        let seq = self.seqs.entry(host.to_owned()).or_default();
+        *seq += 1;
+        let reading = Received {
+            identity: Some(Identity {
+                observer: host.to_owned(),
+                epoch: 1,
+                seq: *seq,
+            }),
+            path: Some("udp://collector".to_owned()),
+            evidence: Evidence::default(),
+            arrived_at: None,
+            message_id: format!("{host}-{seq}"),
+            signature: "5".repeat(64),
+            source: "openstack".to_owned(),
+            meter: ReceivedMeter {
+                name: meter.to_owned(),
+                kind: Some("gauge".to_owned()),
+                unit: Some(String::new()),
+            },
+            volume: Some(volume),
+            resource_id: resource.to_owned(),
+            user_id: None,
+            project_id: None,
+            timestamp,
+            metadata: Value::Map(vec![("interval".to_owned(), 10.0.into())]).into(),
+        };
+        self.database.store(&[reading]).await.unwrap();
+    }
+
+    /// Polls once, and returns the problems after checking the whole status.
+    async fn step(&mut self) -> Vec<(ProblemKind, String)> {
+        let now = clock::now();
+        if let Some(times) = &mut self.tracker.times {
+            (times.stepped_at, times.listed_at) = (now, now + STEP);
+            times.rebuilt_at = now;
+        }
+        let overview = self.tracker.step(&self.database, now + STEP).await.unwrap();
+        self.status = overview.map(|it| it.status).or(self.status.take());
+        let mut expected = self.database.status().await.unwrap();
+        expected.view.instances.clear();
+        for details in expected.host_details.values_mut() {
+            details.residents = [].into();
+        }
+        assert_eq!(self.status.as_ref(), Some(&expected));
+        let problems = expected.view.problems.into_iter();
+        problems.map(|it| (it.kind, it.host.unwrap())).collect()
+    }
+
+    async fn step_with_roster(&mut self) -> Vec<(ProblemKind, String)> {
+        let roster = self.tracker.feed.roster(&self.database).await.unwrap();
+        self.tracker.apply(roster);
+        self.step().await
+    }
+}
+
+const STEP: Duration = Duration::from_millis(250);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_changed_hosts_are_read_and_the_status_equals_a_full_read() {
+    let mut trial = Trial::start().await;
+    trial.wait(1).await;
+    trial.report("b", "storage_connectivity", "b", 0.0).await;
+    trial.report("d", "storage_connectivity", "d", 1.0).await;
+    trial
+        .report("probe", "host.connectivity", "C.cloud", 1.0)
+        .await;
+    assert_eq!(trial.step().await, [(ProblemKind::StorageLost, "b".into())]);
+
+    // Reading this row would fail.
+    let damage = "UPDATE ha_state SET metadata = '?' WHERE observer = 'a'";
+    trial.run(damage).await;
+    trial.report("b", "storage_connectivity", "b", 1.0).await;
+    let later = trial.tracker.times.unwrap().stepped_at + STEP;
+    trial.tracker.times.as_mut().unwrap().listed_at = later;
+    let overview = trial.tracker.step(&trial.database, later).await.unwrap();
+    assert_eq!(overview.unwrap().status.problems, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_on_two_hosts_is_found_although_only_one_of_them_changed() {
+    let mut trial = Trial::start().await;
+    trial.report("b", "instance.state", "on-a", 1.0).await;
+    trial.wait(5).await;
+    trial.report("a", "instance.state", "on-a", 1.0).await;
+    trial.report("a", "instance.state", "new-on-a", 1.0).await;
+    assert_eq!(trial.step().await, []);
+    assert!(trial.tracker.summary.unsettled().eq(["a", "b"]));
+
+    trial.report("b", "instance.state", "on-a", 1.0).await;
+    trial.report("b", "instance.state", "new-on-b", 1.0).await;
+    let twice = ["a", "b"].map(|host| (ProblemKind::InstanceTwice, host.to_owned()));
+    assert_eq!(trial.step().await, twice);
+
+    trial.report("b", "instance.state", "on-a", 5.0).await;
+    assert_eq!(trial.step().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silence_is_found_by_the_poll() {
+    let mut trial = Trial::start().await;
+    let (since, until) = (trial.now() - 40_000_000, trial.now() + 5_000_000);
+    let silence = format!(
+        "UPDATE ha_observer SET received_at = {since} WHERE observer = 'c'; \
+         INSERT INTO ha_liveness (observer, silent_since, silent_until) VALUES ('c', {since}, {until})"
+    );
+    trial.run(&silence).await;
+    assert_eq!(trial.step().await, [(ProblemKind::HostSilent, "c".into())]);
+    let status = trial.status.unwrap();
+    assert_eq!(
+        status.hosts[0].state(),
+        Some(crate::status::HostState::Silent)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_readings_and_removed_hosts_are_found_by_the_roster() {
+    let mut trial = Trial::start().await;
+    for table in ["ha_state", "ha_path", "ha_round", "ha_observer"] {
+        (trial.run(&format!("DELETE FROM {table} WHERE observer = 'c'"))).await;
+    }
+    assert_eq!(trial.step_with_roster().await, []);
+    trial.wait(31).await;
+    assert_eq!(trial.step_with_roster().await.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_last_seen_follows_the_roster() {
+    let mut trial = Trial::start().await;
+    trial.wait(7).await;
+    trial.report("a", "storage_connectivity", "a", 1.0).await;
+    let roster = trial.tracker.feed.roster(&trial.database).await.unwrap();
+    trial.tracker.apply(roster);
+    let status = trial
+        .tracker
+        .overview(&trial.database)
+        .await
+        .unwrap()
+        .status;
+    let heard = Vec::from_iter(status.hosts.iter().map(|host| host.heard_seconds));
+    assert_eq!(heard, [Some(0.0), Some(7.0), Some(7.0)]);
+}

@@ -1,0 +1,81 @@
+//! Derives everything that follows from the rows of one agent alone.
+//!
+//! Pure: no I/O and no clock.
+
+use super::ageing::of_outside;
+use super::details::HostDetails;
+use super::external::ExternalProbes;
+use super::instances::placed_instances;
+use super::rows::HostRows;
+use super::view::{HostView, ObserverView, OutsideView, PlacedInstanceView, Verdict};
+
+/// One agent's share of the fleet status. Others' probes of it, its liveness and its aliases are added later.
+#[derive(Debug, Clone)]
+pub(super) struct AgentStatus {
+    /// None if it only probes other hosts.
+    pub(super) host: Option<HostView>,
+    /// None unless it probes other hosts.
+    pub(super) observer: Option<ObserverView>,
+    /// Its probe results, by target.
+    pub(super) probes: Vec<(String, OutsideView)>,
+    pub(super) details: HostDetails,
+    pub(super) instances: Vec<PlacedInstanceView>,
+}
+
+impl AgentStatus {
+    /// Counts its instances, and lists only those with a problem.
+    pub(super) fn without_instances(rows: &HostRows<'_>) -> Self {
+        let external = ExternalProbes::of(rows);
+        let is_host = external.is_none() || rows.senses_itself();
+        let probes = Vec::from_iter(external.iter().flat_map(ExternalProbes::views));
+        AgentStatus {
+            host: is_host.then(|| rows.view(Vec::new())),
+            observer: external.map(|it| it.observer_view(is_host, &probes)),
+            probes: Vec::from_iter(probes.into_iter().map(|(to, view)| (to.to_owned(), view))),
+            details: HostDetails::of(rows),
+            instances: Vec::new(),
+        }
+    }
+
+    pub(super) fn with_instances(rows: &HostRows<'_>) -> Self {
+        let mut agent = AgentStatus::without_instances(rows);
+        agent.details.add_instances(rows);
+        agent.instances = placed_instances(rows);
+        agent
+    }
+
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
+        if let Some(host) = &mut self.host {
+            host.advance_ages(seconds);
+        }
+        if let Some(observer) = &mut self.observer {
+            observer.advance_ages(seconds);
+        }
+        of_outside(self.probes.iter_mut().map(|(_, view)| view), seconds);
+        for instance in &mut self.instances {
+            instance.advance_ages(seconds);
+        }
+    }
+
+    /// Whether it is in an abnormal condition that can end without any value changing.
+    pub(super) fn is_unsettled(&self) -> bool {
+        let is_host_unsettled = |host: &HostView| {
+            let instances = host.instances.as_ref();
+            host.storage.verdict != Verdict::Reachable && host.state().is_some()
+                || !host.failures.is_empty()
+                || host.gateways.iter().any(|it| it.stale || !it.answers)
+                || host.hypervisor.as_ref().is_some_and(|it| it.stale)
+                || host.paths.iter().any(|path| !path.fresh)
+                || instances.is_some_and(|it| {
+                    let is_incomplete = it.round.as_ref().is_some_and(|it| it.missing_readings > 0);
+                    it.stale || is_incomplete || !it.troubled.is_empty()
+                })
+        };
+        let is_observer_unsettled = |it: &ObserverView| {
+            it.stale || !it.failures.is_empty() || it.paths.iter().any(|path| !path.fresh)
+        };
+        self.host.as_ref().is_some_and(is_host_unsettled)
+            || self.observer.as_ref().is_some_and(is_observer_unsettled)
+            || !self.details.mtu_failures.is_empty()
+    }
+}

@@ -1,0 +1,104 @@
+//! Detects instances that are active on two hosts.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use super::instances::{reason_of, state_name};
+use super::rows::{HostRows, is_now};
+use crate::model::{Place, StateRow, UtcTime, meters};
+
+/// How long after an instance began to run on one host another must have seen it to have it too, in seconds:
+/// one that migrates ends on the first host in the moment that it goes on at the second.
+const TWO_HOSTS_SECONDS: f64 = 2.0;
+
+/// libvirt's reasons for the pause of a guest that another host runs, or is about to.
+const MIGRATING: [&str; 3] = ["migration", "postcopy", "starting_up"];
+
+/// Instances, by a hash of their UUID. Among a million, two collide with a probability of 3e-8.
+pub(super) type InstanceKeys = BTreeSet<u64>;
+
+/// A host's report that it runs an instance.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) key: u64,
+    seen_at: UtcTime,
+    since: UtcTime,
+}
+
+/// The instances that several hosts claim.
+#[derive(Debug, Default)]
+pub(super) struct Duplicates {
+    pub(super) all: InstanceKeys,
+    /// Those that each of two hosts saw after the other had started it: both may write to the same disks.
+    pub(super) contested: InstanceKeys,
+}
+
+impl Duplicates {
+    /// Compares the claims of all hosts. A host has at most one claim per instance.
+    pub(super) fn among<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> Self {
+        let mut keys = Vec::from_iter(claims.clone().map(|claim| claim.key));
+        keys.sort_unstable();
+        let repeated = keys.chunk_by(u64::eq).filter_map(|same| same.get(1));
+        let all: InstanceKeys = repeated.copied().collect();
+        let mut rivals: BTreeMap<u64, Vec<&Claim>> = BTreeMap::new();
+        for claim in claims.filter(|claim| all.contains(&claim.key)) {
+            rivals.entry(claim.key).or_default().push(claim);
+        }
+        rivals.retain(|_, claims| overlap(claims));
+        let contested = rivals.into_keys().collect();
+        Duplicates { all, contested }
+    }
+}
+
+impl<'a> HostRows<'a> {
+    pub(super) fn claims(&self) -> impl Iterator<Item = Claim> {
+        self.claimed().map(|row| Claim {
+            key: key_of(row),
+            seen_at: self.now.before(row.age_seconds),
+            since: row.since,
+        })
+    }
+
+    /// Marks its claims to these instances as being on two hosts.
+    pub(super) fn mark_contested(&mut self, contested: &InstanceKeys) {
+        if !contested.is_empty() {
+            let rows = self.claimed();
+            let rows = rows.filter(|row| contested.contains(&key_of(row)));
+            let uuids = rows.map(|row| row.resource_id.as_str());
+            self.on_two_hosts.extend(uuids);
+        }
+    }
+
+    fn claimed(&self) -> impl Iterator<Item = &'a StateRow> + use<'a> {
+        let instances = self.of_meter(&meters::INSTANCE_STATE).into_iter();
+        instances.filter(|row| is_claim(row))
+    }
+}
+
+fn overlap(claims: &[&Claim]) -> bool {
+    let is_later =
+        |one: &Claim, other: &Claim| one.seen_at.seconds_since(other.since) > TWO_HOSTS_SECONDS;
+    claims.iter().enumerate().any(|(index, one)| {
+        let mut earlier = claims.iter().take(index);
+        earlier.any(|other| is_later(one, other) && is_later(other, one))
+    })
+}
+
+fn key_of(row: &StateRow) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    row.resource_id.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Whether a host says just now that it has an instance that may write.
+fn is_claim(row: &StateRow) -> bool {
+    let is_migrating = reason_of(row).is_some_and(|reason| MIGRATING.contains(&reason));
+    let state = state_name(row.volume);
+    let may_write = !matches!(state, None | Some("nostate" | "shutoff" | "crashed"));
+    is_now(row)
+        && row.place == Some(Place::There)
+        && may_write
+        && !(state == Some("paused") && is_migrating)
+}

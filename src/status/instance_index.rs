@@ -1,0 +1,130 @@
+//! Finds hosts by the UUIDs and names of their instances, using about 60 bytes per instance.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeSet, BinaryHeap};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use super::rows::{HostRows, is_now, text_of, texts};
+use super::text::printable;
+use crate::model::{Place, meters};
+
+/// The instances of all agents.
+#[derive(Debug, Default)]
+pub(crate) struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
+
+/// The instances of one agent. Each list has a line per instance; sanitised strings contain no line breaks.
+#[derive(Debug)]
+pub(super) struct AgentIndex {
+    /// The agent's name in the database.
+    agent: String,
+    /// Its sanitised name, as in the views.
+    host: String,
+    uuids: Box<str>,
+    /// The names of those instances, in lower case.
+    names: Box<str>,
+    /// The UUIDs of the instances that have left the host.
+    departed: Box<str>,
+    disks_digest: u64,
+    states_digest: u64,
+}
+
+impl AgentIndex {
+    pub(super) fn of(rows: &HostRows<'_>) -> Self {
+        let [mut uuids, mut names, mut departed] = [const { String::new() }; 3];
+        let (mut disks, mut states) = (DefaultHasher::new(), DefaultHasher::new());
+        for row in rows.of_meter(&meters::INSTANCE_STATE) {
+            let uuid = printable(&row.resource_id);
+            let is_gone = row.place == Some(Place::Gone);
+            let place = row.place.filter(|_| is_gone || is_now(row));
+            (&uuid, place, row.volume.to_bits()).hash(&mut states);
+            if is_gone {
+                departed.extend([&uuid, "\n"]);
+                continue;
+            }
+            uuids.extend([&uuid, "\n"]);
+            if let Some(name) = row.metadata.get("name").and_then(text_of) {
+                names.extend([&name.to_lowercase(), "\n"]);
+            }
+            let its_disks = texts(Some(row), "disks");
+            if !its_disks.is_empty() {
+                (uuid, its_disks).hash(&mut disks);
+            }
+        }
+        AgentIndex {
+            agent: rows.host.to_owned(),
+            host: printable(rows.host),
+            uuids: uuids.as_str().into(),
+            names: names.as_str().into(),
+            departed: departed.as_str().into(),
+            disks_digest: disks.finish(),
+            states_digest: states.finish(),
+        }
+    }
+
+    fn all_uuids(&self) -> impl Iterator<Item = &str> {
+        self.uuids.lines().chain(self.departed.lines())
+    }
+}
+
+impl InstanceIndex {
+    /// The hosts that have an instance with this UUID, or with this lower-case text in its name.
+    pub(crate) fn search(&self, text: &str) -> BTreeSet<&str> {
+        if text.is_empty() || text.contains('\n') {
+            return BTreeSet::new();
+        }
+        self.hosts_where(|it| it.names.contains(text) || it.uuids.lines().any(|uuid| uuid == text))
+    }
+
+    /// The hosts that have or once had this instance.
+    pub(crate) fn hosts_of(&self, uuid: &str) -> BTreeSet<&str> {
+        self.hosts_where(|it| it.all_uuids().any(|known| known == uuid))
+    }
+
+    /// The hosts of the first `count` instances whose UUIDs sort after `after`.
+    pub(crate) fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
+        let is_later = |uuid: &&str| after.is_empty() || *uuid > after;
+        let mut first = BinaryHeap::new();
+        for uuid in self.0.iter().flat_map(|it| it.all_uuids()).filter(is_later) {
+            if first.len() < count {
+                first.push(uuid);
+            } else if let Some(mut last) = first.peek_mut().filter(|last| uuid < **last) {
+                *last = uuid;
+            }
+        }
+        let last = first.peek().copied();
+        self.hosts_where(|it| {
+            it.all_uuids()
+                .filter(is_later)
+                .any(|uuid| Some(uuid) <= last)
+        })
+    }
+
+    /// The names in the database of the agents on the chosen hosts, in order.
+    pub(crate) fn agents(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
+        let chosen = self.0.iter().filter(|it| is_chosen(&it.host));
+        chosen.map(|it| it.agent.clone()).collect()
+    }
+
+    /// Changes when the disks of an instance do.
+    pub(crate) fn disks_digest(&self) -> u64 {
+        self.digest(|it| it.disks_digest)
+    }
+
+    /// Changes when the state or place of an instance does.
+    pub(crate) fn states_digest(&self) -> u64 {
+        self.digest(|it| it.states_digest)
+    }
+
+    fn digest(&self, of: fn(&AgentIndex) -> u64) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.0.iter().for_each(|it| of(it).hash(&mut hasher));
+        hasher.finish()
+    }
+
+    fn hosts_where(&self, is_chosen: impl Fn(&AgentIndex) -> bool) -> BTreeSet<&str> {
+        let chosen = self.0.iter().filter(|it| is_chosen(it));
+        chosen.map(|it| it.host.as_str()).collect()
+    }
+}

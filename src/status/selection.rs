@@ -1,0 +1,104 @@
+//! Builds the status of selected hosts with all their instances, from rows that are read in chunks.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::agent::AgentStatus;
+use super::collectors::{Contact, collector_views};
+use super::details::{FleetStatus, set_liveness};
+use super::fleet::assemble;
+use super::rows::by_observer;
+use super::summary::Contested;
+use crate::model::{CollectorRow, Fleet, LivenessRows, UtcTime};
+
+/// The agents that were read so far, each with the time that its ages are relative to.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    now: UtcTime,
+    agents: BTreeMap<String, (UtcTime, AgentStatus)>,
+    contacts: Vec<(UtcTime, Contact)>,
+    collectors: Vec<CollectorRow>,
+}
+
+impl Selection {
+    pub(crate) fn new(now: UtcTime) -> Self {
+        Selection {
+            now,
+            agents: BTreeMap::new(),
+            contacts: Vec::new(),
+            collectors: Vec::new(),
+        }
+    }
+
+    /// Adds the agents of a chunk, which has all their rows.
+    pub(crate) fn add(&mut self, chunk: &Fleet, contested: &Contested) {
+        for (name, mut rows) in by_observer(chunk) {
+            rows.mark_contested(&contested.0);
+            let agent = AgentStatus::with_instances(&rows);
+            self.agents.insert(name.to_owned(), (chunk.now, agent));
+        }
+        let contacts = Contact::all(chunk).into_iter();
+        self.contacts.extend(contacts.map(|it| (chunk.now, it)));
+        self.now = chunk.now;
+        self.collectors.clone_from(&chunk.collectors);
+    }
+
+    /// The status of the fleet, if all its agents were added.
+    pub(crate) fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetStatus {
+        self.assembled().judged(liveness)
+    }
+
+    /// The hosts, details and instances of the named hosts, whose agents were added. External probes, aliases and
+    /// collectors depend on other agents and are taken from `fleet`. There are no problems and observers.
+    pub(crate) fn into_hosts(
+        mut self,
+        names: &BTreeSet<&str>,
+        fleet: &FleetStatus,
+        liveness: Option<LivenessRows>,
+    ) -> FleetStatus {
+        for (_, agent) in self.agents.values_mut() {
+            agent.probes.clear();
+        }
+        let mut status = self.assembled();
+        let read = std::mem::take(&mut status.view.hosts).into_iter();
+        let mut read = BTreeMap::from_iter(read.map(|host| (host.host.clone(), host)));
+        for known in fleet.hosts.iter().filter(|it| names.contains(&*it.host)) {
+            let mut host = known.clone();
+            host.advance_ages(status.now.seconds_since(fleet.now));
+            if let Some(mut fresh) = read.remove(&host.host) {
+                fresh.outside = host.outside;
+                host = fresh;
+            }
+            status.view.hosts.push(host);
+        }
+        for (name, details) in &mut status.host_details {
+            if let Some(known) = fleet.host_details.get(name) {
+                details.aliases.clone_from(&known.aliases);
+                details.ambiguous_names.clone_from(&known.ambiguous_names);
+            }
+        }
+        status.view.observers.clear();
+        status.view.collectors.clone_from(&fleet.collectors);
+        set_liveness(&mut status.host_details, &status.view, liveness);
+        status
+    }
+
+    fn assembled(mut self) -> FleetStatus {
+        let now = self.now;
+        for (at, contact) in &mut self.contacts {
+            contact.advance_ages(now.seconds_since(*at));
+        }
+        let collectors = collector_views(&self.collectors, self.contacts.iter().map(|it| &it.1));
+        let names = Vec::from_iter(self.agents.keys().cloned());
+        let agents = self.agents.into_values().map(|(at, mut agent)| {
+            agent.advance_ages(now.seconds_since(at));
+            agent
+        });
+        assemble(
+            now,
+            names.iter().map(String::as_str).zip(agents),
+            collectors,
+        )
+    }
+}

@@ -1,0 +1,145 @@
+//! Keeps a summary of each agent, so that the fleet status can be rebuilt after reading only some of them.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::agent::AgentStatus;
+use super::claims::{Claim, Duplicates, InstanceKeys};
+use super::collectors::{Contact, collector_views};
+use super::details::FleetStatus;
+use super::fleet::assemble;
+use super::instance_index::{AgentIndex, InstanceIndex};
+use super::rows::by_observer;
+use crate::model::{CollectorRow, Fleet, LivenessRows, ObserverRow, UtcTime};
+
+/// The latest summary of every agent, by its name in the database.
+#[derive(Debug, Default)]
+pub(crate) struct FleetSummary {
+    agents: BTreeMap<String, Box<Summary>>,
+    duplicates: Duplicates,
+}
+
+#[derive(Debug)]
+struct Summary {
+    /// The time that its ages are relative to.
+    at: UtcTime,
+    status: AgentStatus,
+    contact: Option<Contact>,
+    claims: Box<[Claim]>,
+    index: Arc<AgentIndex>,
+}
+
+impl FleetSummary {
+    /// Replaces the summaries of these agents. `fleet` has all their rows; an agent without any is removed.
+    pub(crate) fn update(&mut self, names: &[String], fleet: &Fleet) {
+        for name in names {
+            self.agents.remove(name);
+        }
+        for (name, mut rows) in by_observer(fleet) {
+            rows.mark_contested(&self.duplicates.contested);
+            let summary = Summary {
+                at: fleet.now,
+                status: AgentStatus::without_instances(&rows),
+                contact: None,
+                claims: Vec::from_iter(rows.claims()).as_slice().into(),
+                index: Arc::new(AgentIndex::of(&rows)),
+            };
+            self.agents.insert(name.to_owned(), Box::new(summary));
+        }
+        for contact in Contact::all(fleet) {
+            if let Some(summary) = self.agents.get_mut(&contact.agent.observer) {
+                summary.contact = Some(contact);
+            }
+        }
+    }
+
+    /// Updates when an agent was last seen. Returns whether it must be read again, because it has restarted or
+    /// resumed reporting.
+    pub(crate) fn update_contact(&mut self, now: UtcTime, agent: ObserverRow) -> bool {
+        let Some(summary) = self.agents.get_mut(&agent.observer) else {
+            return false;
+        };
+        summary.advance_to(now);
+        let Some(contact) = &mut summary.contact else {
+            return true;
+        };
+        let has_reported = contact.agent.seq != agent.seq;
+        if contact.agent.epoch != agent.epoch || has_reported && !contact.is_current() {
+            return true;
+        }
+        if let Some(host) = summary.status.host.as_mut().filter(|_| has_reported) {
+            host.heard_seconds = Some(agent.age_seconds);
+            host.clock_behind_seconds = Some(agent.clock_behind_seconds);
+            // Events use it to tell which hosts kept reporting.
+            if let Some(heartbeat) = &mut host.heartbeat {
+                heartbeat.age_seconds = agent.age_seconds;
+            }
+        }
+        contact.agent = agent;
+        false
+    }
+
+    /// Compares the instances of all agents. Returns the agents that must be read again, because one of their
+    /// instances began or ceased to be active on two hosts.
+    pub(crate) fn compare_instances(&mut self) -> Vec<String> {
+        let found = Duplicates::among(self.agents.values().flat_map(|it| &it.claims));
+        let changed = &found.contested ^ &self.duplicates.contested;
+        self.duplicates = found;
+        let agents = self.agents.iter().filter(|(_, it)| it.claims_any(&changed));
+        agents.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The instances that are active on two hosts.
+    pub(crate) fn contested(&self) -> Contested {
+        Contested(self.duplicates.contested.clone())
+    }
+
+    /// The agents whose status is likely to change without a row in `ha_change`.
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = &str> {
+        let agents = self.agents.iter();
+        let agents = agents
+            .filter(|(_, it)| it.status.is_unsettled() || it.claims_any(&self.duplicates.all));
+        agents.map(|(name, _)| name.as_str())
+    }
+
+    pub(crate) fn index(&self) -> InstanceIndex {
+        InstanceIndex(Vec::from_iter(
+            self.agents.values().map(|it| Arc::clone(&it.index)),
+        ))
+    }
+
+    /// The fleet status at `now`, without `instances` and the hosts' `disks` and `residents`.
+    pub(crate) fn status(
+        &mut self,
+        now: UtcTime,
+        collectors: &[CollectorRow],
+        liveness: Option<LivenessRows>,
+    ) -> FleetStatus {
+        self.agents.values_mut().for_each(|it| it.advance_to(now));
+        let contacts = self.agents.values().filter_map(|it| it.contact.as_ref());
+        let agents = self.agents.iter();
+        let agents = agents.map(|(name, it)| (name.as_str(), it.status.clone()));
+        assemble(now, agents, collector_views(collectors, contacts)).judged(liveness)
+    }
+}
+
+/// The instances that are active on two hosts, which cannot be told from the rows of only some hosts.
+#[derive(Debug, Default)]
+pub(crate) struct Contested(pub(super) InstanceKeys);
+
+impl Summary {
+    fn advance_to(&mut self, now: UtcTime) {
+        let seconds = now.seconds_since(self.at);
+        self.at = now;
+        self.status.advance_ages(seconds);
+        if let Some(contact) = &mut self.contact {
+            contact.advance_ages(seconds);
+        }
+    }
+
+    fn claims_any(&self, instances: &InstanceKeys) -> bool {
+        !instances.is_empty() && self.claims.iter().any(|it| instances.contains(&it.key))
+    }
+}
