@@ -6,6 +6,7 @@ mod mysql;
 mod sqlite;
 mod statements;
 mod value;
+mod write_marks;
 
 use std::path::PathBuf;
 
@@ -142,11 +143,11 @@ impl DbSession {
         &mut self,
         operation: &'static str,
     ) -> Result<(), StoreError> {
-        let text = match self {
-            DbSession::Sqlite(_) => "BEGIN IMMEDIATE".to_owned(),
-            DbSession::Mysql(session) => session.start_transaction(),
+        let begun = match self {
+            DbSession::Sqlite(session) => session.begin_journal_write().await,
+            DbSession::Mysql(session) => session.run_all(&session.start_transaction()).await,
         };
-        self.run_all(operation, &text).await
+        begun.map_err(during(operation))
     }
 
     /// Begins a transaction that sees one moment.

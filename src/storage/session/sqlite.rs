@@ -1,5 +1,6 @@
 //! SQLite connections: one writer at a time, with readers that do not block it.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteRow, SqliteSync
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection as _, SqlStr, Sqlite, raw_sql};
 
 use super::file::{OpenFile, replaced};
+use super::write_marks::WriteMarks;
 use super::{Access, SqlDone, SqlValue, arguments};
 use crate::storage::error::{StoreError, during};
 
@@ -41,9 +43,10 @@ const FILE_MODE: u32 = 0o640;
 pub(crate) struct SqliteSession {
     conn: SqliteConnection,
     file: OpenFile,
-    /// SQLite's count of what others committed, as of the last transaction; none has been seen yet
-    /// at first.
-    data_version: Option<i64>,
+    /// Its ID in [`WriteMarks`].
+    id: u64,
+    /// SQLite's count of what others committed and the file's marks, as of the last transaction.
+    seen: Option<(i64, WriteMarks)>,
 }
 
 /// Makes a database's file if it is missing; says so then.
@@ -95,7 +98,8 @@ impl SqliteSession {
         Ok(SqliteSession {
             conn: connecting.map_err(during("failed to open the SQLite database"))?,
             file,
-            data_version: None,
+            id: RandomState::new().hash_one(std::process::id()),
+            seen: None,
         })
     }
 
@@ -108,7 +112,33 @@ impl SqliteSession {
         self.run_all("BEGIN IMMEDIATE").await?;
         let data_version = sqlx::query_scalar("PRAGMA data_version");
         let data_version = data_version.fetch_one(&mut self.conn).await?;
-        Ok(self.data_version.replace(data_version) != Some(data_version))
+        let found = self.marks().await?;
+        let marked = found.after_write_by(self.id);
+        if marked != found {
+            self.set_marks(marked).await?;
+        }
+        let before = self.seen.replace((data_version, marked));
+        Ok(before.is_none_or(|(version, marks)| {
+            version != data_version && !found.shows_only_journal_since(marks)
+        }))
+    }
+
+    /// Begins a transaction on the decider's tables, which leaves the caches of collectors valid.
+    #[cfg(feature = "decider")]
+    pub(super) async fn begin_journal_write(&mut self) -> Result<(), sqlx::Error> {
+        self.run_all("BEGIN IMMEDIATE").await?;
+        let marks = self.marks().await?;
+        self.set_marks(marks.after_journal_commit()).await
+    }
+
+    async fn marks(&mut self) -> Result<WriteMarks, sqlx::Error> {
+        let version = sqlx::query_scalar("PRAGMA user_version").fetch_one(&mut self.conn);
+        version.await.map(WriteMarks::from_user_version)
+    }
+
+    async fn set_marks(&mut self, marks: WriteMarks) -> Result<(), sqlx::Error> {
+        let text = format!("PRAGMA user_version = {}", marks.user_version());
+        self.run_all(&text).await
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
@@ -161,5 +191,45 @@ impl SqliteSession {
         let _ = self.conn.close().await;
         // Nobody else may come to look what a replaced one left behind.
         self.file.is_in_place().await;
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "decider")]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_commits_to_the_journal_leave_a_writers_cache_valid() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let connect = async || {
+            SqliteSession::connect(file.path(), Access::Write)
+                .await
+                .unwrap()
+        };
+        let (mut writer, mut other) = (connect().await, connect().await);
+        writer.run_all("CREATE TABLE t (n)").await.unwrap();
+        for (commits, expected) in [
+            (&[][..], true),
+            (&[], false),
+            (&["journal"], false),
+            (&["journal", "journal"], false),
+            (&["collector"], true),
+            (&["journal", "collector", "journal"], true),
+            (&["unmarked"], true),
+            (&["journal"], false),
+        ] {
+            for kind in commits {
+                match *kind {
+                    "journal" => other.begin_journal_write().await.unwrap(),
+                    "collector" => drop(other.begin_write().await.unwrap()),
+                    _ => other.run_all("BEGIN").await.unwrap(),
+                }
+                let write = "INSERT INTO t VALUES (1); COMMIT";
+                other.run_all(write).await.unwrap();
+            }
+            assert_eq!(writer.begin_write().await.unwrap(), expected, "{commits:?}");
+            writer.commit().await.unwrap();
+        }
     }
 }

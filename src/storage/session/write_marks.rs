@@ -1,0 +1,51 @@
+//! Tells a decider's commits to an SQLite file from those that can outdate a collector's cache.
+//!
+//! SQLite reports only that another connection has committed. A decider does so about every second,
+//! to tables that are not cached. Both kinds of writer therefore mark the file's `user_version`.
+//!
+//! Pure: no I/O and no clock.
+
+const JOURNAL_BITS: u32 = 10;
+const JOURNAL_MASK: u64 = (1 << JOURNAL_BITS) - 1;
+/// Leaves the sign bit of the 32-bit `user_version` clear.
+const WRITER_MASK: u64 = (1 << (31 - JOURNAL_BITS)) - 1;
+
+/// The content of `user_version`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct WriteMarks {
+    /// The random ID of the last connection that could write the cached tables.
+    writer: u64,
+    /// The number of journal commits, which wraps around.
+    journal: u64,
+}
+
+impl WriteMarks {
+    pub(super) fn from_user_version(version: i32) -> Self {
+        let bits = u64::from(version.cast_unsigned());
+        WriteMarks {
+            writer: (bits >> JOURNAL_BITS) & WRITER_MASK,
+            journal: bits & JOURNAL_MASK,
+        }
+    }
+
+    pub(super) fn user_version(self) -> u64 {
+        self.writer << JOURNAL_BITS | self.journal
+    }
+
+    pub(super) fn after_write_by(self, id: u64) -> Self {
+        let writer = id & WRITER_MASK;
+        WriteMarks { writer, ..self }
+    }
+
+    #[cfg(feature = "decider")]
+    pub(super) fn after_journal_commit(self) -> Self {
+        let journal = (self.journal + 1) & JOURNAL_MASK;
+        WriteMarks { journal, ..self }
+    }
+
+    /// Whether the commits since `before` are explained by a decider. A program that sets no mark
+    /// goes unnoticed if it writes at the same time, as it always does on MySQL.
+    pub(super) fn shows_only_journal_since(self, before: WriteMarks) -> bool {
+        self.writer == before.writer && self.journal != before.journal
+    }
+}
