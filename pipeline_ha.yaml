@@ -65,9 +65,10 @@ sinks:
       transformers:
       publishers:
           # A bare udp:// sends to all of [publisher] collectors in ceilometer_ha.conf. You can
-          # also give an address here (IPv6 in brackets).
-          - udp://
-          # - udp://10.20.0.6:4953
+          # also give an address here (IPv6 in brackets). Without format=compact it sends
+          # Ceilometer's messages, which older collectors need: see docs/guide/upgrade.md.
+          - udp://?format=compact
+          # - udp://10.20.0.6:4953?format=compact
           # - udp://[fd00:20::6]:4953
           # RabbitMQ at [DEFAULT] transport_url, which queues readings while the collector is down.
           # If publishing fails, policy=default tries max_retry times (100), policy=queue buffers

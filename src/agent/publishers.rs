@@ -129,8 +129,8 @@ impl Publishers {
         let (health, signing) = (Arc::clone(&self.common.health), &self.common.signing);
         Ok(match publisher {
             Publisher::Udp(to) => {
-                let publisher = UdpPublisher::new(&to.host, to.port, &to.path, signing);
-                let path = to.path.clone();
+                let publisher = UdpPublisher::to(to, signing);
+                let path = to.without_options().to_owned();
                 metrics::begin(&[udp::METRICS], &[("publisher", &path)]);
                 health.readiness().expect_publisher(&path);
                 let work = move || publish_loop(publisher, &path, &queue, &health, &endpoints);
@@ -197,8 +197,8 @@ fn publish_loop(
     health: &AgentHealth,
     endpoints: &Endpoints,
 ) {
-    while let Some(batch) = queue.pop() {
-        let (outcome, now) = (publisher.publish(&batch), clock::now());
+    while let Some(polls) = queue.pop_together(publisher.linger()) {
+        let (outcome, now) = (publisher.publish_polls(&polls), clock::now());
         endpoints.set(publisher.endpoints());
         outcome.record(path, now);
         health.readiness().published(path, &outcome, now);

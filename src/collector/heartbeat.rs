@@ -1,6 +1,6 @@
 //! Sends and records the collector's heartbeat, which tells a silent host from a failed collector.
 //!
-//! Every second a signed reading passes through the collector's own socket and queue. When it reaches the
+//! Every 0.75 s a signed reading passes through the collector's own socket and queue. When it reaches the
 //! writer, all earlier messages are stored. A new connection then checks which hosts were seen, and
 //! `ha_collector` records until when the collector was receiving.
 //!
@@ -28,8 +28,9 @@ use crate::storage::{CollectorHeartbeat, Database, Listened, ListeningCollector}
 use crate::wire::keys::{HostKey, KeyRing};
 use crate::wire::{self, Signing};
 
-/// How often one is sent.
-const EVERY: Duration = Duration::from_secs(1);
+/// How often one is sent. Each also releases the waiting frames of unchanged hosts, so this sets how often those are
+/// written, and how late at most.
+const EVERY: Duration = Duration::from_millis(750);
 
 /// The number of the key that they are proven by where hosts have keys: one that nobody issues.
 const KEY: u32 = u32::MAX;
@@ -89,7 +90,7 @@ impl Heartbeat {
         }
     }
 
-    /// Sends one each second, as long as nobody aborts it.
+    /// Sends them regularly, as long as nobody aborts it.
     pub(super) async fn send(
         self,
         transport: HeartbeatTransport,

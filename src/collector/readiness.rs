@@ -14,7 +14,7 @@ const UNANSWERED_AFTER: Duration = Duration::from_secs(5);
 /// How long it may take for the process to count as stuck. A restart loses what waits in memory, and mends
 /// neither a database nor a disk; by now it can hardly lose more than it may win.
 const STUCK_AFTER: Duration = Duration::from_secs(300);
-/// How long the collector's own sign of life may be missing before it counts: one comes each second, and waits for
+/// How long the collector's own sign of life may be missing before it counts: one comes every 0.75 s, and waits for
 /// what arrived before it.
 const UNPROVEN_AFTER: Duration = Duration::from_secs(5);
 

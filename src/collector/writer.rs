@@ -1,5 +1,6 @@
 //! Writes queued readings to the database in batches; under a backlog, current state goes first.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,9 +11,10 @@ use crate::log::{Chain, now_and_then};
 use crate::metrics::metrics;
 use crate::model::{Proof, Received, Shared, Standing};
 use crate::program::Stop;
-use crate::receiver::intake::{DROPPED, Outlet, Work};
+use crate::receiver::intake::{DROPPED, Job, Outlet, Work};
 use crate::receiver::newest::newest_of;
 use crate::receiver::receipt::Receipt;
+use crate::receiver::repeat_queue::RepeatBatch;
 use crate::receiver::waiting::{Batch, Limits, STATE_AFTER, States, portions};
 use crate::storage::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
 
@@ -75,20 +77,21 @@ impl BatchWriter {
     pub(super) async fn run(self, from: Outlet) {
         QUARANTINED.set(&[], 0_u32);
         let (mut pause, mut thins) = (RETRY_FIRST, false);
-        while let Some(work) = from.next(|| self.limits(thins)).await {
-            match work {
-                Work::States(states) => self.store_states(states, &from, &mut pause).await,
-                Work::Batch(batch) => match self.store(batch).await {
-                    Some(report) => {
-                        from.committed(clock::now());
-                        thins = report.thins;
-                    }
-                    None => {
-                        left_unstored(from.only_here());
-                        break;
-                    }
-                },
-            }
+        while let Some(job) = from.next_job(|| self.limits(thins)).await {
+            let report = match job {
+                Job::Work(Work::States(states)) => {
+                    self.store_states(states, &from, &mut pause).await;
+                    continue;
+                }
+                Job::Work(Work::Batch(batch)) => self.store(batch).await,
+                Job::Repeats(batch) => self.store_repeats(batch).await,
+            };
+            let Some(report) = report else {
+                left_unstored(from.only_here());
+                break;
+            };
+            from.committed(clock::now());
+            thins = report.thins;
         }
         self.database.close().await;
     }
@@ -107,9 +110,7 @@ impl BatchWriter {
         }
     }
 
-    /// Tries until a batch is stored, and settles its receipts then and only then: what was received is not given up
-    /// because a disk is full or somebody holds a lock. At the end of the process it is tried for as long as the drain
-    /// lasts; None if that was too short.
+    /// Stores a batch, and settles its receipts then and only then. None if it was given up.
     async fn store(&self, batch: Batch) -> Option<StoreReport> {
         let Batch {
             messages,
@@ -117,24 +118,60 @@ impl BatchWriter {
             since,
             sign,
         } = batch;
-        let only_here = messages.len() - receipts.len();
+        let size = (messages.len(), messages.len() - receipts.len());
+        let report = self.persist(size, since, || self.database.store(&messages));
+        let report = report.await?;
+        receipts.into_iter().for_each(Receipt::settle);
+        self.heartbeat.are_through(sign);
+        let now = clock::now();
+        heard(&messages, &self.health, now);
+        warn_of_legacy_agent(&messages, now);
+        tell_report(&report, &messages, &self.health, now);
+        Some(report)
+    }
+
+    async fn store_repeats(&self, batch: RepeatBatch) -> Option<StoreReport> {
+        let RepeatBatch { frames, since } = batch;
+        let size = frames.iter().map(|frame| frame.measurements.len()).sum();
+        let stored = self.persist((size, size), since, || self.database.store_repeats(&frames));
+        let (report, decoded) = stored.await?;
+        let (now, mut observers) = (clock::now(), self.health.observers());
+        for frame in &frames {
+            if let Some((last, arrived_at)) = frame.measurements.last() {
+                observers.heard(&frame.observer, last.observed_at, *arrived_at, now);
+            }
+        }
+        drop(observers);
+        tell_report(&report, &decoded, &self.health, now);
+        Some(report)
+    }
+
+    /// Tries until a batch is stored: what was received is not given up because a disk is full or somebody holds a lock.
+    /// At the end of the process it is tried for as long as the drain lasts; None if that was too short. The batch has
+    /// `size` readings, of which nobody else has `only_here`.
+    async fn persist<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        (size, only_here): (usize, usize),
+        since: Instant,
+        store: impl Fn() -> F,
+    ) -> Option<T> {
         let mut pause = RETRY_FIRST;
         loop {
             let started = clock::now();
             self.health.readiness().asked(started);
-            let result = self.database.store(&messages).await;
+            let result = store().await;
             self.health.readiness().answered();
             let at = clock::now();
             DURATION.observe(&[], at.saturating_duration_since(started));
             match result {
-                Ok(report) => {
-                    receipts.into_iter().for_each(Receipt::settle);
-                    self.heartbeat.are_through(sign);
-                    let lag = at.saturating_duration_since(since);
-                    tell(&messages, &report, lag, &self.health, at);
-                    return Some(report);
+                Ok(value) => {
+                    BATCH_SIZE.observe(&[], size);
+                    LAG.observe(&[], at.saturating_duration_since(since));
+                    COMMIT_AGE.restart(&[], at);
+                    stored(&self.health, at);
+                    return Some(value);
                 }
-                Err(error) => self.failed(messages.len(), &error, at),
+                Err(error) => self.failed(size, &error, at),
             }
             if self.is_time_up(at) {
                 left_unstored(only_here);
@@ -238,24 +275,6 @@ fn left_unstored(messages: usize) {
     }
 }
 
-/// Tells what became of a batch: in metrics, and in the log where something can't be stored.
-fn tell(
-    messages: &[Arc<Received>],
-    report: &StoreReport,
-    lag: Duration,
-    health: &CollectorHealth,
-    now: Instant,
-) {
-    BATCH_SIZE.observe(&[], messages.len());
-    LAG.observe(&[], lag);
-    COMMIT_AGE.restart(&[], now);
-    stored(health, now);
-    heard(messages, health, now);
-    warn_of_legacy_agent(messages, now);
-    tell_report(report, messages, health, now);
-    tracing::debug!(size = messages.len(), ?lag, ?report, "batch stored");
-}
-
 /// These readings were stored now, which says how far their clocks are off where it isn't known when they arrived.
 fn heard(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
     let wall = clock::utc();
@@ -284,12 +303,14 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
     }
 }
 
+/// Tells what became of a batch: in metrics, and in the log where something can't be stored.
 fn tell_report(
     report: &StoreReport,
-    messages: &[Arc<Received>],
+    messages: &[impl Borrow<Received>],
     health: &CollectorHealth,
     now: Instant,
 ) {
+    tracing::debug!(?report, "batch stored");
     // Each reading is counted once, but that `late` and `thinned` ones are among the stored.
     READINGS.add(&["stored"], report.stored);
     READINGS.add(&["duplicate"], report.duplicates);
@@ -335,7 +356,7 @@ fn tell_report(
         REFUSED.inc(&[reason]);
         if let Some(kept_back) = now_and_then(reason, "", now) {
             let message = messages.get(*index);
-            let resource = message.map_or("", |message| message.resource_id.as_str());
+            let resource = message.map_or("", |message| message.borrow().resource_id.as_str());
             tracing::warn!(
                 reason,
                 kept_back,

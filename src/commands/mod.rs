@@ -58,7 +58,7 @@ pub(crate) async fn ask<T>(
 /// done. Fails if some didn't leave or, with a broker, weren't confirmed.
 fn send(
     config: &ConfigArgs,
-    urls: &[String],
+    (urls, default_options): (&[String], &str),
     readings: impl FnOnce(&Settings, &Signing, Sending, &Stop) -> Result<(String, Sent), DaemonError>,
 ) -> Result<(), DaemonError> {
     let Loaded { settings, .. } = files::load_settings(config, Purpose::Wire)?;
@@ -68,7 +68,7 @@ fn send(
         let own = own.filter(|address| !address.is_unspecified());
         let own = own.unwrap_or(Ipv4Addr::LOCALHOST.into());
         let own = SocketAddr::new(own, settings.collector.udp_port);
-        format!("udp://{own}")
+        format!("udp://{own}{default_options}")
     };
     let urls = match urls {
         [] => vec![here()],

@@ -350,9 +350,10 @@ options! {
         udp_address: Option<IpAddr> = "0.0.0.0", reload: Restart;
         /// UDP listen port, distinct from Ceilometer's 4952.
         udp_port: u16 = "4953", reload: Restart;
-        /// Maximum samples per transaction. Large batches cost less than half as much per sample.
+        /// Maximum samples per transaction, except for unchanged compact frames. Large batches cost less than half as
+        /// much per sample.
         batch_size: usize = "5000", range: 1.0..=BATCH_SIZE_MAX as f64;
-        /// Seconds to wait for a batch to fill; a crash loses waiting samples. Current state never waits over 0.5
+        /// Seconds to wait for a batch to fill; a crash loses waiting samples. A changed state never waits over 0.5
         /// s.
         batch_timeout: Duration = "0.05", range: 0.001..=3600.0;
         /// Also consume samples from the broker. auto: if transport_url, rabbit_host or rabbit_hosts is set.
@@ -363,8 +364,8 @@ options! {
         /// hosts are recorded as events.
         notification_topics: Vec<String>, reload: Restart;
         /// Maximum unacknowledged deliveries. More means larger transactions and more redelivery after a crash.
-        /// Above 500 hosts reporting each second, allow two per host.
-        prefetch: u16 = "500", range: 1.0..=PREFETCH_MAX as f64, reload: Restart;
+        /// Allow two for each host that reports every second.
+        prefetch: u16 = "2000", range: 1.0..=PREFETCH_MAX as f64, reload: Restart;
         /// Address of the collector's unauthenticated /metrics, /healthz and /readyz; empty disables them.
         http_listen: Option<SocketAddr> = "127.0.0.1:9181", reload: Restart;
         and {

@@ -7,6 +7,7 @@ mod host;
 mod host_names;
 mod instance;
 mod interval;
+pub(crate) mod leb128;
 mod liveness;
 mod nova;
 #[cfg(any(feature = "agent", feature = "collector"))]
@@ -49,8 +50,6 @@ pub use state::{
 pub(crate) use time::as_text;
 pub use time::{ParseTimeError, UtcTime};
 pub(crate) use time_input::{Direction, parse_absolute_time, parse_time, parse_time_range};
-#[cfg(feature = "decider")]
-pub(crate) use uuid::hyphenated;
-pub(crate) use uuid::is_placeholder;
 pub use uuid::uuid;
+pub(crate) use uuid::{hyphenated, is_placeholder};
 pub use value::{Value, as_count};

@@ -5,8 +5,9 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
-use super::{Sample, Value};
+use super::{Sample, Value, uuid};
 
 /// Who saw it, and where it stands in the order of what they saw.
 ///
@@ -20,6 +21,20 @@ pub struct Identity {
     pub epoch: u64,
     /// Which reading of that life, from 1.
     pub seq: u64,
+}
+
+impl Identity {
+    /// The reading's message ID, a UUID (RFC 9562, version 8). It is the same on every path, and
+    /// compact frames leave it to the receiver to compute.
+    pub(crate) fn message_id(&self) -> String {
+        let digest = Sha256::new_with_prefix(&self.observer)
+            .chain_update([0])
+            .chain_update(self.epoch.to_be_bytes())
+            .chain_update(self.seq.to_be_bytes())
+            .finalize();
+        let bits = digest.first_chunk();
+        uuid(bits.map_or(0, |bytes| u128::from_be_bytes(*bytes)), 8)
+    }
 }
 
 /// A sample on its way out: ours, numbered, not yet signed for a path.

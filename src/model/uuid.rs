@@ -18,9 +18,12 @@ pub fn uuid(bits: u128, version: u8) -> String {
 
 /// 128 bits in the text form of a UUID, unchanged.
 pub(crate) fn hyphenated(bits: u128) -> String {
-    let mut text = format!("{bits:032x}");
-    for at in [20, 16, 12, 8] {
-        text.insert(at, '-');
+    let mut digits = [0; 32];
+    let digits = base16ct::lower::encode_str(&bits.to_be_bytes(), &mut digits).unwrap_or_default();
+    let mut text = String::with_capacity(36);
+    for group in [0..8, 8..12, 12..16, 16..20, 20..32] {
+        text.extend((group.start > 0).then_some('-'));
+        text.push_str(digits.get(group).unwrap_or_default());
     }
     text
 }

@@ -5,10 +5,9 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
 use crate::config::ComputeSettings;
-use crate::model::{INTERVAL, Identity, Metadata, Reading, Sample, Value, Volume, meters, uuid};
+use crate::model::{INTERVAL, Identity, Metadata, Reading, Sample, Value, Volume, meters};
 
 /// The key under which tags appear once more, as an existing decider looks for them.
 const USER_METADATA: &str = "user_metadata";
@@ -107,7 +106,7 @@ impl Emitter {
             seq,
         };
         Reading {
-            message_id: message_id(&identity),
+            message_id: identity.message_id(),
             identity,
             sample,
         }
@@ -140,20 +139,6 @@ fn tag(tags: &Metadata, metadata: &mut Metadata) {
             }
         }
     }
-}
-
-/// An id in the form of a UUID (RFC 9562, version 8) that is the same for every path the reading
-/// takes and, by way of the epoch, differs from every other.
-fn message_id(identity: &Identity) -> String {
-    let mut hasher = Sha256::new();
-    hasher.update(identity.observer.as_bytes());
-    hasher.update([0]);
-    hasher.update(identity.epoch.to_be_bytes());
-    hasher.update(identity.seq.to_be_bytes());
-    let digest = hasher.finalize();
-    let bits = digest.first_chunk();
-    let bits = bits.map_or(0, |bytes| u128::from_be_bytes(*bytes));
-    uuid(bits, 8)
 }
 
 #[cfg(test)]
@@ -229,7 +214,7 @@ mod tests {
     #[test]
     fn message_ids_are_uuids_and_differ() {
         let of = |epoch, seq| {
-            message_id(&Identity {
+            Identity::message_id(&Identity {
                 observer: "n".into(),
                 epoch,
                 seq,

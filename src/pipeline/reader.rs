@@ -328,11 +328,12 @@ impl<'a> Reader<'a> {
         for node in nodes {
             let subject = fields.inside("publishers", node);
             let collectors = self.against.collectors.iter();
-            let urls: Vec<String> = match self.text(fields, "publishers", node) {
-                Some(url) if url.eq_ignore_ascii_case("udp://") && collectors.len() > 0 => {
-                    collectors.map(|place| format!("udp://{place}")).collect()
-                }
-                url => url.map(str::to_owned).into_iter().collect(),
+            let url = self.text(fields, "publishers", node);
+            let urls: Vec<String> = match url.and_then(super::target::options_for_all_collectors) {
+                Some(options) if collectors.len() > 0 => collectors
+                    .map(|place| format!("udp://{place}{options}"))
+                    .collect(),
+                _ => url.map(str::to_owned).into_iter().collect(),
             };
             for url in urls {
                 let Some(publisher) = self.publisher(&subject, &url) else {

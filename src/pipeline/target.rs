@@ -13,6 +13,9 @@ const OPTION_CHARS_MAX: usize = 32;
 /// The port of a URL that names none: the one of Ceilometer's own collector.
 pub const DEFAULT_UDP_PORT: u16 = 4952;
 
+/// The end of the URL of a publisher that sends compact frames.
+const COMPACT: &str = "?format=compact";
+
 /// Where a sink's readings go.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Publisher {
@@ -29,7 +32,8 @@ pub struct UdpTarget {
     pub host: String,
     /// The port.
     pub port: u16,
-    /// `udp://host:port`, an IPv6 address in brackets: what readings call this path.
+    /// `udp://host:port`, an IPv6 address in brackets, followed by `?format=compact` if that is
+    /// selected. [`Publisher::path`] returns it without the option.
     pub path: String,
 }
 
@@ -50,6 +54,8 @@ pub(super) enum PublisherError {
     Host,
     #[error("invalid port {0:?} in udp:// publisher, expected 1 to 65535")]
     Port(String),
+    #[error("invalid format {0:?} in udp:// publisher, expected compact or ceilometer")]
+    Format(String),
     #[error(
         "notifier:// takes no broker address; use notifier://?topic=TOPIC and set [DEFAULT] \
          transport_url"
@@ -149,17 +155,21 @@ impl Publisher {
         }
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, surplus) = rest.split_at_checked(end).unwrap_or((rest, ""));
-        let target = UdpTarget::parse(authority)?;
+        let mut target = UdpTarget::parse(authority)?;
+        let (is_compact, odd) = udp_options(surplus)?;
+        if is_compact {
+            target.path += COMPACT;
+        }
         Ok(Found {
             publisher: Publisher::Udp(target),
-            odd: ignored(surplus).into_iter().collect(),
+            odd: odd.into_iter().collect(),
         })
     }
 
     /// What readings call this path.
     pub fn path(&self) -> &str {
         match self {
-            Publisher::Udp(target) => &target.path,
+            Publisher::Udp(target) => target.without_options(),
             Publisher::Notifier(target) => &target.path,
         }
     }
@@ -174,6 +184,16 @@ impl Publisher {
 }
 
 impl UdpTarget {
+    /// Whether it gets compact frames instead of Ceilometer's messages.
+    pub(crate) fn is_compact(&self) -> bool {
+        self.path.ends_with(COMPACT)
+    }
+
+    /// The path that readings, metrics and messages name.
+    pub(crate) fn without_options(&self) -> &str {
+        self.path.strip_suffix(COMPACT).unwrap_or(&self.path)
+    }
+
     fn parse(authority: &str) -> Result<Self, PublisherError> {
         if authority.contains('@') {
             return Err(PublisherError::User);
@@ -217,17 +237,29 @@ fn not_ours(scheme: &str) -> PublisherError {
     PublisherError::Unknown(scheme.to_owned(), hint)
 }
 
-/// What stands behind host and port: options have effects at other publishers, none has at this one.
-fn ignored(surplus: &str) -> Option<Odd> {
-    if matches!(surplus, "" | "/") {
-        return None;
+/// Reads what follows the host and port: whether the format is compact, and the first thing that has no effect.
+fn udp_options(surplus: &str) -> Result<(bool, Option<Odd>), PublisherError> {
+    let (before, fragment) = surplus.split_once('#').unzip();
+    let before = before.unwrap_or(surplus);
+    let (path, query) = before.split_once('?').unwrap_or((before, ""));
+    let (mut is_compact, mut odd) = (false, None);
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        match (&*name, value.to_ascii_lowercase().as_str()) {
+            ("format", "compact") => is_compact = true,
+            ("format", "ceilometer") => is_compact = false,
+            ("format", _) => return Err(PublisherError::Format(value.chars().take(16).collect())),
+            _ => odd = odd.or(Some(Odd::option(&name))),
+        }
     }
-    let query = surplus
-        .split('#')
-        .next()
-        .and_then(|before| before.split_once('?'));
-    let name = query.and_then(|(_, query)| query.split(['=', '&']).next());
-    Some(Odd::option(name.unwrap_or_default()))
+    let has_other_text = !matches!(path, "" | "/") || fragment.is_some();
+    Ok((is_compact, odd.or(has_other_text.then(|| Odd::option("")))))
+}
+
+/// The options of a `udp://` URL without a host, which stands for all collectors; None for any other URL.
+pub(super) fn options_for_all_collectors(url: &str) -> Option<&str> {
+    let (scheme, rest) = url.split_once("://")?;
+    let has_no_host = rest.is_empty() || rest.starts_with('?');
+    (scheme.eq_ignore_ascii_case("udp") && has_no_host).then_some(rest)
 }
 
 #[cfg(test)]
@@ -350,5 +382,23 @@ mod tests {
             let _ = Publisher::parse(&url, "t");
             let _ = Publisher::parse(&format!("udp://{url}"), "t");
         }
+    }
+
+    #[test]
+    fn the_format_is_part_of_the_url_but_not_of_the_path() {
+        let read = |options: &str| Publisher::parse(&format!("udp://h:1{options}"), "topic");
+        for (options, url, oddities) in [
+            ("", "udp://h:1", 0),
+            ("?format=ceilometer", "udp://h:1", 0),
+            ("/?format=Compact", "udp://h:1?format=compact", 0),
+            ("?formt=compact", "udp://h:1", 1),
+            ("?x=1&format=compact", "udp://h:1?format=compact", 1),
+        ] {
+            let Found { publisher, odd } = read(options).unwrap();
+            assert_eq!((publisher.url().as_str(), odd.len()), (url, oddities));
+            assert_eq!(publisher.path(), "udp://h:1");
+        }
+        let error = read("?format=small").unwrap_err().to_string();
+        assert!(error.ends_with("expected compact or ceilometer"), "{error}");
     }
 }

@@ -63,6 +63,21 @@ impl Queue {
         }
     }
 
+    /// Waits for the next round, and returns it with those that follow within `linger` of its arrival.
+    #[cfg(feature = "agent")]
+    pub(crate) fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
+        let mut inner = self.inner.lock();
+        self.arrived
+            .wait_while(&mut inner, |it| it.batches.is_empty() && !it.closed);
+        let (arrived_at, first) = inner.batches.pop_front()?;
+        let deadline = arrived_at + linger;
+        self.arrived
+            .wait_while_until(&mut inner, |it| !it.closed, deadline);
+        let others = inner.batches.partition_point(|(at, _)| *at < deadline);
+        let others = inner.batches.drain(..others).map(|(_, batch)| batch);
+        Some([first].into_iter().chain(others).collect())
+    }
+
     /// The next round, if one waits.
     pub fn take(&self) -> Option<Batch> {
         let next = self.inner.lock().batches.pop_front();

@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::fd::AsRawFd;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::sys::socket::{
     ControlMessage, MsgFlags, SockaddrStorage, getsockopt, sendmsg, setsockopt, sockopt,
@@ -12,13 +12,18 @@ use nix::sys::socket::{
 use super::{PUBLISHED, SENT_AGE, SENT_BYTES};
 use crate::log::now_and_then;
 use crate::metrics::metrics;
-use crate::model::{Reading, Shared};
+use crate::model::{INTERVAL, Reading, Shared, meters};
+use crate::pipeline::UdpTarget;
 use crate::wire::{self, Datagram, Signing};
 
 /// The most bytes packed into one datagram. It fits IPv6's minimum MTU, so readings still arrive when a switch or
 /// tunnel silently drops packets that the local MTU allows.
 const PAYLOAD_MAX: usize = 1200;
 const IPV4_AND_UDP: usize = 28;
+
+/// How long a poll waits for others to share its compact frame. A source's pollsters start together, and on a healthy
+/// host they finish within a few milliseconds. A slower one gets its own frame.
+const LINGER: Duration = Duration::from_millis(20);
 
 metrics! {
     /// What publishers by UDP have beside those of every publisher.
@@ -76,6 +81,7 @@ pub struct UdpPublisher {
     port: u16,
     path: String,
     signing: Shared<Signing>,
+    is_compact: bool,
     source: Option<Ipv4Addr>,
     connection: Option<Connection>,
 }
@@ -95,8 +101,26 @@ impl UdpPublisher {
             port,
             path: path.to_owned(),
             signing: signing.clone(),
+            is_compact: false,
             source: None,
             connection: None,
+        }
+    }
+
+    /// A publisher that sends in the target's format.
+    pub(crate) fn to(target: &UdpTarget, signing: &Shared<Signing>) -> Self {
+        let path = target.without_options();
+        UdpPublisher {
+            is_compact: target.is_compact(),
+            ..UdpPublisher::new(&target.host, target.port, path, signing)
+        }
+    }
+
+    /// How long to wait after a poll for others that can share its datagram.
+    pub(crate) fn linger(&self) -> Duration {
+        match self.is_compact {
+            true => LINGER,
+            false => Duration::ZERO,
         }
     }
 
@@ -137,21 +161,24 @@ impl UdpPublisher {
     /// Sends these readings. It may block, but not for ever. Readings after the first error are
     /// still tried.
     pub fn publish(&mut self, readings: &[Reading]) -> Outcome {
+        self.publish_polls(&[readings])
+    }
+
+    /// Like [`UdpPublisher::publish`], for several polls that may share compact frames.
+    pub(crate) fn publish_polls(&mut self, polls: &[impl AsRef<[Reading]>]) -> Outcome {
+        let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
         let payload_max = match self.connection() {
             Ok(connection) => connection.payload_max,
             Err(error) => {
                 return Outcome {
-                    failed: readings.len(),
+                    failed: polls.iter().map(|poll| poll.len()).sum(),
                     error: Some(error),
                     ..Outcome::default()
                 };
             }
         };
         let mut outcome = Outcome::default();
-        let signing = self.signing.get();
-        let encode = |reading| wire::encode(reading, &self.path, &signing);
-        let messages: Vec<Vec<u8>> = readings.iter().map(encode).collect();
-        for Datagram { bytes, messages } in wire::pack(messages, payload_max) {
+        for Datagram { bytes, messages } in self.datagrams(&polls, payload_max) {
             match self.send(&bytes) {
                 Ok(reported) => {
                     outcome.sent += messages;
@@ -166,6 +193,32 @@ impl UdpPublisher {
             }
         }
         outcome
+    }
+
+    fn datagrams(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
+        let (path, signing) = (&self.path, self.signing.get());
+        if !self.is_compact {
+            let pack = |poll: &&[Reading]| {
+                let messages = poll.iter().map(|it| wire::encode(it, path, &signing));
+                wire::pack(messages.collect(), limit)
+            };
+            return polls.iter().flat_map(pack).collect();
+        }
+        // Only polls with one interval share frames, so that an unchanged host repeats its frames.
+        let interval = |poll: &[Reading]| poll.first()?.sample.metadata.get(INTERVAL)?.as_f64();
+        let groups = polls.chunk_by(|a, b| interval(a) == interval(b));
+        let pack = |group: &[&[Reading]]| {
+            // Pollsters finish in any order. These two always go last, for the same reason.
+            let mut group = group.to_vec();
+            let last = [meters::HEARTBEAT, meters::HYPERVISOR_CONNECTIVITY];
+            let rank = |poll: &[Reading]| {
+                last.iter()
+                    .position(|it| poll.first().is_some_and(|first| first.sample.meter == *it))
+            };
+            group.sort_by_key(|poll| rank(poll));
+            wire::frames(group.into_iter().flatten(), path, &signing, limit)
+        };
+        groups.flat_map(pack).collect()
     }
 }
 

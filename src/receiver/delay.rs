@@ -33,6 +33,9 @@ const LIVES_MAX: usize = 4;
 /// which may just have been set.
 const IN_SOCKET_MAX: i64 = 1_000_000;
 
+/// A live reading's identity, its timestamp, and what [`is_heartbeat`] returns for it.
+type LiveReading<'a> = (&'a Identity, UtcTime, Option<bool>);
+
 /// What is known of the clocks of those who send.
 #[derive(Debug, Default)]
 pub struct Delays {
@@ -64,27 +67,39 @@ impl Delays {
     /// Lets a message that was just read have arrived as much earlier as it had waited before. `wall` is our clock,
     /// looked at right before `now`.
     pub fn date(&mut self, message: &mut Received, now: Instant, wall: UtcTime) {
+        let is_live = message.evidence.standing == Standing::Live;
+        let reading = message.identity.as_ref().zip(message.timestamp);
+        let reading = reading.filter(|_| is_live);
+        let reading = reading.map(|(identity, at)| (identity, at, is_heartbeat(message)));
+        message.arrived_at = Some(self.arrival(reading, message.arrived_at, now, wall));
+    }
+
+    /// When a message would have arrived without waiting on its way.
+    pub(super) fn arrival(
+        &mut self,
+        reading: Option<LiveReading<'_>>,
+        arrived_at: Option<UtcTime>,
+        now: Instant,
+        wall: UtcTime,
+    ) -> UtcTime {
         let wall = wall.unix_micros();
-        let arrived_at = message.arrived_at.map_or(wall, UtcTime::unix_micros);
+        let arrived_at = arrived_at.map_or(wall, UtcTime::unix_micros);
         let arrived_at = arrived_at.min(wall);
         let began = *self.began.get_or_insert(now);
         let steady = i64::try_from(now.saturating_duration_since(began).as_micros());
         let in_socket = wall.saturating_sub(arrived_at);
         let steady = steady.unwrap_or(i64::MAX).saturating_sub(in_socket);
         let shows_clock = in_socket < IN_SOCKET_MAX;
-        let waited = self.waited(message, steady, shows_clock).unwrap_or(0);
-        message.arrived_at = Some(UtcTime::from_unix_micros(arrived_at.saturating_sub(waited)));
+        let waited = reading.and_then(|reading| self.waited(reading, steady, shows_clock));
+        UtcTime::from_unix_micros(arrived_at.saturating_sub(waited.unwrap_or(0)))
     }
 
     /// How long a message had waited that arrived at `steady`; None if its sender's clock isn't known.
-    fn waited(&mut self, message: &Received, steady: i64, shows_clock: bool) -> Option<i64> {
-        let identity = message.identity.as_ref()?;
-        let observed_at = message.timestamp?.unix_micros();
-        if message.evidence.standing != Standing::Live {
-            return None;
-        }
+    fn waited(&mut self, reading: LiveReading<'_>, steady: i64, shows_clock: bool) -> Option<i64> {
+        let (identity, observed_at, is_heartbeat) = reading;
+        let observed_at = observed_at.unix_micros();
         let delay = steady.saturating_sub(observed_at);
-        if let Some(is_heartbeat) = is_heartbeat(identity, message)
+        if let Some(is_heartbeat) = is_heartbeat
             && shows_clock
         {
             let shown = Clock {
@@ -150,7 +165,8 @@ impl Clock {
 }
 
 /// Whether a reading that shows its sender's clock is the heartbeat; None if it shows none.
-fn is_heartbeat(identity: &Identity, message: &Received) -> Option<bool> {
+pub(super) fn is_heartbeat(message: &Received) -> Option<bool> {
+    let identity = message.identity.as_ref()?;
     let meter = &message.meter.name;
     let is_heartbeat = *meter == meters::HEARTBEAT.name;
     let does = is_heartbeat || *meter == meters::STORAGE_CONNECTIVITY.name;

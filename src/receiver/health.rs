@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 
 use super::clocks::Clocks;
 use super::refused::RefusedHosts;
-use crate::model::{ClockOff, Received, Value};
-use crate::wire::Refusal;
+use crate::model::{ClockOff, Identity, Received, Standing, Value};
+use crate::wire::{Refusal, entry};
 
 /// How long a loss counts: four scrapes of a usual Prometheus.
 const LOSS_FOR: Duration = Duration::from_secs(60);
@@ -108,9 +108,24 @@ impl ReceiverHealth {
         }
     }
 
+    /// Like [`Self::dated`], for a reading whose time is within the tolerance.
+    pub(super) fn in_time(&self, identity: &Identity, now: Instant) {
+        let news = self.0.lock().clocks.judged(identity, Standing::Live, now);
+        if let Some(words) = news {
+            tracing::warn!(observer = identity.observer, "{words}");
+        }
+    }
+
     /// Records that a datagram or broker message, which begins with `first`, was refused entirely.
     pub(super) fn refused<K: AsRef<str>>(&self, first: &[(K, Value)], why: Refusal, now: Instant) {
-        self.0.lock().refused.note(first, why, now);
+        if let Some(host) = entry(first, "ha_observer").and_then(Value::as_str) {
+            self.refused_host(host, why, now);
+        }
+    }
+
+    /// Records that a datagram which names `host` as its sender was refused entirely.
+    pub(super) fn refused_host(&self, host: &str, why: Refusal, now: Instant) {
+        self.0.lock().refused.note(host, why, now);
     }
 
     /// The hosts whose messages were just refused, with the reason and age of the last refusal.

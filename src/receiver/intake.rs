@@ -14,18 +14,20 @@ use tokio::sync::Notify;
 use super::fair_queue::Sender;
 use super::newest::Arrived;
 use super::receipt::Receipt;
+use super::repeat_queue::{QueuedFrame, RepeatBatch, RepeatQueue};
 use super::senders::Senders;
 use super::waiting::{Batch, Due, Limits, States, Waiting};
 use crate::clock;
 use crate::log::now_and_then;
 use crate::metrics::metrics;
 use crate::model::Received;
+use crate::wire::RepeatedFrame;
 
 metrics! {
     /// What waits for the writer, and what doesn't any more.
     METRICS:
     QUEUED = Gauge::new("ceilometer_ha_queued_messages", &[],
-        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ");
+        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ and 220,000 in unchanged compact frames");
     pub(crate) DROPPED = Counter::new("ceilometer_ha_messages_dropped_total", &["reason"],
         "Accepted messages dropped before they were stored, by reason")
         .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);
@@ -34,6 +36,10 @@ metrics! {
 /// How soon after one transaction the next one ends while the database keeps storing, however busy it is. Where it doesn't,
 /// nobody waits for it.
 const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
+
+/// How many other messages may wait while repeated frames are backed up. They cost several times as much, but changes
+/// and new hosts must still get their turn.
+const BESIDE_REPEATS_MAX: usize = 1000;
 
 /// Makes the two ends.
 pub fn intake() -> (Inlet, Outlet) {
@@ -85,6 +91,14 @@ pub enum Work {
     States(States),
 }
 
+/// What the collector's own writer is to do.
+#[derive(Debug)]
+pub(crate) enum Job {
+    Work(Work),
+    /// Store these frames, which repeat earlier ones.
+    Repeats(RepeatBatch),
+}
+
 #[derive(Debug, Default)]
 struct Intake {
     senders: Senders,
@@ -98,6 +112,9 @@ struct Intake {
 #[derive(Debug, Default)]
 struct IntakeState {
     waiting: Waiting,
+    repeats: RepeatQueue,
+    /// Whether the last job came from `repeats`. The two queues take turns.
+    repeats_went_last: bool,
     /// How many there are that may still hand something over.
     inlets: usize,
     /// How many must wait for the writer to be woken before its time.
@@ -106,7 +123,47 @@ struct IntakeState {
     committed_at: Option<Instant>,
 }
 
+impl IntakeState {
+    /// Moves the heartbeats that have passed the repeats into the ordinary queue. The writer finishes one job before it
+    /// takes the next, so they come out only after those frames are stored.
+    fn forward_heartbeats(&mut self) {
+        while let Some(number) = self.repeats.pop_heartbeat() {
+            self.waiting.sign(number);
+        }
+    }
+
+    /// Takes repeats if it is their turn. Urgent ones go ahead of a due batch, which may hold their hosts' later frames.
+    fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
+        let (is_closed, is_other_due) = (self.inlets == 0, matches!(due, Due::Batch | Due::States));
+        let is_due = self
+            .repeats
+            .due_at(limits.timeout)
+            .is_some_and(|at| at <= now);
+        let has_turn = match is_other_due {
+            true => !self.repeats_went_last,
+            false => is_due || is_closed,
+        };
+        let batch = has_turn
+            .then(|| self.repeats.take(is_closed, now))
+            .flatten();
+        self.repeats_went_last = batch.is_some();
+        self.forward_heartbeats();
+        batch
+    }
+}
+
 impl Intake {
+    /// Changes the queue of repeats, and wakes the writer if they are now due earlier.
+    fn with_repeats<T>(&self, change: impl FnOnce(&mut RepeatQueue) -> T) -> T {
+        let mut inside = self.inside.lock();
+        let before = inside.repeats.deadlines();
+        let result = change(&mut inside.repeats);
+        if inside.repeats.deadlines() != before {
+            self.bell.notify_one();
+        }
+        result
+    }
+
     fn queue(&self, arrived: Arrived) -> Result<(), Arrived> {
         let mut inside = self.inside.lock();
         let queued = inside.waiting.queue(arrived);
@@ -152,7 +209,14 @@ impl Inlet {
         let is_draining = inside
             .committed_at
             .is_some_and(|at| now < at + NEXT_COMMIT_WITHIN);
-        is_draining && inside.waiting.is_nearly_full()
+        let has_its_share =
+            inside.repeats.is_backed_up() && inside.waiting.only_here() >= BESIDE_REPEATS_MAX;
+        is_draining && (inside.waiting.is_nearly_full() || has_its_share)
+    }
+
+    /// Whether the queue of repeated frames has room to spare.
+    pub(super) fn takes_repeats(&self) -> bool {
+        !self.0.inside.lock().repeats.is_nearly_full()
     }
 
     /// Hands the messages of one datagram over, as far as there is room for what comes from there.
@@ -177,9 +241,43 @@ impl Inlet {
         lost
     }
 
+    /// Queues a frame that repeats an earlier one, or gives it back if there is no room.
+    pub(super) fn push_repeat(
+        &self,
+        frame: RepeatedFrame,
+        from: Option<IpAddr>,
+        is_urgent: bool,
+        at: Instant,
+    ) -> Option<RepeatedFrame> {
+        let senders = &self.0.senders;
+        let host = senders.host(&frame.observer);
+        let sender = senders.of_observer(Some(&frame.observer), frame.proof, from);
+        self.0.with_repeats(|repeats| {
+            let without_room = repeats.push(QueuedFrame {
+                frame,
+                sender,
+                host,
+                at,
+            });
+            if is_urgent {
+                repeats.hurry(host, at);
+            }
+            without_room
+        })
+    }
+
+    /// Has a host's waiting repeats stored without further delay.
+    pub(super) fn hurry(&self, observer: &str, now: Instant) {
+        let host = self.0.senders.host(observer);
+        self.0.with_repeats(|repeats| repeats.hurry(host, now));
+    }
+
     /// Hands over a sign of life, which comes out once all that came before it has had its turn.
     pub fn sign(&self, sign: u64) {
-        self.0.inside.lock().waiting.sign(sign);
+        let mut inside = self.0.inside.lock();
+        inside.repeats.push_heartbeat(sign);
+        inside.forward_heartbeats();
+        drop(inside);
         self.0.bell.notify_one();
     }
 
@@ -234,17 +332,36 @@ impl Outlet {
     /// Waits for work, within the limits that hold when it is looked for; None once nothing can come
     /// any more and nothing waits.
     pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
+        Some(match self.next_job(limits).await? {
+            Job::Work(work) => work,
+            Job::Repeats(RepeatBatch { frames, since }) => Work::Batch(Batch {
+                messages: Vec::from_iter(frames.iter().flat_map(|it| it.readings()).map(Arc::new)),
+                receipts: Vec::new(),
+                since,
+                sign: None,
+            }),
+        })
+    }
+
+    /// Like [`Outlet::next`], but leaves repeated frames undecoded.
+    pub(crate) async fn next_job(&self, limits: impl Fn() -> Limits) -> Option<Job> {
         loop {
             let wake_at = {
-                let limits = limits();
+                let (limits, now) = (limits(), clock::now());
                 let mut inside = self.0.inside.lock();
                 let is_closed = inside.inlets == 0;
-                match inside.waiting.due(limits, is_closed, clock::now()) {
+                let due = inside.waiting.due(limits, is_closed, now);
+                if let Some(repeats) = inside.take_repeats(due, limits, now) {
+                    return Some(Job::Repeats(repeats));
+                }
+                let batch_at = match due {
                     Due::Batch => {
                         self.0.room.notify_waiters();
-                        return inside.waiting.take(limits.size).map(Work::Batch);
+                        return Some(Job::Work(Work::Batch(inside.waiting.take(limits.size)?)));
                     }
-                    Due::States => return Some(Work::States(inside.waiting.states(limits))),
+                    Due::States => {
+                        return Some(Job::Work(Work::States(inside.waiting.states(limits))));
+                    }
                     Due::Nothing if is_closed => return None,
                     Due::Nothing => {
                         inside.wanted = 1;
@@ -254,7 +371,9 @@ impl Outlet {
                         inside.wanted = limits.size;
                         Some(at)
                     }
-                }
+                };
+                let repeats_at = inside.repeats.due_at(limits.timeout);
+                [batch_at, repeats_at].into_iter().flatten().min()
             };
             let rung = self.0.bell.notified();
             match wake_at {
@@ -277,12 +396,14 @@ impl Outlet {
 
     /// How many messages wait that nobody else has.
     pub fn only_here(&self) -> usize {
-        self.0.inside.lock().waiting.only_here()
+        let inside = self.0.inside.lock();
+        inside.waiting.only_here() + inside.repeats.len()
     }
 
     /// Messages that wait to be stored.
     pub fn waiting(&self) -> usize {
-        self.0.inside.lock().waiting.len()
+        let inside = self.0.inside.lock();
+        inside.waiting.len() + inside.repeats.len()
     }
 
     /// Shows how many do.

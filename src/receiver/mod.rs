@@ -11,6 +11,7 @@ pub mod intake;
 pub mod newest;
 pub mod receipt;
 mod refused;
+pub(crate) mod repeat_queue;
 mod senders;
 pub mod ttl_map;
 pub mod udp;

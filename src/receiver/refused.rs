@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use super::ttl_map::TtlMap;
-use crate::model::{Value, is_host_name};
-use crate::wire::{Refusal, entry};
+use crate::model::is_host_name;
+use crate::wire::Refusal;
 
 /// The most hosts tracked at once, which exceeds the largest supported fleet.
 const HOSTS_MAX: usize = 16_384;
@@ -21,15 +21,9 @@ const REPORTED_FOR: Duration = Duration::from_secs(5);
 pub(super) struct RefusedHosts(TtlMap<&'static str, HOSTS_MAX>);
 
 impl RefusedHosts {
-    /// Records the refusal of a decoded message, if it names its sender.
-    pub(super) fn note<K: AsRef<str>>(
-        &mut self,
-        message: &[(K, Value)],
-        why: Refusal,
-        now: Instant,
-    ) {
-        let host = entry(message, "ha_observer").and_then(Value::as_str);
-        if let Some(host) = host.filter(|host| is_host_name(host)) {
+    /// Records the refusal of a message that names `host` as its sender.
+    pub(super) fn note(&mut self, host: &str, why: Refusal, now: Instant) {
+        if is_host_name(host) {
             self.0.note(host, why.as_str(), now);
         }
     }

@@ -17,13 +17,27 @@ impl Senders {
     /// address's; where nobody knows one, as behind a broker, it is the observer's.
     pub(super) fn of(&self, message: &Received, from: Option<IpAddr>) -> Sender {
         let observer = message.identity.as_ref().map(|identity| &identity.observer);
-        match (message.evidence.proof, from) {
+        self.of_observer(observer.map(String::as_str), message.evidence.proof, from)
+    }
+
+    pub(super) fn of_observer(
+        &self,
+        observer: Option<&str>,
+        proof: Proof,
+        from: Option<IpAddr>,
+    ) -> Sender {
+        match (proof, from) {
             (Proof::SharedSecret | Proof::LEGACY, Some(from)) => self.of_address(from),
             (Proof::HostKey(_), _) | (_, None) => self.0.hash_one(observer),
         }
     }
 
-    /// The same of a datagram that nobody has looked into. An interface has all addresses of IPv6 that begin alike.
+    /// A hash of a host's name.
+    pub(super) fn host(&self, observer: &str) -> u64 {
+        self.0.hash_one(observer)
+    }
+
+    /// The sender of a datagram that nobody has looked into. An interface has all addresses of IPv6 that begin alike.
     pub(super) fn of_address(&self, from: IpAddr) -> Sender {
         match from.to_canonical() {
             IpAddr::V4(address) => self.0.hash_one(address),

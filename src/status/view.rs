@@ -38,7 +38,7 @@ pub struct FleetView {
 pub struct CollectorView {
     /// The collector's host name and listening port.
     pub collector: String,
-    /// Seconds since its last heartbeat. Collectors send one every second.
+    /// Seconds since its last heartbeat. Collectors send at least one per second.
     pub age_seconds: f64,
     /// Seconds since it last received a reading; null if it never has.
     pub heard_seconds: Option<f64>,

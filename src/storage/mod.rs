@@ -36,6 +36,8 @@ pub use self::maintenance::hosts::{ForgetOptions, Forgetting, Forgotten, Reset, 
 pub use self::maintenance::retention::{Expired, Reach, Sweep};
 #[cfg(feature = "decider")]
 pub(crate) use self::maintenance::windows::MaintenanceChange;
+#[cfg(feature = "decider")]
+pub(crate) use self::plan::batch::SMALL_FLEET;
 pub use self::plan::identity::IdentityConflict;
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::queries::CHANGES_MAX;

@@ -9,7 +9,7 @@ use rmp::encode::ByteBuf;
 
 use super::keys::HostKey;
 use super::pytext::{self, Dialect};
-use super::{Refusal, Verifier, Via, entry, envelope, msgpack, proof, signature};
+use super::{Frame, Refusal, Verifier, Via, entry, envelope, is_frame, msgpack, proof, signature};
 use crate::model::{
     Evidence, Identity, Meter, Reading, Received, ReceivedMeter, Sample, Secret, UtcTime, Value,
     Volume, as_count, is_host_name,
@@ -89,7 +89,11 @@ impl Signing {
         put(message, signature::KEY, signature);
     }
 
-    fn key_of(&self, observer: &str) -> Option<Cow<'_, HostKey>> {
+    pub(super) fn source(&self) -> &str {
+        &self.source
+    }
+
+    pub(super) fn key_of(&self, observer: &str) -> Option<Cow<'_, HostKey>> {
         let derive = || HostKey::shared(&self.secret, observer);
         let ready = self.own.as_ref().or_else(|| {
             let first = self.shared.get_or_init(derive).as_ref();
@@ -154,12 +158,18 @@ impl Datagram {
     }
 }
 
-/// Takes a datagram apart and every message through [`accept`]. One bad message costs one message.
+/// Verifies and decodes a datagram in either format. In Ceilometer's, one bad message costs one message.
 pub fn receive(
     datagram: &[u8],
     verifier: &Verifier,
     via: Via<'_>,
 ) -> (Vec<Received>, Vec<Refusal>) {
+    if is_frame(datagram) {
+        return match Frame::open(datagram) {
+            Ok(frame) => frame.receive(verifier, via),
+            Err(refusal) => (Vec::new(), vec![refusal]),
+        };
+    }
     let messages = msgpack::messages(datagram);
     accept_each(messages.into_iter(), verifier, via)
 }
@@ -288,7 +298,7 @@ fn agreed_value(value: &Value) -> Value {
 
 /// A double as old and current verifiers print it alike: at most six places and twelve digits,
 /// and from 1e11 on, where the one writes `1e+11` and the other `100000000000.0`, an integer.
-fn agreed(number: f64) -> Value {
+pub(super) fn agreed(number: f64) -> Value {
     if as_count(number).is_some() {
         return Value::Float(number);
     }

@@ -1,6 +1,7 @@
 //! Encodes, signs, decodes and verifies metering messages.
 //!
-//! To send, [`encode`] signs a reading and [`pack`] fills datagrams. To receive, [`receive`] parses a
+//! To send, [`encode`] signs a reading and [`pack`] fills datagrams; `frames` does both in the
+//! compact format. To receive, [`receive`] parses a
 //! datagram and [`receive_body`] a RabbitMQ message ([`envelope`]); [`nova`] parses Nova's notifications.
 //!
 //! [`Verifier`] checks Ceilometer's [`signature`], the per-host MAC ([`proof`], [`keys`]) and the
@@ -9,6 +10,7 @@
 //! Pure: no I/O and no clock.
 
 pub mod envelope;
+mod frame;
 mod json;
 pub mod keys;
 mod legacy;
@@ -22,6 +24,8 @@ mod refusal;
 pub mod signature;
 mod verifier;
 
+pub use self::frame::frames;
+pub(crate) use self::frame::{Frame, Measurement, RepeatedFrame, is_frame};
 pub(crate) use self::legacy::LegacyHosts;
 pub use self::origin::Via;
 pub use self::verifier::{KeyOwners, Policy, Verifier};

@@ -126,11 +126,39 @@ impl Verifier {
             };
         };
         let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
-        match self.check_claim(signer, observer, &claimed, message) {
+        let is_by = |key: &HostKey| claimed.is_by(key, message);
+        match self.check_claim(signer, observer, claimed.number, is_by) {
             Err(Refusal::BadProof) => return self.check_legacy_claim(observer, &claimed, message),
             result => result?,
         }
-        let proof = match claimed.number {
+        self.admit(observer, claimed.number)
+    }
+
+    /// Authenticates a compact frame, given a check of its MAC under a key. A wrong MAC under the
+    /// shared key means a wrong secret, which Ceilometer's format reports as a bad signature.
+    pub(super) fn check_frame(
+        &self,
+        observer: &str,
+        number: u32,
+        is_by: impl Fn(&HostKey) -> bool,
+    ) -> Result<Proof, Refusal> {
+        let check = |secret| match self.check_claim(secret, observer, number, &is_by) {
+            Err(Refusal::BadProof) if number == keys::SHARED => Err(Refusal::BadSignature),
+            result => result,
+        };
+        match (check(&self.primary), &self.secondary) {
+            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
+                check(secondary)?;
+                on_use(Some(observer));
+            }
+            (result, _) => result?,
+        }
+        self.admit(observer, number)
+    }
+
+    /// Accepts a valid MAC under the key of this number, unless the host must use its own key.
+    fn admit(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
+        let proof = match number {
             keys::SHARED if self.has_own_key(observer) => return Err(Refusal::SharedProof),
             keys::SHARED => Proof::SharedSecret,
             number => Proof::HostKey(number),
@@ -159,25 +187,24 @@ impl Verifier {
         is_accepted.then_some(Proof::LEGACY).ok_or(Refusal::NoProof)
     }
 
-    fn check_claim<K: AsRef<str>>(
+    fn check_claim(
         &self,
         signer: &SharedSecret,
         observer: &str,
-        claimed: &Claimed,
-        message: &[(K, Value)],
+        number: u32,
+        is_by: impl Fn(&HostKey) -> bool,
     ) -> Result<(), Refusal> {
-        let number = claimed.number;
         if self.policy.keys.is_retired(observer, number) {
             return Err(Refusal::ExpiredKey);
         }
-        if let Some(is_right) = signer.check_with_ready(observer, claimed, message) {
+        if let Some(is_right) = signer.check_with_ready(observer, number, &is_by) {
             return is_right.then_some(()).ok_or(Refusal::BadProof);
         }
         let key = match number {
             keys::SHARED => HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?,
             _ => (self.policy.keys.find(observer, number)).ok_or(Refusal::UnknownKey)?,
         };
-        if !claimed.is_by(&key, message) {
+        if !is_by(&key) {
             return Err(Refusal::BadProof);
         }
         if number != keys::SHARED {
@@ -195,7 +222,7 @@ impl Verifier {
     }
 
     /// Whether a message that was read may say what it says, by the way it came.
-    pub(super) fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
+    pub(crate) fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
         let Some(identity) = &received.identity else {
             return Ok(());
         };
@@ -215,6 +242,13 @@ impl Verifier {
         Ok(())
     }
 
+    /// Whether [`Verifier::judge`] would leave a reading of this epoch and time live.
+    pub(crate) fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
+        self.policy.clock_tolerance.is_none_or(|tolerance| {
+            !is_ahead(epoch, now, tolerance) && standing(at, now, tolerance) == Standing::Live
+        })
+    }
+
     /// Judges an epoch and a time by our clock, before anything is stored.
     ///
     /// An epoch ahead of it is refused: nothing that its agent says later, once its clock is right, would be newer. A
@@ -225,8 +259,7 @@ impl Verifier {
             return Ok(());
         };
         let epoch = received.identity.as_ref().map(|identity| identity.epoch);
-        let ahead = epoch.unwrap_or(0).saturating_sub(now.unix_millis());
-        if u128::from(ahead) > tolerance.as_millis() {
+        if is_ahead(epoch.unwrap_or(0), now, tolerance) {
             received.evidence.standing = Standing::Future;
             return Err(Refusal::EpochAhead);
         }
@@ -248,15 +281,15 @@ impl SharedSecret {
     }
 
     /// Whether the claim is right, if its key is at hand.
-    fn check_with_ready<K: AsRef<str>>(
+    fn check_with_ready(
         &self,
         observer: &str,
-        claimed: &Claimed,
-        message: &[(K, Value)],
+        number: u32,
+        is_by: impl Fn(&HostKey) -> bool,
     ) -> Option<bool> {
         let ready = self.ready.read();
         let key = ready.get(observer)?;
-        (key.number() == claimed.number).then(|| claimed.is_by(key, message))
+        (key.number() == number).then(|| is_by(key))
     }
 
     fn keep_ready(&self, key: HostKey) {
@@ -266,6 +299,10 @@ impl SharedSecret {
         }
         ready.insert(key.host().to_owned(), key);
     }
+}
+
+fn is_ahead(epoch: u64, now: UtcTime, tolerance: Duration) -> bool {
+    u128::from(epoch.saturating_sub(now.unix_millis())) > tolerance.as_millis()
 }
 
 fn standing(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {

@@ -351,6 +351,11 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
     deployment.install(host::PACKAGES, &[]);
     wait_for_accepted(&deployment.node, count(&deployment.node) + 20);
     assert_eq!(deployment.node.run(&format!("cat {CONFIG}")), config);
+    // The controller's pipeline file was not edited, so dpkg has replaced it.
+    let replaced = (deployment.controller).run("cat /etc/ceilometer/pipeline_ha.yaml*");
+    let shipped = include_str!("../../pipeline_ha.yaml");
+    let kept_format = shipped.replace("- udp://?format=compact\n", "- udp://\n");
+    assert_eq!(replaced.trim(), kept_format.trim());
     for ((host, unit), old) in daemons.into_iter().zip(old_builds) {
         let new = running_build(host, unit);
         assert_ne!(

@@ -33,4 +33,5 @@ mod status;
 mod wire_body;
 mod wire_ceilometer;
 mod wire_docs;
+mod wire_frame;
 mod wire_golden;

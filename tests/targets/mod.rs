@@ -14,6 +14,7 @@
 )]
 
 mod files;
+mod frames;
 mod readings;
 mod replies;
 mod services;
@@ -32,6 +33,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "datagram",
         run: readings::datagram,
+    },
+    Target {
+        name: "frame",
+        run: frames::frame,
     },
     Target {
         name: "amqp_body",

@@ -30,6 +30,7 @@ pub(super) fn datagram(bytes: &[u8]) {
         &wire::Verifier::new(secret.clone()),
         wire::Via::Anywhere,
     );
+    // A compact frame is no msgpack, and the target `frame` covers authentic ones.
     assert_eq!(received.len() + refusals.len(), messages.len());
     received.iter().for_each(check_received);
     let (forged, _) = wire::receive(

@@ -7,9 +7,9 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::model::{Evidence, Proof, UtcTime, Value};
+use crate::model::{Evidence, Proof, Received, UtcTime, Value};
 use crate::status::text::printable;
-use crate::wire::{Refusal, Verifier, Via, accept, entry};
+use crate::wire::{Frame, Refusal, Verifier, Via, accept, entry};
 
 /// A message, or what couldn't be read as one.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -67,6 +67,39 @@ impl InspectedMessage {
         let says = message.as_ref().map(|message| Claims::of(message, now));
         let says = says.ok();
         let outcome = message.and_then(|message| accept(message, verifier, via));
+        Self::new(says, outcome.map(|received| received.evidence), from, now)
+    }
+
+    /// Verifies a compact frame as the collector would. Its readings are listed even if it is not authentic.
+    pub(super) fn of_frame(
+        datagram: &[u8],
+        (verifier, via): (&Verifier, Via<'_>),
+        from: &str,
+        now: UtcTime,
+    ) -> Vec<Self> {
+        let decoded = Frame::open(datagram).and_then(|frame| {
+            let proof = frame.authenticate(verifier);
+            let readings = frame.readings(proof.unwrap_or_default());
+            Ok((proof, readings.map_err(|why| proof.err().unwrap_or(why))?))
+        });
+        let (proof, readings) = match decoded {
+            Ok(decoded) => decoded,
+            Err(refusal) => return vec![Self::new(None, Err(refusal), from, now)],
+        };
+        let inspect = |reading: &Received| {
+            let outcome = proof.and_then(|_| verifier.check_origin(reading, via));
+            let says = Claims::of_reading(reading, now);
+            Self::new(Some(says), outcome.map(|()| reading.evidence), from, now)
+        };
+        readings.iter().map(inspect).collect()
+    }
+
+    fn new(
+        says: Option<Claims>,
+        outcome: Result<Evidence, Refusal>,
+        from: &str,
+        now: UtcTime,
+    ) -> Self {
         let refusal = outcome.as_ref().err();
         InspectedMessage {
             at: now,
@@ -74,12 +107,29 @@ impl InspectedMessage {
             verdict: refusal.map_or(OK, |refusal| refusal.as_str()),
             why: refusal.map(Refusal::to_string),
             says,
-            evidence: outcome.ok().map(|received| received.evidence),
+            evidence: outcome.ok(),
         }
     }
 }
 
 impl Claims {
+    fn of_reading(reading: &Received, now: UtcTime) -> Self {
+        let identity = reading.identity.as_ref();
+        Claims {
+            observer: identity.map(|it| it.observer.clone()),
+            epoch: identity.map(|it| it.epoch),
+            seq: identity.map(|it| it.seq),
+            path: reading.path.clone(),
+            meter: Some(reading.meter.name.clone()),
+            volume: reading.volume,
+            unit: reading.meter.unit.clone(),
+            resource_id: Some(reading.resource_id.clone()),
+            timestamp: reading.timestamp.map(|time| time.to_string()),
+            age_seconds: reading.timestamp.map(|time| now.seconds_since(time)),
+            message_id: Some(reading.message_id.clone()),
+        }
+    }
+
     fn of<K: AsRef<str>>(message: &[(K, Value)], now: UtcTime) -> Self {
         let value = |name| entry(message, name);
         let text = |name| value(name).and_then(Value::as_str).map(str::to_owned);

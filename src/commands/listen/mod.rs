@@ -126,11 +126,21 @@ impl Listener<'_> {
         from: &str,
     ) -> Result<(), DaemonError> {
         let heard = InspectedMessage::judge(message, (&self.verifier, via), from, clock::utc());
-        self.tally.add(&heard);
+        self.print(&heard)
+    }
+
+    /// Prints each reading of a compact frame.
+    fn hear_frame(&mut self, datagram: &[u8], via: Via<'_>, from: &str) -> Result<(), DaemonError> {
+        let all = InspectedMessage::of_frame(datagram, (&self.verifier, via), from, clock::utc());
+        all.iter().try_for_each(|heard| self.print(heard))
+    }
+
+    fn print(&mut self, heard: &InspectedMessage) -> Result<(), DaemonError> {
+        self.tally.add(heard);
         match self.args.format {
             Format::Text => output::say!("{heard}"),
             Format::Json => {
-                let line = serde_json::to_string(&heard)
+                let line = serde_json::to_string(heard)
                     .map_err(|error| DaemonError::failed("writing JSON", error))?;
                 output::say!("{line}")
             }

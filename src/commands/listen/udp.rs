@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use super::{END_NOTICED, Listener};
 use crate::program::DaemonError;
-use crate::wire::{Via, msgpack};
+use crate::wire::{Via, is_frame, msgpack};
 
 /// The largest datagram there is.
 const DATAGRAM_MAX: usize = 65_536;
@@ -40,7 +40,12 @@ pub(super) fn listen(address: SocketAddr, listener: &mut Listener<'_>) -> Result
             },
         };
         let from = from.to_string();
-        for message in msgpack::messages(buffer.get(..length).unwrap_or_default()) {
+        let datagram = buffer.get(..length).unwrap_or_default();
+        if is_frame(datagram) {
+            listener.hear_frame(datagram, via, &from)?;
+            continue;
+        }
+        for message in msgpack::messages(datagram) {
             listener.hear(message, via, &from)?;
         }
     }

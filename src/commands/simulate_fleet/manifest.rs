@@ -1,22 +1,16 @@
-//! Records the final state of the simulated hosts and compares the database with it.
+//! Records the final state of the simulated hosts and compares a host's states with it.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::commands::ask;
-use crate::config::Settings;
 use crate::model::{Place, StateRow, UnknownReason, UtcTime, meters};
-use crate::program::{DaemonError, output};
-use crate::storage::Database;
+use crate::program::DaemonError;
 
 /// How far from when it was sent a loss may be dated.
 const SEEN_WITHIN_SECONDS: f64 = 1.0;
-/// How often, a second apart, the database is looked at again that doesn't show everything.
-const LOOKS_AGAIN: usize = 2;
 /// For how long after its last reading a host is asked to have two agents: the present forgets that after a minute.
 const DOUBLE_SECONDS: f64 = 50.0;
 
@@ -37,6 +31,29 @@ pub(super) struct HostState {
     pub(super) instances: Option<u32>,
     /// Whether two agents have its name; None if nobody can know.
     pub(super) is_double: Option<bool>,
+    /// When it sent readings of the storage; None in manifests of earlier releases.
+    #[serde(default)]
+    pub(super) sent: Option<SentTimes>,
+}
+
+/// The timestamps of a host's readings, in microseconds by its own clock.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct SentTimes {
+    pub(super) first_at: i64,
+    pub(super) last_at: i64,
+    /// The longest time between two of them.
+    pub(super) gap_max: i64,
+}
+
+impl SentTimes {
+    /// After one more reading.
+    pub(super) fn with(before: Option<Self>, at: i64) -> Self {
+        SentTimes {
+            first_at: before.map_or(at, |it| it.first_at),
+            last_at: at,
+            gap_max: before.map_or(0, |it| it.gap_max.max(at - it.last_at)),
+        }
+    }
 }
 
 /// Writes it down, as JSON.
@@ -46,54 +63,8 @@ pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError>
     fs::write(file, text).map_err(failed)
 }
 
-/// Says of how many hosts the database shows what they said.
-pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), DaemonError> {
-    let failed = |error| DaemonError::failed(format!("reading {}", file.display()), error);
-    let text = fs::read_to_string(file).map_err(failed)?;
-    let manifest: Manifest = serde_json::from_str(&text).map_err(|error| failed(error.into()))?;
-    let mut wrong = differences(settings, &manifest).await?;
-    // What was sent just now may be on its way.
-    for _ in 0..LOOKS_AGAIN {
-        if wrong.is_empty() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        wrong = differences(settings, &manifest).await?;
-    }
-    for line in wrong.iter().take(20) {
-        output::say!("{line}")?;
-    }
-    match wrong.len() {
-        0 => output::say!(
-            "the database matches the manifest for all {} hosts",
-            manifest.len()
-        ),
-        count => {
-            let what = format!("verifying {} hosts", manifest.len());
-            let why = format!("{count} differ from the manifest");
-            Err(DaemonError::failed(what, why))
-        }
-    }
-}
-
-/// What the database shows otherwise than hosts said it, by name. It is asked host by host: all of a large fleet at once takes
-/// gigabytes.
-async fn differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<String>, DaemonError> {
-    let database = Database::open_read_only(&settings.database.connection);
-    ask("reading the database", database, async |database| {
-        let mut wrong = Vec::new();
-        for (host, told) in manifest {
-            let shown = shown(&database.states_of(host).await?);
-            let difference = difference(*told, shown.as_ref());
-            wrong.extend(difference.map(|difference| format!("{host}: {difference}")));
-        }
-        Ok(wrong)
-    })
-    .await
-}
-
 /// What the states of a host show; None if they say nothing of its storage.
-fn shown(states: &[StateRow]) -> Option<HostState> {
+pub(super) fn shown(states: &[StateRow]) -> Option<HostState> {
     let is_of_storage = |state: &&StateRow| state.meter == meters::STORAGE_CONNECTIVITY.name;
     let storage = states.iter().find(is_of_storage)?;
     let there = states.iter().filter(|it| it.place == Some(Place::There));
@@ -105,11 +76,12 @@ fn shown(states: &[StateRow]) -> Option<HostState> {
         since: storage.since.unix_micros(),
         instances: there.count().try_into().ok(),
         is_double: (storage.age_seconds < DOUBLE_SECONDS).then_some(is_double),
+        sent: None,
     })
 }
 
 /// What the database shows otherwise than the host said it.
-fn difference(told: HostState, shown: Option<&HostState>) -> Option<String> {
+pub(super) fn difference(told: HostState, shown: Option<&HostState>) -> Option<String> {
     let Some(shown) = shown else {
         return Some("not in the database".to_owned());
     };
@@ -156,6 +128,7 @@ mod tests {
     #[test]
     fn what_the_database_shows_otherwise_is_said() {
         let told = HostState {
+            sent: None,
             epoch: 7,
             seq: 40,
             storage: 0,

@@ -1,6 +1,8 @@
 //! `compute-ha simulate-fleet`: load-tests a collector and its database with signed readings from simulated hosts.
 
+mod history;
 mod manifest;
+mod verify;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -8,7 +10,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use self::manifest::HostState;
+use self::manifest::{HostState, SentTimes};
 use crate::clock;
 use crate::model::{
     GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
@@ -52,6 +54,9 @@ pub struct FleetArgs {
     /// Duration of the simulation
     #[arg(long = "for", value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     length: Duration,
+    /// Start the hosts one after another over this time instead of all at once; it is part of --for
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    ramp: Option<Duration>,
     /// Number of hosts that lose their storage halfway through; each host gets at most one fault
     #[arg(long, value_name = "N", default_value_t = 0)]
     cut: u32,
@@ -71,7 +76,7 @@ pub struct FleetArgs {
     #[arg(long, value_name = "N", default_value_t = 0)]
     skewed: u32,
     /// Publisher URL, as in pipeline_ha.yaml; repeat it for several collectors. Default: the UDP
-    /// port of [collector] on this machine
+    /// port of [collector] on this machine, in the compact format
     #[arg(long, value_name = "URL")]
     publisher: Vec<String>,
     /// Write the expected final state to this file, for --verify
@@ -115,6 +120,8 @@ struct SimulatedHost {
     fault: Fault,
     /// How far its clock is ahead, in microseconds.
     skew: i64,
+    /// How long after the first host it starts.
+    start_delay: Duration,
     emitter: Emitter,
     /// The second agent of its name.
     rival: Option<Emitter>,
@@ -131,9 +138,7 @@ const CLUSTER_HOSTS: u32 = 40;
 /// shows something else.
 pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     if let Some(file) = &fleet.verify {
-        return super::run(args, async |settings| {
-            manifest::verify(settings, file).await
-        });
+        return super::run(args, async |settings| verify::verify(settings, file).await);
     }
     let befallen: u64 = fleet
         .faults()
@@ -147,7 +152,8 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
         );
         return Err(DaemonError::failed(what, why));
     }
-    super::send(args, &fleet.publisher, |_, signing, sending, stop| {
+    let publishers = (fleet.publisher.as_slice(), "?format=compact");
+    super::send(args, publishers, |_, signing, sending, stop| {
         let mut hosts = hosts(fleet, signing);
         let (sent, late) = send_all(fleet, &mut hosts, sending, stop);
         if let Some(file) = &fleet.manifest {
@@ -185,6 +191,7 @@ fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
         SimulatedHost {
             emitter: Emitter::new(&name, epoch, metadata([("cluster", cluster.into())])),
             signing: signing.clone().ready_for(&name),
+            start_delay: fleet.ramp.unwrap_or_default() * (number - 1) / fleet.hosts,
             rival: None,
             address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
             fault,
@@ -232,7 +239,8 @@ fn send_all(
             }
             late = late.max(now.saturating_duration_since(due));
             let has_failed = due >= middle;
-            if has_failed && host.fault == Fault::Silent {
+            let begins_at = begun + host.start_delay;
+            if due < begins_at || (has_failed && host.fault == Fault::Silent) {
                 continue;
             }
             // Instances of the fleet are spread over the rounds, as agents do that began at different times.
@@ -242,8 +250,9 @@ fn send_all(
                 continue;
             }
             sending.pretend(&host.signing, host.address);
-            let send = |batch| sending.send(&batch, stop);
-            host.told = host.round(fleet, has_failed, has_instances, send);
+            let mut polls = Vec::new();
+            host.told = host.round(fleet, has_failed, has_instances, |poll| polls.push(poll));
+            sending.send_together(&polls, stop);
         }
         let now = clock::now();
         if now - told >= PROGRESS_EVERY {
@@ -317,6 +326,7 @@ impl SimulatedHost {
                     (told.storage, told.since) = (storage, now.unix_micros() - self.skew);
                 }
                 (told.epoch, told.seq) = (first.identity.epoch, first.identity.seq);
+                told.sent = Some(SentTimes::with(told.sent, now.unix_micros()));
             }
             send(batch);
         }

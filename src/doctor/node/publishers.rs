@@ -69,7 +69,7 @@ type Reached = (BTreeSet<String>, Vec<Finding>);
 
 /// Asks a receiver of datagrams.
 fn udp(target: &UdpTarget) -> Reached {
-    let about = Check::Publisher.about(&target.path);
+    let about = Check::Publisher.about(target.without_options());
     let unreached =
         |found: String, advice: String| (BTreeSet::new(), vec![about.fail(found, advice)]);
     let resolver = "check the host name and DNS, or preferably configure an IP address".to_owned();

@@ -63,10 +63,7 @@ impl Sending {
     ) -> Result<Self, DaemonError> {
         let (signing, sent) = (Shared::new(signing), Arc::<Mutex<Sent>>::default());
         let transport = |publisher: &Publisher| match publisher {
-            Publisher::Udp(to) => {
-                let publisher = UdpPublisher::new(&to.host, to.port, &to.path, &signing);
-                Ok(Transport::Udp(publisher))
-            }
+            Publisher::Udp(to) => Ok(Transport::Udp(UdpPublisher::to(to, &signing))),
             Publisher::Notifier(target) => {
                 let (queue, mut workers) = (Arc::<Queue>::default(), Workers::default());
                 let told = Arc::clone(&sent);
@@ -110,11 +107,16 @@ impl Sending {
 
     /// Sends a round. Waits for room, unless it is time to end.
     pub(crate) fn send(&mut self, batch: &Batch, stop: &Stop) {
+        self.send_together(std::slice::from_ref(batch), stop);
+    }
+
+    /// Sends polls that an agent would have finished at the same time.
+    pub(crate) fn send_together(&mut self, polls: &[Batch], stop: &Stop) {
         for transport in &mut self.transports {
-            self.sent.lock().given += batch.len();
+            self.sent.lock().given += polls.iter().map(|poll| poll.len()).sum::<usize>();
             match transport {
                 Transport::Udp(publisher) => {
-                    let outcome = publisher.publish(batch);
+                    let outcome = publisher.publish_polls(polls);
                     let mut sent = self.sent.lock();
                     sent.sent += outcome.sent;
                     sent.messages += outcome.datagrams;
@@ -126,7 +128,9 @@ impl Sending {
                 }
                 Transport::Notifier(queue, _) => {
                     while queue.len() >= WAITING_MAX && !stop.wait_until(clock::now() + LOOK) {}
-                    queue.push(batch.clone());
+                    for poll in polls {
+                        queue.push(poll.clone());
+                    }
                 }
             }
         }

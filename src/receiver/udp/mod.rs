@@ -1,8 +1,10 @@
 //! Receives metering messages over UDP.
 //!
 //! One thread reads datagrams (`socket`), buffers them per sender and drops some under overload (`shedding`), then
-//! authenticates them and queues them for the database writer (`verification`).
+//! authenticates them and queues them for the database writer (`verification`). A compact frame that repeats an earlier
+//! one (`known_frames`) is queued without being decoded.
 
+mod known_frames;
 mod shedding;
 mod socket;
 mod verification;
@@ -48,6 +50,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(2);
 const READ_AHEAD: usize = 256;
 /// How many are verified before more are read.
 const VERIFIED_AT_ONCE: usize = 16;
+
+/// The pause after reading nothing but repeated frames. Waking up for each would cost more than verifying it.
+const PAUSE_AFTER_REPEATS: Duration = Duration::from_millis(5);
 
 /// The UDP receiver of a collector.
 pub struct UdpReceiver {
@@ -95,6 +100,8 @@ impl UdpReceiver {
             }
             let now = clock::now();
             let is_congested = deadline.is_none() && out.is_congested(now);
+            let takes_repeats = out.takes_repeats();
+            let (mut read, mut repeats) = (0, 0);
             for n in 0..READ_AHEAD {
                 let has_time = pending.is_empty() || is_congested;
                 let flags = match n == 0 && has_time && deadline.is_none() {
@@ -104,9 +111,22 @@ impl UdpReceiver {
                 let Some(arrived) = self.socket.next(&mut buffer, flags, health) else {
                     break;
                 };
-                pending.push(buffer.get(..arrived.length).unwrap_or_default(), arrived);
+                let datagram = buffer.get(..arrived.length).unwrap_or_default();
+                // Repeats are cheap to store, but only without gaps. Under overload they therefore
+                // overtake the other datagrams, and the hosts become cheap one after another.
+                let may_pass = is_congested || !pending.holds_sender_of(&arrived);
+                match takes_repeats && may_pass && verifier.take_repeat(datagram, &arrived) {
+                    true => repeats += 1,
+                    false => pending.push(datagram, arrived),
+                }
+                read += 1;
             }
-            if pending.is_empty() && deadline.is_some() {
+            if repeats > 0 && read < READ_AHEAD && pending.is_empty() && deadline.is_none() {
+                #[allow(clippy::disallowed_methods)]
+                // the kernel has timestamped what arrives meanwhile
+                std::thread::sleep(PAUSE_AFTER_REPEATS);
+            }
+            if read < READ_AHEAD && pending.is_empty() && deadline.is_some() {
                 return;
             }
             if !is_congested {

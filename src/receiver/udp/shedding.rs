@@ -67,6 +67,11 @@ impl<'a> LoadShedder<'a> {
         Some((arrived, datagram))
     }
 
+    /// Whether an earlier datagram of this sender waits.
+    pub(super) fn holds_sender_of(&self, arrived: &DatagramInfo) -> bool {
+        !self.is_empty() && self.unread.count_of(self.sender(arrived)) > 0
+    }
+
     /// Buffers a datagram. Sheds load if the buffer is full.
     pub(super) fn push(&mut self, datagram: &[u8], arrived: DatagramInfo) {
         let sender = self.sender(&arrived);

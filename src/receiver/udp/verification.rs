@@ -1,50 +1,158 @@
 //! Decodes and authenticates datagrams, checks their timestamps, and queues the accepted messages for storage.
 
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::known_frames::KnownFrames;
 use super::socket::DatagramInfo;
 use super::{DATAGRAMS, TRANSPORT};
 use crate::clock;
-use crate::model::Shared;
+use crate::model::{Identity, Received, Shared, Standing};
 use crate::receiver::delay::Delays;
 use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::{Inlet, Lost};
 use crate::receiver::verdicts::Verdicts;
-use crate::wire::{self, Verifier, Via};
+use crate::wire::{self, Frame, Refusal, RepeatedFrame, Verifier, Via};
 
 /// Verifies the datagrams of one socket.
 pub(super) struct DatagramVerifier<'a> {
-    verifier: &'a Shared<Verifier>,
+    configured: &'a Shared<Verifier>,
+    /// The one in force, and how often it was replaced.
+    verifier: Arc<Verifier>,
+    reloads: u64,
     out: &'a Inlet,
     health: &'a ReceiverHealth,
     verdicts: Verdicts,
     datagrams: prometheus::Counter,
     delays: Delays,
+    known: KnownFrames,
 }
 
 impl<'a> DatagramVerifier<'a> {
     pub(super) fn new(
-        verifier: &'a Shared<Verifier>,
+        configured: &'a Shared<Verifier>,
         out: &'a Inlet,
         health: &'a ReceiverHealth,
     ) -> Self {
         DatagramVerifier {
-            verifier,
+            configured,
+            verifier: configured.get(),
+            reloads: 0,
             out,
             health,
             verdicts: Verdicts::of(TRANSPORT),
             datagrams: DATAGRAMS.one(&[TRANSPORT]),
             delays: Delays::default(),
+            known: KnownFrames::default(),
         }
     }
 
     /// Verifies and reads one datagram and hands its messages over, or counts why not. Never waits.
     pub(super) fn verify(&mut self, datagram: &[u8], arrived: &DatagramInfo) {
-        let verifier = self.verifier.get();
-        let (messages, mut refusals) = wire::receive(datagram, &verifier, Via::Udp(arrived.to));
+        if self.take_repeat(datagram, arrived) {
+            return;
+        }
         if arrived.is_own {
+            let (messages, _) = wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
             let signs = messages.iter().filter_map(|sign| sign.identity.as_ref());
             return signs.for_each(|sign| self.out.sign(sign.seq));
         }
+        self.count(datagram);
+        let messages = self.decode(datagram, arrived);
+        self.push(messages, arrived);
+    }
+
+    /// Like [`Self::verify`] if the datagram repeats an accepted frame. Otherwise it does nothing and returns false.
+    pub(super) fn take_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> bool {
+        let verifier = self.configured.get();
+        if !Arc::ptr_eq(&verifier, &self.verifier) {
+            (self.verifier, self.reloads) = (verifier, self.reloads + 1);
+        }
+        let Some((frame, is_urgent)) = self.as_repeat(datagram, arrived) else {
+            return false;
+        };
+        self.count(datagram);
+        self.verdicts.accepted(frame.measurements.len());
+        let from = arrived.from.map(|from| from.ip());
+        if let Some(without_room) = self.out.push_repeat(frame, from, is_urgent, clock::now()) {
+            self.push(without_room.readings(), arrived);
+        }
+        true
+    }
+
+    fn count(&self, datagram: &[u8]) {
+        self.datagrams.inc();
+        self.verdicts.received(datagram.len());
+    }
+
+    fn push(&self, messages: Vec<Received>, arrived: &DatagramInfo) {
+        let (from, now) = (arrived.from.map(|from| from.ip()), clock::now());
+        let lost = self.out.push(messages, from, now);
+        if lost != Lost::default() {
+            self.health.queue_full(lost.states, now);
+            lost.record(now);
+        }
+    }
+
+    /// Accepts a frame that repeats an accepted one, and returns it and whether it is
+    /// urgent. Anything else, including any reason for a refusal, is left to [`Self::decode`].
+    fn as_repeat(
+        &mut self,
+        datagram: &[u8],
+        arrived: &DatagramInfo,
+    ) -> Option<(RepeatedFrame, bool)> {
+        let frame = Frame::open(datagram).ok()?;
+        let kind = self.known.kind_of(&frame, arrived.to);
+        let measurements = frame.measurements().ok()?;
+        let known = self.known.repeated_by(kind, &measurements)?;
+        let proof = frame.authenticate(&self.verifier).ok()?;
+        if known.checked_in != self.reloads {
+            let (_, refusals) = frame.receive(&self.verifier, Via::Udp(arrived.to));
+            known.checked_in = refusals.is_empty().then_some(self.reloads)?;
+        }
         // In this order: whatever stops us in between makes a reading older, and no clock wrong.
+        let wall = clock::utc();
+        let now = clock::now();
+        let mut times = measurements.iter().map(|it| it.observed_at);
+        if !times.all(|at| (self.verifier).is_live(frame.epoch, at, arrived.at.unwrap_or(wall))) {
+            return None;
+        }
+        let mut identity = Identity {
+            observer: frame.observer.to_owned(),
+            epoch: frame.epoch,
+            seq: measurements.first()?.seq,
+        };
+        let is_urgent = known.repeat(identity.seq, now);
+        self.health.in_time(&identity, now);
+        let mut dated: Vec<(wire::Measurement, _)> = Vec::with_capacity(measurements.len());
+        for (measurement, role) in measurements.into_iter().zip(&known.roles) {
+            let is_same_poll = |(it, _): &&(wire::Measurement, _)| {
+                it.observed_at == measurement.observed_at && role.shows_clock.is_none()
+            };
+            let arrived_at = dated.last().filter(is_same_poll).map(|(_, at)| *at);
+            identity.seq = measurement.seq;
+            let reading = Some((&identity, measurement.observed_at, role.shows_clock));
+            let arrived_at =
+                arrived_at.unwrap_or_else(|| self.delays.arrival(reading, arrived.at, now, wall));
+            dated.push((measurement, arrived_at));
+        }
+        let frame = RepeatedFrame {
+            datagram: datagram.into(),
+            observer: identity.observer,
+            epoch: frame.epoch,
+            path: frame.path.to_owned(),
+            proof,
+            layout: kind.layout,
+            measurements: dated,
+        };
+        Some((frame, is_urgent))
+    }
+
+    /// Decodes a datagram in full, and returns the accepted messages.
+    fn decode(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
+        let verifier = &*self.verifier;
+        let (messages, mut refusals) = wire::receive(datagram, verifier, Via::Udp(arrived.to));
+        // In this order, as above.
         let wall = clock::utc();
         let now = clock::now();
         let mut dated = Vec::with_capacity(messages.len());
@@ -60,16 +168,29 @@ impl<'a> DatagramVerifier<'a> {
                 Err(refusal) => refusals.push(refusal),
             }
         }
-        let messages = dated;
-        if messages.is_empty()
-            && let Some(why) = refusals.first()
-            && let Some(Ok(first)) = wire::msgpack::messages(datagram).first()
-        {
-            self.health.refused(first, *why, now);
+        let frame = Frame::open(datagram).ok();
+        if let Some(frame) = frame.as_ref().filter(|_| !dated.is_empty()) {
+            // Its host's earlier frames are stored first.
+            self.out.hurry(frame.observer, now);
+            let is_live = |it: &Received| it.evidence.standing == Standing::Live;
+            if refusals.is_empty() && dated.iter().all(is_live) {
+                let kind = self.known.kind_of(frame, arrived.to);
+                self.known.learn(kind, &dated, self.reloads, now);
+            }
         }
-        self.datagrams.inc();
-        self.verdicts.received(datagram.len());
-        self.verdicts.accepted(messages.len());
+        if let Some(why) = refusals.first().filter(|_| dated.is_empty()) {
+            if let Some(frame) = frame {
+                self.health.refused_host(frame.observer, *why, now);
+            } else if let Some(Ok(first)) = wire::msgpack::messages(datagram).first() {
+                self.health.refused(first, *why, now);
+            }
+        }
+        self.verdicts.accepted(dated.len());
+        self.report(refusals, arrived, now);
+        dated
+    }
+
+    fn report(&self, refusals: Vec<Refusal>, arrived: &DatagramInfo, now: Instant) {
         for refusal in refusals {
             if let Some(kept_back) = self.verdicts.refused(refusal, 1, now) {
                 let from = arrived.from.map(|from| from.to_string());
@@ -81,12 +202,6 @@ impl<'a> DatagramVerifier<'a> {
                     "message refused: {refusal}"
                 );
             }
-        }
-        let from = arrived.from.map(|from| from.ip());
-        let lost = self.out.push(messages, from, now);
-        if lost != Lost::default() {
-            self.health.queue_full(lost.states, now);
-            lost.record(now);
         }
     }
 }

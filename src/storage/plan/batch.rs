@@ -194,8 +194,8 @@ enum Role {
 }
 
 impl<'r, 'a> ByState<'r, 'a> {
-    /// Those of this batch.
-    pub(crate) fn of(sorted: &'r Sorted<'a>) -> Self {
+    /// Those of this batch, except the readings whose state `is_done` already.
+    pub(crate) fn of(sorted: &'r Sorted<'a>, is_done: impl Fn(&Row<'_>) -> bool) -> Self {
         let new = sorted.new.iter().filter_map(|row| match row.held_back {
             None => Some((row, Role::New)),
             Some(HeldBack::Backlog) => Some((row, Role::Backlog)),
@@ -206,6 +206,7 @@ impl<'r, 'a> ByState<'r, 'a> {
             .iter()
             .filter(|row| row.held_back.is_none());
         let all = new.chain(duplicates.map(|row| (row, Role::Duplicate)));
+        let all = all.filter(|(row, _)| !is_done(row));
         let all = all.filter_map(|(row, role)| Some((row, row.ours.as_ref()?, role)));
         let mut by_state = Vec::with_capacity(sorted.new.len());
         for (_, mut readings) in grouped(all, |(_, ours, _)| ours.observer) {
@@ -240,8 +241,15 @@ const HISTORY_ROOM: usize = 1000;
 /// others are in the present and in `ha_change` at once, and in history with a later round.
 const FIRST_SAMPLES_ROOM: usize = 500;
 
+/// How many first samples there is room for anyway, per second over which a transaction's readings arrived. Otherwise few
+/// large transactions would take many times as long to sample a new fleet as many small ones.
+const FIRST_SAMPLES_PER_SECOND: i64 = 1000;
+
+/// There is no such room if even the newest reading has waited this long.
+const BEHIND_MICROS: i64 = 100_000;
+
 /// Up to how many hosts a fleet isn't large: all their first samples keep nobody waiting.
-const SMALL_FLEET: usize = 500;
+pub(crate) const SMALL_FLEET: usize = 500;
 
 /// What history gets of a batch.
 #[derive(Debug)]
@@ -252,26 +260,67 @@ pub(crate) struct HistoryPart {
     room: usize,
     /// For how many first samples there is.
     room_for_firsts: usize,
+    /// How much of each room is promised to whole instance polls.
+    reserved: [usize; 2],
 }
 
 impl HistoryPart {
     /// Of a transaction with these readings, where so many hosts are heard.
-    pub(crate) fn of(readings: &[Row<'_>], hosts: usize, thinning: Downsampling) -> Self {
+    pub(crate) fn of(readings: &[Row<'_>], hosts: usize, thinning: Downsampling, now: i64) -> Self {
         let share = |row: &Row<'_>| {
             let ours = row.ours.as_ref()?;
             Some(thinning.of_a_thousand(&row.received.meter.name, ours))
         };
-        let needed = readings.iter().filter_map(share).sum::<usize>() / 1000;
-        let room = HISTORY_ROOM * HISTORY_ROOM / readings.len().max(HISTORY_ROOM);
-        let times = readings.len().div_ceil(FIRST_SAMPLES_ROOM).max(1);
+        let thousandths = readings.iter().filter_map(share).sum();
+        let arrivals = readings
+            .iter()
+            .filter_map(|row| Some(row.live()?.received_at));
+        HistoryPart::new(readings.len(), thousandths, arrivals, hosts, now)
+    }
+
+    /// Of so many readings, which need so many thousandths of a sample and arrived at these times.
+    pub(crate) fn new(
+        readings: usize,
+        thousandths: usize,
+        arrivals: impl Iterator<Item = i64> + Clone,
+        hosts: usize,
+        now: i64,
+    ) -> Self {
+        let needed = thousandths / 1000;
+        let room = HISTORY_ROOM * HISTORY_ROOM / readings.max(HISTORY_ROOM);
+        let times = readings.div_ceil(FIRST_SAMPLES_ROOM).max(1);
+        let span = arrivals.clone().max().zip(arrivals.min());
+        let span = span.filter(|(last, _)| now - last < BEHIND_MICROS);
+        let micros = span.map_or(0, |(last, first)| last.saturating_sub(first).min(1_000_000));
+        let by_time = usize::try_from(micros * FIRST_SAMPLES_PER_SECOND / 1_000_000).unwrap_or(0);
         HistoryPart {
             rows: BTreeSet::new(),
+            reserved: [0, 0],
             room: room.max(2 * needed),
             room_for_firsts: match hosts {
                 ..=SMALL_FLEET => usize::MAX,
-                _ => FIRST_SAMPLES_ROOM.div_ceil(times),
+                _ => FIRST_SAMPLES_ROOM.div_ceil(times).max(by_time),
             },
         }
+    }
+
+    /// The room for a state's first sample, or for a later one.
+    pub(crate) fn room_mut(&mut self, is_first: bool) -> &mut usize {
+        match is_first {
+            true => &mut self.room_for_firsts,
+            false => &mut self.room,
+        }
+    }
+
+    /// Whether it is worth offering so many samples, which are the first of their states or not.
+    pub(crate) fn reserve(&mut self, are_firsts: bool, samples: usize) -> bool {
+        let (room, reserved) = match (are_firsts, &mut self.reserved) {
+            (true, [reserved, _]) => (self.room_for_firsts, reserved),
+            (false, [_, reserved]) => (self.room, reserved),
+        };
+        let has_room = samples > 0 && *reserved < room;
+        *reserved += samples;
+        has_room
     }
 }
 
@@ -356,8 +405,7 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
             let room = match role {
                 Role::Duplicate => continue,
                 Role::New if is_instance && is_change => &mut unlimited,
-                Role::New if is_first => &mut history.room_for_firsts,
-                Role::New => &mut history.room,
+                Role::New => history.room_mut(is_first),
                 // The next one may be of another time.
                 Role::Backlog => &mut unlimited,
             };

@@ -49,19 +49,13 @@ impl Downsampling {
         newest: &mut Option<NewestSample>,
         room: &mut usize,
     ) -> bool {
-        let Some(stretch) = self.stretch(meter, ours) else {
+        let Some(is_due) = self.is_due(meter, ours, *newest) else {
             return true;
         };
         let at = ours.observed_at.unix_micros();
         let is_other =
             |newest: NewestSample| newest.at > at || newest.volume.total_cmp(&ours.volume).is_ne();
         let must_go = meter == meters::INSTANCE_STATE.name && newest.is_some_and(is_other);
-        let is_due = newest.is_none_or(|newest| {
-            let begin = begin(ours.observer);
-            let number = |at: i64| (at - begin).div_euclid(stretch);
-            let stretches = number(at) - number(newest.at);
-            stretches > 0 || (stretches < 0 && is_first(stretch, ours))
-        });
         let is_taken = must_go || (is_due && *room > 0);
         if is_taken {
             let volume = ours.volume;
@@ -72,7 +66,23 @@ impl Downsampling {
         is_taken
     }
 
-    /// The same for a reading of which nobody knows what history has of its state.
+    /// Whether history lacks a sample of the reading's interval; None if the meter is not downsampled.
+    pub(crate) fn is_due(
+        self,
+        meter: &str,
+        ours: &AgentReading<'_>,
+        newest: Option<NewestSample>,
+    ) -> Option<bool> {
+        let stretch = self.stretch(meter, ours)?;
+        Some(newest.is_none_or(|newest| {
+            let begin = begin(ours.observer);
+            let number = |at: i64| (at - begin).div_euclid(stretch);
+            let stretches = number(ours.observed_at.unix_micros()) - number(newest.at);
+            stretches > 0 || (stretches < 0 && is_first(stretch, ours))
+        }))
+    }
+
+    /// Like [`Self::takes`], for a reading of which nobody knows what history has of its state.
     pub(crate) fn takes_by_time(self, meter: &str, ours: &AgentReading<'_>) -> bool {
         let is_instance = meter == meters::INSTANCE_STATE.name;
         let stretch = self.stretch(meter, ours);
@@ -85,6 +95,13 @@ impl Downsampling {
             return 0;
         };
         usize::try_from(interval.saturating_mul(1000) / stretch).unwrap_or_default()
+    }
+
+    /// The same for readings with this interval that are not states of instances.
+    pub(crate) fn share_of(self, interval: Option<i64>) -> usize {
+        let interval = interval.filter(|interval| *interval < self.0);
+        let share = interval.map_or(0, |interval| interval.saturating_mul(1000) / self.0);
+        usize::try_from(share).unwrap_or_default()
     }
 
     /// The length of the stretches that have one reading each; None if there is one for every reading.

@@ -25,7 +25,7 @@ const HOSTS_TOGETHER: i64 = 2;
 /// of Ceilometer's shipped pipelines.
 const TOGETHER_MICROS: i64 = 60_000_000;
 
-/// The longest gap between two collector heartbeats, which are sent every second.
+/// The longest gap between two collector heartbeats, which are sent every 0.75 s.
 pub(crate) const HEARTBEAT_GAP_MICROS: i64 = 3_000_000;
 
 /// The most paths that are tracked; a collector normally has one per address and topic. Hosts that

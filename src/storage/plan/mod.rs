@@ -5,7 +5,9 @@
 pub(super) mod batch;
 pub(super) mod bisect;
 pub(super) mod downsampling;
+pub(super) mod frame_layout;
 pub(super) mod identity;
+pub(super) mod instance_lists;
 pub(super) mod instance_rounds;
 pub(super) mod listening;
 pub(super) mod quarantine_row;

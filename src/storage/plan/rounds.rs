@@ -166,6 +166,11 @@ pub(crate) fn may_share(meter: &str) -> bool {
     !ALONE.iter().any(|alone| alone.name == meter)
 }
 
+/// Whether readings with sequence numbers from `first` to `last` can share a row.
+pub(crate) fn may_span(first: i64, last: i64) -> bool {
+    last - first <= SPAN_MAX && last <= SEQ_MAX
+}
+
 /// Decides how states that came together are written; `is_beat` says that it is the heartbeat alone. `rounds` are those of
 /// their observer, `members` says how many states stand in each, and `free` are numbers of those in which none does.
 /// None if they can't share a row.
@@ -181,7 +186,7 @@ pub(crate) fn write_round(
 ) -> Option<RoundWrite> {
     let some = came.iter().min_by_key(|state| state.ours.order)?;
     let last_seq = came.iter().map(|state| state.ours.order.seq).max()?;
-    if last_seq - some.ours.order.seq > SPAN_MAX || last_seq > SEQ_MAX {
+    if !may_span(some.ours.order.seq, last_seq) {
         return None;
     }
     let whole = usual_round(came).filter(|(round, came)| members.get(round) == Some(came));

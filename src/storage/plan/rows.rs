@@ -94,12 +94,12 @@ impl<'a> Row<'a> {
     pub(crate) fn live(&self) -> Option<AgentReading<'a>> {
         self.ours.filter(|_| self.held_back.is_none())
     }
+}
 
-    /// The cluster that it says it belongs to, if that fits its column.
-    pub(crate) fn cluster(&self) -> Option<&'a str> {
-        let cluster = entry(&self.received.metadata, "cluster")?.as_str()?;
-        (!cluster.is_empty() && is_within(cluster, MAX_TEXT)).then_some(cluster)
-    }
+/// The cluster that a message says it belongs to, if that fits its column.
+pub(crate) fn cluster(received: &Received) -> Option<&str> {
+    let cluster = entry(&received.metadata, "cluster")?.as_str()?;
+    (!cluster.is_empty() && is_within(cluster, MAX_TEXT)).then_some(cluster)
 }
 
 closed_list! {
@@ -305,12 +305,15 @@ fn entry<'v>(metadata: &'v Value, key: &str) -> Option<&'v Value> {
         .map(|(_, value)| value)
 }
 
+/// Whether the databases' calendars have this time.
+pub(crate) fn is_in_calendar(at: UtcTime) -> bool {
+    (FIRST_MICROS..=LAST_MICROS).contains(&at.unix_micros())
+}
+
 /// Checks what every table needs.
 fn check(received: &Received) -> Result<(), RowRefusal> {
     check_texts(received)?;
-    let calendar = FIRST_MICROS..=LAST_MICROS;
-    let at = received.timestamp.map(UtcTime::unix_micros);
-    if at.is_some_and(|at| !calendar.contains(&at)) {
+    if received.timestamp.is_some_and(|at| !is_in_calendar(at)) {
         return Err(RowRefusal::TimestampOutOfRange);
     }
     let mut values_left = MAX_METADATA_VALUES;
@@ -377,7 +380,11 @@ fn check_value(
             let below = below?;
             let key = key + usize::from(key > 0);
             entries.iter().try_for_each(|(name, value)| {
-                check_value(value, key + name.chars().count(), below, values_left)
+                let characters = match name.is_ascii() {
+                    true => name.len(),
+                    false => name.chars().count(),
+                };
+                check_value(value, key + characters, below, values_left)
             })
         }
         Value::List(items) => {

@@ -8,6 +8,8 @@
 
 use thiserror::Error;
 
+use crate::model::leb128;
+
 /// How many gaps one epoch of one observer may have before the oldest is closed.
 ///
 /// A gap is what is lost or late on all paths at once; a thousand of them are an hour of a 1 s
@@ -70,6 +72,11 @@ impl SeqSet {
         true
     }
 
+    pub(crate) fn contains(&self, seq: u64) -> bool {
+        let at = self.runs.partition_point(|run| run.last < seq);
+        self.runs.get(at).is_some_and(|run| run.first <= seq)
+    }
+
     /// The greatest number; 0 if there is none.
     pub(crate) fn last(&self) -> u64 {
         self.runs.last().map_or(0, |run| run.last)
@@ -117,8 +124,8 @@ impl SeqSet {
         let mut bytes = vec![FORMAT];
         let mut end = 0;
         for run in &self.runs {
-            push_number(&mut bytes, run.first - end);
-            push_number(&mut bytes, run.last - run.first);
+            leb128::write(&mut bytes, run.first - end);
+            leb128::write(&mut bytes, run.last - run.first);
             end = run.last;
         }
         bytes
@@ -143,43 +150,16 @@ impl SeqSet {
 }
 
 fn take_run(rest: &mut &[u8], before: Option<&SeqRun>) -> Result<SeqRun, DamagedRuns> {
-    let distance = take_number(rest)?;
+    let distance = leb128::read(rest).ok_or(DamagedRuns)?;
     let end = before.map_or(0, |run| run.last);
     if before.is_some() && distance < 2 {
         return Err(DamagedRuns);
     }
     let first = end.checked_add(distance).ok_or(DamagedRuns)?;
-    let last = first.checked_add(take_number(rest)?).ok_or(DamagedRuns)?;
+    let last = first
+        .checked_add(leb128::read(rest).ok_or(DamagedRuns)?)
+        .ok_or(DamagedRuns)?;
     Ok(SeqRun { first, last })
-}
-
-fn push_number(bytes: &mut Vec<u8>, mut number: u64) {
-    loop {
-        let [low, ..] = number.to_le_bytes();
-        number >>= 7;
-        if number == 0 {
-            bytes.push(low & 0x7f);
-            return;
-        }
-        bytes.push(low | 0x80);
-    }
-}
-
-fn take_number(rest: &mut &[u8]) -> Result<u64, DamagedRuns> {
-    let mut number: u64 = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let (&byte, tail) = rest.split_first().ok_or(DamagedRuns)?;
-        *rest = tail;
-        let low = u64::from(byte & 0x7f);
-        if (low << shift) >> shift != low {
-            return Err(DamagedRuns);
-        }
-        number |= low << shift;
-        if byte & 0x80 == 0 {
-            return Ok(number);
-        }
-    }
-    Err(DamagedRuns)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
 /// usual 30 s interval.
 const CONFLICT_MICROS: i64 = 60_000_000;
 
-/// How old a collector's newest heartbeat may be, in microseconds. It sends one every second.
+/// How old a collector's newest heartbeat may be, in microseconds. It sends one every 0.75 s.
 pub(crate) const SIGN_MICROS_MAX: i64 = VALID_MICROS;
 
 /// Joins a host's heartbeat (round 0) and what the collectors concluded about it.

@@ -38,6 +38,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../sql/003_decider.sql"),
         mysql: include_str!("../sql/003_decider.sql"),
     },
+    Migration {
+        description: "show repeated instance polls in ha_present",
+        sqlite: "",
+        mysql: "",
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. There are none if a newer build has
@@ -154,6 +159,7 @@ mod tests {
             "bbcdadd8e8d23fa2",
             "8912ab0d38064957",
             "9db7cfc34827bfea",
+            "e3b0c44298fc1c14",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -161,7 +167,12 @@ mod tests {
     #[test]
     fn changed_views_need_a_migration() {
         // The views as of each migration. Append only.
-        let delivered = ["55818de33f3b1b4a", "da48c7d2a9cae5bb", "da48c7d2a9cae5bb"];
+        let delivered = [
+            "55818de33f3b1b4a",
+            "da48c7d2a9cae5bb",
+            "da48c7d2a9cae5bb",
+            "13dfeeb580315704",
+        ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));
         assert_eq!(

@@ -44,14 +44,16 @@ pub(crate) async fn unless_outdated<T>(
         Ok(value) => return Ok(Some(value)),
         Err(error) => error,
     };
-    let pending = async {
-        let installed = Installed::read(session).await?;
-        migrations::pending(session, &installed).await
-    };
-    match pending.await {
-        Ok(pending) if !pending.is_empty() => Ok(None),
+    match is_migrated(session).await {
+        Ok(false) => Ok(None),
         _ => Err(error),
     }
+}
+
+/// Whether no migration is pending.
+pub(crate) async fn is_migrated(session: &mut DbSession) -> Result<bool, StoreError> {
+    let installed = Installed::read(session).await?;
+    Ok(migrations::pending(session, &installed).await?.is_empty())
 }
 
 /// Creates or migrates the schema. Returns one line per action taken.

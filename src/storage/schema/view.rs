@@ -51,7 +51,16 @@ pub(crate) fn views(engine: Engine) -> String {
     let is_switch = "state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', \
          'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power')";
     // Where the round that a state shares came again since its own row was written, that says when it was last seen.
-    let received_at = "coalesce(shared.received_at, state.received_at)";
+    // The same holds for the instances of a poll that was repeated; see `plan::instance_lists`.
+    let repeated = |column: &str| {
+        format!(
+            "CASE WHEN round.round_place IS NOT NULL AND state.epoch = round.epoch
+                AND state.seq BETWEEN round.seq - round.volume AND round.seq THEN round.{column} END"
+        )
+    };
+    let [repeated_at, repeat_observed_at, repeats, advance] =
+        ["received_at", "observed_at", "round_before", "round_place"].map(repeated);
+    let received_at = format!("coalesce(shared.received_at, {repeated_at}, state.received_at)");
     let place = joined(&["'$.\"'", "state.round_place", "'\"'"]);
     let measured = match engine {
         Engine::Sqlite => format!("json_extract(shared.volumes, {place})"),
@@ -99,13 +108,13 @@ FROM (
         state.resource_id AS resource,
         coalesce({measured}, state.volume) AS value,
         CASE WHEN {measured} IS NULL THEN state.since ELSE shared.received_at END AS since,
-        CASE WHEN shared.count IS NULL THEN state.rounds
+        CASE WHEN shared.count IS NULL THEN state.rounds + coalesce({repeats}, 0)
             WHEN {measured} IS NULL THEN shared.count - state.round_before ELSE 1 END AS rounds,
         (clock.now - {received_at}) / 1e6 AS age,
         {is_switch} AS is_switch,
         CASE WHEN state.meter <> 'instance.state' THEN NULL
             WHEN numbers.seq IS NULL
-                OR (state.epoch, state.seq) >= (numbers.epoch, numbers.seq - numbers.instances)
+                OR (state.epoch, state.seq) >= (round.epoch, round.seq - numbers.instances)
                 THEN 'there'
             WHEN numbers.missing = 0 THEN 'gone'
             ELSE 'unconfirmed' END AS place,
@@ -122,10 +131,11 @@ FROM (
             WHEN {is_contested} THEN 'earlier_life'
             WHEN {is_switch} AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,
         coalesce(shared.epoch, state.epoch) AS epoch,
-        coalesce(shared.first_seq + state.round_place, state.seq) AS seq,
+        CASE WHEN state.meter = 'instance.round' THEN state.seq + coalesce(state.round_place, 0)
+            ELSE coalesce(shared.first_seq + state.round_place, state.seq + {advance}, state.seq) END AS seq,
         state.quality AS quality,
-        coalesce(shared.observed_at, state.observed_at) AS observed_at,
-        (clock.now - state.confirmed_at) / 1e6 AS confirmed_age,
+        coalesce(shared.observed_at, {repeat_observed_at}, state.observed_at) AS observed_at,
+        (clock.now - coalesce({repeated_at}, state.confirmed_at)) / 1e6 AS confirmed_age,
         state.metadata AS metadata,
         coalesce(shared.paths, state.paths) AS paths,
         state.quality <> 'legacy' AND state.tags IS NOT NULL AND contradiction.observer IS NULL AS fit_for_fencing
@@ -148,7 +158,7 @@ FROM (
     LEFT JOIN ha_state AS round ON state.meter = 'instance.state' AND round.observer = state.observer
         AND round.meter = 'instance.round' AND round.resource_id = state.observer
     LEFT JOIN ha_instance_round AS numbers ON numbers.observer = round.observer
-        AND numbers.epoch = round.epoch AND numbers.seq = round.seq
+        AND numbers.epoch = round.epoch AND numbers.seq = round.seq + coalesce(round.round_place, 0)
     LEFT JOIN ha_state AS failure ON failure.observer = state.observer
         AND failure.meter = 'pollster.failed' AND failure.epoch = who.epoch
         AND failure.resource_id = {failed}

@@ -10,9 +10,12 @@ use foldhash::{HashMap, HashSet};
 
 use crate::model::{Received, ReceivedMeter};
 use crate::storage::plan::batch::{EpochWindow, KnownState, ReceivePaths, StateKey};
+use crate::storage::plan::frame_layout::FrameLayout;
 use crate::storage::plan::identity::ObserverEpoch;
+use crate::storage::plan::instance_lists::InstanceList;
 use crate::storage::plan::rounds::{self, BEAT, SharedRound};
 use crate::storage::plan::rows::ResourceOf;
+use crate::wire::RepeatedFrame;
 
 /// How many bytes may be remembered, roughly: the states and ids of ten thousand hosts with two gateways and fifty
 /// instances each, and what was seen of them. When it is full it is emptied, which costs a query for each thing that comes
@@ -21,6 +24,8 @@ const REMEMBERED_BYTES_MAX: usize = 128 << 20;
 
 /// What a meter, an observer or a state takes.
 const ENTRY_BYTES: usize = 240;
+/// In how many layouts a host's states may be on average, before its layouts are forgotten.
+const SLOTS_PER_STATE: usize = 3;
 /// What a resource takes.
 const RESOURCE_BYTES: usize = 50;
 /// What a run of sequence numbers takes.
@@ -38,6 +43,8 @@ pub(crate) struct WriterCache {
     marking: RandomState,
     /// How many messages are in quarantine has been counted.
     pub(crate) knows_quarantine: bool,
+    /// Whether the schema was seen to have all migrations.
+    pub(crate) is_migrated: bool,
     /// When it was last written that a host proved itself by a key: host, number.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
     observers: HashMap<String, Observer>,
@@ -68,6 +75,10 @@ pub(crate) struct Observer {
     pub(crate) rounds: HashMap<i64, SharedRound>,
     /// Whether all of these were read.
     pub(crate) is_read: bool,
+    /// The layouts of its recent frames, by ID. They refer to `states` by index.
+    layouts: Vec<(u64, Arc<FrameLayout>)>,
+    /// Its instances, while a poll can be stored as a repeat of them.
+    pub(crate) instances: Option<InstanceList>,
 }
 
 /// What a state of an observer is about.
@@ -103,6 +114,43 @@ impl Observer {
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         let (_, state) = self.states.get(self.find(key).ok()?)?;
         Some(state)
+    }
+
+    /// The meter and the state at an index that a layout holds.
+    pub(crate) fn state_at(&self, index: usize) -> Option<(&str, &KnownState)> {
+        let (name, state) = self.states.get(index)?;
+        Some((&name.meter, state))
+    }
+
+    pub(crate) fn set_state_at(&mut self, index: usize, state: KnownState) {
+        if let Some((_, known)) = self.states.get_mut(index) {
+            *known = state;
+        }
+    }
+
+    pub(crate) fn layout(&self, id: u64) -> Option<&Arc<FrameLayout>> {
+        let known = self.layouts.iter().find(|(known, _)| *known == id);
+        known.map(|(_, layout)| layout)
+    }
+
+    /// A frame's layout. An unknown one is decoded and bound to the states; the readings are returned if that fails.
+    pub(crate) fn bind(
+        &mut self,
+        frame: &RepeatedFrame,
+    ) -> Result<Arc<FrameLayout>, Vec<Received>> {
+        if let Some(layout) = self.layout(frame.layout) {
+            return Ok(Arc::clone(layout));
+        }
+        let readings = frame.readings();
+        let find = |key: StateKey<'_>| self.find(key).ok().filter(|_| self.is_read);
+        let layout = Arc::new(FrameLayout::bind(&readings, find).ok_or(readings)?);
+        let slots: usize = self.layouts.iter().map(|(_, it)| it.slots.len()).sum();
+        if slots > SLOTS_PER_STATE * self.states.len() {
+            self.layouts.clear();
+        }
+        self.layouts.reserve_exact(1);
+        self.layouts.push((frame.layout, Arc::clone(&layout)));
+        Ok(layout)
     }
 
     /// Where a state is, or would be.
@@ -154,6 +202,11 @@ impl WriterCache {
         self.observers.entry(observer.to_owned()).or_default()
     }
 
+    /// The same if it is known.
+    pub(crate) fn known_observer_mut(&mut self, observer: &str) -> Option<&mut Observer> {
+        self.observers.get_mut(observer)
+    }
+
     /// What a state shows.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         self.observer(key.observer)?.state(key)
@@ -185,6 +238,7 @@ impl WriterCache {
             known.states.reserve_exact(known.states.len() / 4 + 2);
         }
         known.states.insert(at, (name, state));
+        known.layouts.clear();
         self.bytes += ENTRY_BYTES;
     }
 

@@ -10,10 +10,15 @@ mod cross_check;
 mod export_lease;
 pub(super) mod heartbeat;
 pub(super) mod history;
+mod instance_lists;
 mod lost_storage;
 mod notifications;
 mod postdated;
 mod quarantine;
+mod repeated_frames;
+#[cfg(test)]
+#[cfg(feature = "publisher")]
+mod repeated_frames_tests;
 pub(super) mod report;
 mod silence;
 pub(super) mod state;
@@ -31,6 +36,7 @@ use super::database::{Database, with_writer};
 use super::error::StoreError;
 use super::session::Access;
 use crate::model::{NovaNotification, Received};
+use crate::wire::RepeatedFrame;
 
 impl Database {
     /// Stores a batch atomically, except for individual messages that are rejected.
@@ -40,6 +46,15 @@ impl Database {
     pub async fn store<M: Borrow<Received>>(&self, batch: &[M]) -> Result<StoreReport, StoreError> {
         let messages: Vec<&Received> = batch.iter().map(M::borrow).collect();
         self.writer()?.await.store(&messages).await
+    }
+
+    /// Like [`Database::store`], for frames that repeat earlier ones. Also returns the readings that had to be
+    /// decoded, to which the report's indexes refer.
+    pub(crate) async fn store_repeats(
+        &self,
+        frames: &[RepeatedFrame],
+    ) -> Result<(StoreReport, Vec<Received>), StoreError> {
+        self.writer()?.await.store_repeats(frames).await
     }
 
     /// Updates current state from these readings ahead of their history; returns the number of

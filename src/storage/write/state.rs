@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::lost_storage;
 use super::report::StoreReport;
 use super::transaction::Transaction;
-use crate::model::{Proof, UtcTime, meters};
+use crate::model::{Proof, Received, UtcTime, meters};
 use crate::storage::error::StoreError;
 use crate::storage::json::{self, NonFinite};
 use crate::storage::plan::batch::{
@@ -15,9 +15,10 @@ use crate::storage::plan::batch::{
 use crate::storage::plan::identity::{
     self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch,
 };
+use crate::storage::plan::instance_lists;
 use crate::storage::plan::instance_rounds::{self, InstanceRound};
 use crate::storage::plan::rounds::{self, InRound, Moved, SharedRound};
-use crate::storage::plan::rows::{AgentReading, Row};
+use crate::storage::plan::rows::{self, AgentReading};
 use crate::storage::plan::subject;
 use crate::storage::plan::value_run::ValueRun;
 use crate::storage::session::{Existing, SqlColumn, SqlTable, table, values};
@@ -73,14 +74,14 @@ const CHANGES: SqlTable = table(
 );
 
 /// The newest life and the newest reading of each observer, and earlier lives that go on beside it.
-const OBSERVERS: SqlTable = table(
+pub(super) const OBSERVERS: SqlTable = table(
     "ha_observer",
     "failed to update agent records",
     Existing::ChangesIf(">", &["observer"]),
 );
 
 /// The newest reading that each path brought.
-const PATHS: SqlTable = table(
+pub(super) const PATHS: SqlTable = table(
     "ha_path",
     "failed to record the hosts' publisher URLs",
     Existing::ChangesIf(">", &["observer", "path"]),
@@ -116,6 +117,8 @@ pub(crate) struct StateChanges<'r, 'a> {
     by_state: Vec<(StateKey<'a>, StateChange<'r, 'a>)>,
     /// The readings that history gets.
     pub(crate) history: HistoryPart,
+    /// The hosts, in order, whose instance poll was stored as a repeat.
+    repeated: Vec<&'a str>,
 }
 
 impl Transaction {
@@ -123,26 +126,43 @@ impl Transaction {
     pub(crate) async fn put_present(
         &mut self,
         sorted: &Sorted<'_>,
-        changes: StateChanges<'_, '_>,
+        mut changes: StateChanges<'_, '_>,
         windows: &Windows<'_>,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
         self.record_receptions(sorted);
+        let repeated = std::mem::take(&mut changes.repeated);
         self.put_states(changes).await?;
         // Before paths, which only observers have that are there.
         self.put_observers(sorted, report).await?;
         self.put_paths(sorted).await?;
-        self.put_key_uses(sorted).await?;
+        let uses = sorted.new.iter().filter_map(|row| {
+            Some((
+                row.live()?.observer,
+                key_number(row.received.evidence.proof)?,
+            ))
+        });
+        self.put_key_uses(uses.collect()).await?;
         // After states, which a round confirms.
-        self.put_instance_rounds(sorted, windows).await
+        self.put_instance_rounds(sorted, windows, &repeated).await
     }
 
     /// Notes the arrivals, including those of readings that another collector has stored.
     fn record_receptions(&self, sorted: &Sorted<'_>) {
         let mut receptions = self.receptions.lock();
+        let mut previous = None;
         for row in sorted.new.iter().chain(&sorted.duplicates) {
             if let (Some(reading), Some(path)) = (row.live(), &row.received.path) {
-                receptions.record(path, &reading, self.now);
+                // The readings of one poll mostly arrive together.
+                let arrival = (
+                    reading.received_at,
+                    reading.believed_for,
+                    reading.observer,
+                    path,
+                );
+                if previous.replace(arrival) != Some(arrival) {
+                    receptions.record(path, &reading, self.now);
+                }
                 if row.received.meter.name == *meters::SHUTDOWN.name {
                     receptions.record_shutdown(reading.observer);
                 }
@@ -150,20 +170,30 @@ impl Transaction {
         }
     }
 
-    /// Finds out what a batch does to states.
+    /// Finds out what a batch does to states. Only readings that are `deduplicated` can be stored as repeats.
     pub(crate) async fn state_changes<'r, 'a>(
         &mut self,
         sorted: &'r Sorted<'a>,
+        deduplicated: bool,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
-        let mut readings = ByState::of(sorted);
+        let mut history =
+            HistoryPart::of(&sorted.new, self.memory.hosts(), self.thinning, self.now);
+        let mut polls = instance_lists::polls(sorted);
+        if !deduplicated {
+            polls.iter_mut().for_each(|(_, poll)| *poll = None);
+        }
+        let polls = self.put_repeats(polls, &mut history).await?;
+        report.moved += polls.readings as u64;
+        let mut readings = ByState::of(sorted, |row| polls.has_repeated(row));
         let mut by_state = readings.states();
         let keys: Vec<StateKey<'a>> = by_state.iter().map(|(key, _)| *key).collect();
         self.read_states(&keys).await?;
         let alone = self.read_states_alone(keys).await?;
         let mut changes = StateChanges {
             by_state: Vec::with_capacity(by_state.len()),
-            history: HistoryPart::of(&sorted.new, self.memory.hosts(), self.thinning),
+            history,
+            repeated: polls.repeated,
         };
         // Where history has no room for all, each time others come first.
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
@@ -181,6 +211,7 @@ impl Transaction {
             }
         }
         changes.by_state.sort_by_key(|(key, _)| *key);
+        self.remember_lists(polls.others, &changes.by_state);
         Ok(changes)
     }
 
@@ -204,7 +235,7 @@ impl Transaction {
             }
             match &change.shown {
                 Some((row, ours)) => {
-                    states.push(state_row(row, ours, &state));
+                    states.push(state_row(row.received, ours, &state));
                     if states.len() == STATES_AT_ONCE {
                         self.session
                             .put(&STATES, std::mem::take(&mut states))
@@ -348,21 +379,8 @@ impl Transaction {
             let Some(change) = identity::judge(self.life(observer), &new) else {
                 continue;
             };
-            let ObserverChange {
-                life,
-                newest,
-                rival,
-            } = change;
-            rows.push(vec![
-                ("observer", observer.into()),
-                ("epoch", newest.order.epoch.into()),
-                ("seq", newest.order.seq.into()),
-                ("began_at", life.began_at.into()),
-                ("observed_at", newest.observed_at.unix_micros().into()),
-                ("received_at", newest.received_at.into()),
-                ("believed_for", newest.believed_for.into()),
-                ("collector", self.collector.as_str().into()),
-            ]);
+            rows.push(observer_row(&change, &self.collector));
+            let ObserverChange { life, rival, .. } = change;
             self.memory.observer_mut(observer).life = Some(life);
             rivals.extend(rival.map(|rival| (observer, life, rival)));
         }
@@ -417,15 +435,7 @@ impl Transaction {
     async fn put_paths(&mut self, sorted: &Sorted<'_>) -> Result<(), StoreError> {
         let mut newest = batch::newest_by_path(sorted);
         newest.retain(|((observer, _), _)| self.life(observer).is_some());
-        let rows = newest.iter().map(|((observer, path), ours)| {
-            vec![
-                ("observer", (*observer).into()),
-                ("path", (*path).into()),
-                ("epoch", ours.order.epoch.into()),
-                ("seq", ours.order.seq.into()),
-                ("received_at", ours.received_at.into()),
-            ]
-        });
+        let rows = newest.iter().map(|((_, path), ours)| path_row(path, ours));
         self.session.put(&PATHS, rows).await?;
         let mut new = Vec::new();
         for ((observer, path), _) in newest {
@@ -461,17 +471,8 @@ impl Transaction {
     }
 
     /// Writes down by which keys live readings were proven, where that wasn't done lately.
-    async fn put_key_uses(&mut self, sorted: &Sorted<'_>) -> Result<(), StoreError> {
-        let used = sorted.new.iter().filter_map(|row| {
-            let number = match row.received.evidence.proof {
-                // A row here would mark the host as upgraded.
-                Proof::LEGACY => return None,
-                Proof::SharedSecret => 0,
-                Proof::HostKey(number) => number,
-            };
-            Some((row.live()?.observer, number))
-        });
-        let used = distinct(used);
+    pub(super) async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
+        let used = distinct(uses.into_iter());
         let now = self.now;
         let mut rows = Vec::new();
         for (host, number) in used {
@@ -497,6 +498,7 @@ impl Transaction {
         &mut self,
         sorted: &Sorted<'_>,
         windows: &Windows<'_>,
+        repeated: &[&str],
     ) -> Result<(), StoreError> {
         let new = instance_rounds::by_observer(sorted);
         let observers: Vec<&str> = new.keys().copied().collect();
@@ -514,7 +516,8 @@ impl Transaction {
             let mut held = held.remove(observer).unwrap_or_default();
             held.sort_unstable_by_key(|round| round.order);
             let settled = instance_rounds::settle(observer, &held, new, windows);
-            completed.extend(settled.completed.iter().map(|round| {
+            let is_written = |_: &&InstanceRound| repeated.binary_search(observer).is_err();
+            completed.extend(settled.completed.iter().filter(is_written).map(|round| {
                 vec![
                     ("who", (*observer).into()),
                     ("life", round.order.epoch.into()),
@@ -558,8 +561,8 @@ pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
     vec![("observer", (*observer).into())]
 }
 
-fn state_row(
-    row: &Row<'_>,
+pub(super) fn state_row(
+    received: &Received,
     ours: &AgentReading<'_>,
     KnownState {
         run,
@@ -569,16 +572,16 @@ fn state_row(
         tags,
     }: &KnownState,
 ) -> Vec<SqlColumn> {
-    let quality = match row.received.evidence.proof {
+    let quality = match received.evidence.proof {
         Proof::LEGACY => "legacy",
         Proof::SharedSecret => "shared_secret",
         Proof::HostKey(_) => "host_key",
     };
-    let metadata = row.received.metadata.as_map().unwrap_or_default();
+    let metadata = received.metadata.as_map().unwrap_or_default();
     vec![
         ("observer", ours.observer.into()),
-        ("meter", (&row.received.meter.name).into()),
-        ("resource_id", (&row.received.resource_id).into()),
+        ("meter", (&received.meter.name).into()),
+        ("resource_id", (&received.resource_id).into()),
         ("epoch", run.order.epoch.into()),
         ("seq", run.order.seq.into()),
         ("volume", run.volume.into()),
@@ -596,13 +599,47 @@ fn state_row(
         ("round_before", place.map(|at| at.before).into()),
         ("tags", tags.cast_signed().into()),
         ("quality", quality.into()),
-        ("cluster", row.cluster().into()),
+        ("cluster", rows::cluster(received).into()),
         (
             "metadata",
             json::write_map(metadata, NonFinite::AsNull).into(),
         ),
         ("paths", json::write_texts(&**paths).into()),
     ]
+}
+
+pub(super) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
+    let newest = &change.newest;
+    vec![
+        ("observer", newest.observer.into()),
+        ("epoch", newest.order.epoch.into()),
+        ("seq", newest.order.seq.into()),
+        ("began_at", change.life.began_at.into()),
+        ("observed_at", newest.observed_at.unix_micros().into()),
+        ("received_at", newest.received_at.into()),
+        ("believed_for", newest.believed_for.into()),
+        ("collector", collector.into()),
+    ]
+}
+
+pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> {
+    vec![
+        ("observer", newest.observer.into()),
+        ("path", path.into()),
+        ("epoch", newest.order.epoch.into()),
+        ("seq", newest.order.seq.into()),
+        ("received_at", newest.received_at.into()),
+    ]
+}
+
+/// The number that `ha_host_key` records for a reading with this proof.
+pub(super) fn key_number(proof: Proof) -> Option<u32> {
+    match proof {
+        // A row there would mark the host as upgraded.
+        Proof::LEGACY => None,
+        Proof::SharedSecret => Some(0),
+        Proof::HostKey(number) => Some(number),
+    }
 }
 
 fn change_row(
@@ -622,7 +659,7 @@ fn change_row(
     ]
 }
 
-fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
+pub(super) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
     let SharedRound {
         first,
         observed_at,

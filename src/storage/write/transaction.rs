@@ -15,7 +15,9 @@ use crate::storage::plan::downsampling::Downsampling;
 use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::storage::plan::seq_set::SeqSet;
-use crate::storage::session::{DbSession, Engine, Existing, SqlTable, SqlValue, table, values};
+use crate::storage::session::{
+    DbSession, Engine, Existing, SqlColumn, SqlTable, SqlValue, table, values,
+};
 
 /// How many epochs of one observer are remembered. Each start of an agent makes one; an agent that
 /// crashes every ten seconds fills it in ten minutes. Readings of older epochs are then refused,
@@ -30,7 +32,7 @@ pub(crate) const MESSAGE_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 pub(crate) const RETIRED: i64 = i64::MAX;
 
 /// Which numbers of each epoch of an observer were stored.
-const SEEN: SqlTable = table(
+pub(super) const SEEN: SqlTable = table(
     "ha_seen",
     "failed to store sequence numbers for deduplication",
     Existing::Changes(&["observer", "epoch"]),
@@ -98,7 +100,7 @@ impl Transaction {
         }
 
         report.thins = self.thinning != Downsampling::default();
-        let changes = self.state_changes(&sorted, report).await?;
+        let changes = self.state_changes(&sorted, true, report).await?;
         let history = sorted
             .new
             .iter()
@@ -146,7 +148,7 @@ impl Transaction {
         // History gets none of them now, so none takes the place there of one that comes.
         self.thinning = Downsampling::default();
         // The rest of a round may be stored already, or comes as what waited somewhere.
-        let changes = self.state_changes(&sorted, &mut report).await?;
+        let changes = self.state_changes(&sorted, false, &mut report).await?;
         self.put_present(&sorted, changes, &windows, &mut report)
             .await?;
         self.correct_postdated(&sorted).await?;
@@ -156,12 +158,16 @@ impl Transaction {
     /// Says when each reading arrived, by the database's clock. Nothing has arrived later than now.
     fn date(&self, rows: &mut [Row<'_>]) {
         for row in rows {
-            let arrived_at = row.received.arrived_at.map(UtcTime::unix_micros);
             if let Some(ours) = &mut row.ours {
-                let at = arrived_at.map_or(self.now, |at| at.saturating_add(self.ahead));
-                ours.received_at = at.min(self.now);
+                ours.received_at = self.received_at(row.received.arrived_at);
             }
         }
+    }
+
+    /// The time of an arrival by the database's clock.
+    pub(super) fn received_at(&self, arrived_at: Option<UtcTime>) -> i64 {
+        let at = arrived_at.map(|at| at.unix_micros().saturating_add(self.ahead));
+        at.unwrap_or(self.now).min(self.now)
     }
 
     /// Takes out what plain senders say of hosts that prove what they say. Samples of plain Ceilometer senders are
@@ -255,14 +261,9 @@ impl Transaction {
         let changed: Vec<(EpochKey<'_>, EpochWindow)> = changed
             .filter_map(|key| Some((key, windows.remove(&key)??)))
             .collect();
-        let rows = changed.iter().map(|((observer, epoch), window)| {
-            vec![
-                ("observer", (*observer).into()),
-                ("epoch", (*epoch).into()),
-                ("runs", window.seen.encode().into()),
-                ("seen_at", self.now.into()),
-            ]
-        });
+        let rows = changed.iter();
+        let rows =
+            rows.map(|((host, epoch), window)| seen_row(host, *epoch, &window.seen, self.now));
         self.session.put(&SEEN, rows).await?;
         let mut new = Vec::new();
         for (key, window) in changed {
@@ -329,6 +330,15 @@ impl Transaction {
         self.session.put(&SEEN_MESSAGES, rows).await?;
         Ok(fresh.map(|id| (*id).to_owned()).collect())
     }
+}
+
+pub(super) fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {
+    vec![
+        ("observer", observer.into()),
+        ("epoch", epoch.into()),
+        ("runs", seen.encode().into()),
+        ("seen_at", now.into()),
+    ]
 }
 
 /// Which numbers of an epoch were seen. A damaged row says that none was, and is written anew: a restored backup mustn't

@@ -16,10 +16,12 @@ use crate::model::{Received, Shared};
 use crate::storage::connection::ManagedConnection;
 use crate::storage::error::{StoreError, is_about_a_missing_row, is_about_data};
 use crate::storage::plan::bisect::BatchParts;
+use crate::storage::plan::downsampling::Downsampling;
 use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rows::RowRefusal;
 use crate::storage::schema;
 use crate::storage::session::{Access, DbSession, DbTarget};
+use crate::wire::RepeatedFrame;
 
 /// The connection, and what it remembers.
 pub(crate) struct Writer {
@@ -78,6 +80,32 @@ impl Writer {
             }
         }
         Ok(report)
+    }
+
+    /// Stores repeated frames in one transaction, or as an ordinary batch if the engine refuses some data.
+    pub(crate) async fn store_repeats(
+        &mut self,
+        frames: &[RepeatedFrame],
+    ) -> Result<(StoreReport, Vec<Received>), StoreError> {
+        let mut report = StoreReport::default();
+        let mut transaction = self.begin().await?;
+        let stored = async {
+            let others = transaction.store_repeats(frames, &mut report).await?;
+            let batch = Vec::from_iter(&others);
+            if let Some(whole) = BatchParts::of(batch.len()).take() {
+                transaction.store(&batch, &whole, &mut report).await?;
+            }
+            report.thins = transaction.thinning != Downsampling::default();
+            Ok(others)
+        };
+        let stored = stored.await;
+        match self.end(transaction, stored).await {
+            Err(error) if is_about_data(&error) => {
+                let all = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
+                Ok((self.store(&Vec::from_iter(&all)).await?, all))
+            }
+            result => result.map(|others| (report, others)),
+        }
     }
 
     /// Begins a transaction, which takes along what is remembered.

@@ -31,7 +31,11 @@ fn installed_programs_report_a_gateway_cut_through_rabbitmq_4_and_mysql_8_4() {
     run(installed("ctl", "compute-ha").args(["init", "--output", "etc"]));
     let pipeline = lab.path("etc/pipeline_ha.yaml");
     let starter = fs::read_to_string(&pipeline).unwrap();
-    fs::write(pipeline, starter.replace("- udp://\n", "- notifier://\n")).unwrap();
+    fs::write(
+        pipeline,
+        starter.replace("- udp://?format=compact\n", "- notifier://\n"),
+    )
+    .unwrap();
     let configured = |namespace: &str, name: &str| {
         let mut command = installed(namespace, name);
         command

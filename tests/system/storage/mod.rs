@@ -7,6 +7,7 @@ mod docs;
 mod galera;
 mod gnocchi;
 mod history;
+mod instance_lists;
 mod mysql;
 mod mysql_variants;
 mod outages;

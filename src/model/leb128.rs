@@ -1,0 +1,33 @@
+//! Reads and writes unsigned LEB128 numbers: seven bits per byte, the lowest first.
+//!
+//! Pure: no I/O and no clock.
+
+/// Appends a number.
+pub(crate) fn write(bytes: &mut Vec<u8>, mut number: u64) {
+    loop {
+        let [low, ..] = number.to_le_bytes();
+        number >>= 7;
+        if number == 0 {
+            bytes.push(low & 0x7f);
+            return;
+        }
+        bytes.push(low | 0x80);
+    }
+}
+
+/// Takes a number from the front; None if it is cut short or exceeds 64 bits.
+pub(crate) fn read(rest: &mut &[u8]) -> Option<u64> {
+    let mut number: u64 = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        let low = u64::from(byte & 0x7f);
+        if (low << shift) >> shift != low {
+            return None;
+        }
+        number |= low << shift;
+        if byte & 0x80 == 0 {
+            return Some(number);
+        }
+    }
+    None
+}

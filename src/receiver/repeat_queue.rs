@@ -1,0 +1,281 @@
+//! Queues frames that repeat their predecessor, so that unchanged hosts are written together.
+//!
+//! A transaction rewrites every page that it touches. With many small transactions a fleet rewrites
+//! its state tables many times a second; with one, once. Frames therefore wait for the collector's
+//! next heartbeat, which follows them out and so still shows that everything before it is stored.
+//! The frames of a host that is marked as urgent leave at once.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use foldhash::{HashMap, HashSet};
+
+use super::fair_queue::{Load, Sender};
+use crate::wire::RepeatedFrame;
+
+/// The longest wait if no collector heartbeat arrives, as one does every 0.75 s.
+const WAIT_MAX: Duration = Duration::from_millis(800);
+
+/// The most readings in one transaction, which so many frames fill without waiting: 2,200 usual hosts.
+const BATCH_READINGS: usize = 20_000;
+
+/// How many readings may wait: two seconds of 10,000 hosts. Further frames take the ordinary queue.
+const REPEATED_READINGS_MAX: usize = 220_000;
+/// The same for the bytes of their datagrams, twice what usual frames need.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
+const CAPACITY: Load = Load {
+    count: REPEATED_READINGS_MAX,
+    bytes: REPEATED_BYTES_MAX,
+};
+
+/// Heartbeats that may wait. Later ones are lost, and the collector counts as not receiving.
+const HEARTBEATS_MAX: usize = 64;
+
+/// A waiting frame.
+#[derive(Debug)]
+pub(super) struct QueuedFrame {
+    pub(super) frame: RepeatedFrame,
+    /// Whose share of the capacity it takes.
+    pub(super) sender: Sender,
+    /// A hash of its observer.
+    pub(super) host: u64,
+    pub(super) at: Instant,
+}
+
+/// Frames to be stored together.
+#[derive(Debug)]
+pub(crate) struct RepeatBatch {
+    /// In order of arrival.
+    pub(crate) frames: Vec<RepeatedFrame>,
+    /// When the first arrived.
+    pub(crate) since: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RepeatQueue {
+    /// With consecutive numbers.
+    frames: VecDeque<(u64, QueuedFrame)>,
+    pushed: u64,
+    load: Load,
+    shares: HashMap<Sender, Load>,
+    /// Each heartbeat with the number of the last frame before it.
+    heartbeats: VecDeque<(u64, u64)>,
+    /// The hosts with waiting frames, and those among them that must not wait.
+    hosts: HashMap<u64, usize>,
+    urgent: HashSet<u64>,
+    urgent_since: Option<Instant>,
+}
+
+impl RepeatQueue {
+    /// Adds a frame, or gives it back if its sender has no room.
+    pub(super) fn push(&mut self, queued: QueuedFrame) -> Option<RepeatedFrame> {
+        let size = size_of_frame(&queued.frame);
+        let share = self.shares.get(&queued.sender).copied().unwrap_or_default();
+        let fits = self.load.count + size.count <= CAPACITY.count;
+        if !fits || !share.may_grow(size.bytes, self.load, CAPACITY) {
+            return Some(queued.frame);
+        }
+        for load in [
+            &mut self.load,
+            self.shares.entry(queued.sender).or_default(),
+        ] {
+            load.count += size.count;
+            load.bytes += size.bytes;
+        }
+        *self.hosts.entry(queued.host).or_default() += 1;
+        self.pushed += 1;
+        self.frames.push_back((self.pushed, queued));
+        None
+    }
+
+    /// Marks a host's waiting frames as urgent.
+    pub(super) fn hurry(&mut self, host: u64, now: Instant) {
+        if self.hosts.contains_key(&host) {
+            self.urgent.insert(host);
+            self.urgent_since.get_or_insert(now);
+        }
+    }
+
+    /// Adds a heartbeat behind the waiting frames.
+    pub(super) fn push_heartbeat(&mut self, number: u64) {
+        if self.heartbeats.len() < HEARTBEATS_MAX {
+            self.heartbeats.push_back((number, self.pushed));
+        }
+    }
+
+    /// Takes the next heartbeat if no earlier frame waits.
+    pub(super) fn pop_heartbeat(&mut self) -> Option<u64> {
+        let first = self.frames.front().map(|(number, _)| *number);
+        let (number, after) = *self.heartbeats.front()?;
+        if first.is_some_and(|first| first <= after) {
+            return None;
+        }
+        self.heartbeats.pop_front().map(|_| number)
+    }
+
+    /// When frames are to be stored next, given how long urgent ones may wait for others.
+    pub(super) fn due_at(&self, timeout: Duration) -> Option<Instant> {
+        let urgent_at = self.urgent_since.map(|since| since + timeout.min(WAIT_MAX));
+        [self.all_due_at(), urgent_at].into_iter().flatten().min()
+    }
+
+    /// What [`Self::due_at`] depends on.
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
+        [self.all_due_at(), self.urgent_since]
+    }
+
+    fn all_due_at(&self) -> Option<Instant> {
+        let (_, first) = self.frames.front()?;
+        match self.load.count >= BATCH_READINGS || !self.heartbeats.is_empty() {
+            true => Some(first.at),
+            false => Some(first.at + WAIT_MAX),
+        }
+    }
+
+    /// Takes the oldest frames if all are due or `is_ending`, and otherwise those of urgent hosts.
+    pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
+        let takes_all = is_ending || self.all_due_at().is_some_and(|at| at <= now);
+        if !takes_all && self.urgent.is_empty() {
+            return None;
+        }
+        let (mut frames, mut since, mut readings) = (Vec::new(), None, 0);
+        let mut kept = Vec::new();
+        while readings < BATCH_READINGS
+            && let Some((number, queued)) = self.frames.pop_front()
+        {
+            if !takes_all && !self.urgent.contains(&queued.host) {
+                kept.push((number, queued));
+                continue;
+            }
+            self.uncount(&queued);
+            readings += queued.frame.measurements.len();
+            since.get_or_insert(queued.at);
+            frames.push(queued.frame);
+        }
+        for entry in kept.into_iter().rev() {
+            self.frames.push_front(entry);
+        }
+        self.urgent_since = self.urgent_since.filter(|_| !self.urgent.is_empty());
+        since.map(|since| RepeatBatch { frames, since })
+    }
+
+    fn uncount(&mut self, queued: &QueuedFrame) {
+        let size = size_of_frame(&queued.frame);
+        let share = self.shares.entry(queued.sender).or_default();
+        for load in [&mut self.load, &mut *share] {
+            load.count -= size.count;
+            load.bytes -= size.bytes;
+        }
+        if share.bytes == 0 {
+            self.shares.remove(&queued.sender);
+        }
+        let left = self.hosts.entry(queued.host).or_default();
+        *left -= 1;
+        if *left == 0 {
+            self.hosts.remove(&queued.host);
+            self.urgent.remove(&queued.host);
+        }
+    }
+
+    /// How many readings wait.
+    pub(super) fn len(&self) -> usize {
+        self.load.count
+    }
+
+    /// Whether more than two transactions' worth waits.
+    pub(super) fn is_backed_up(&self) -> bool {
+        self.load.count > 2 * BATCH_READINGS
+    }
+
+    /// Whether less than a tenth of the capacity is left.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        let Load { count, bytes } = CAPACITY;
+        self.load.count > count - count / 10 || self.load.bytes > bytes - bytes / 10
+    }
+}
+
+fn size_of_frame(frame: &RepeatedFrame) -> Load {
+    Load {
+        count: frame.measurements.len(),
+        bytes: frame.datagram.len(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock;
+    use crate::model::{Proof, UtcTime};
+    use crate::wire::Measurement;
+
+    const TIMEOUT: Duration = Duration::from_millis(50);
+
+    fn frame(host: u64, readings: usize, at: Instant) -> QueuedFrame {
+        let time = UtcTime::from_unix_micros(0);
+        let measurement = Measurement {
+            seq: 1,
+            observed_at: time,
+            volume: 1.0,
+        };
+        let frame = RepeatedFrame {
+            datagram: Box::new([0; 200]),
+            observer: host.to_string(),
+            epoch: 1,
+            path: String::new(),
+            proof: Proof::SharedSecret,
+            layout: 0,
+            measurements: vec![(measurement, time); readings],
+        };
+        QueuedFrame {
+            frame,
+            sender: host,
+            host,
+            at,
+        }
+    }
+
+    fn take(queue: &mut RepeatQueue, now: Instant) -> String {
+        let frames = queue.take(false, now).into_iter().flat_map(|it| it.frames);
+        frames.map(|frame| frame.observer).collect()
+    }
+
+    #[test]
+    fn frames_wait_unless_their_host_is_urgent() {
+        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        for host in [1, 2, 1, 3] {
+            assert_eq!(queue.push(frame(host, 9, now)), None);
+        }
+        assert_eq!(queue.due_at(TIMEOUT), Some(now + WAIT_MAX));
+        queue.hurry(1, now);
+        assert_eq!(queue.due_at(TIMEOUT), Some(now + TIMEOUT));
+        assert_eq!(take(&mut queue, now + TIMEOUT), "11");
+        assert_eq!(take(&mut queue, now + TIMEOUT), "");
+        assert_eq!(queue.due_at(TIMEOUT), Some(now + WAIT_MAX));
+        assert_eq!(take(&mut queue, now + WAIT_MAX), "23");
+        assert_eq!((queue.len(), queue.due_at(TIMEOUT)), (0, None));
+    }
+
+    #[test]
+    fn a_heartbeat_releases_the_frames_before_it_and_never_overtakes_them() {
+        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        queue.push(frame(1, BATCH_READINGS, now));
+        queue.push(frame(2, 9, now));
+        queue.push_heartbeat(7);
+        assert_eq!(take(&mut queue, now), "1");
+        assert_eq!(queue.pop_heartbeat(), None);
+        assert_eq!(take(&mut queue, now), "2");
+        queue.push(frame(3, 9, now));
+        assert_eq!(queue.pop_heartbeat(), Some(7));
+        assert_eq!(take(&mut queue, now), "");
+    }
+
+    #[test]
+    fn a_flooding_sender_leaves_room_for_others() {
+        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        while queue.push(frame(1, 100, now)).is_none() {}
+        assert!(queue.len() <= CAPACITY.count && !queue.is_nearly_full());
+        assert_eq!(queue.push(frame(2, 9, now)), None);
+    }
+}

@@ -1,0 +1,205 @@
+//! Recognises instance polls that repeat the stored one, so that no instance's row is rewritten.
+//!
+//! A repeat is recorded in the host's `instance.round` row alone. That row keeps the sequence number
+//! of the stored poll, takes the new times, and notes how far the numbers have advanced and how many
+//! repeats there were. `ha_present` adds both to the instances of the stored poll.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
+
+use super::batch::{HistoryPart, KnownState, ReceivePaths, Sorted, StateKey, grouped};
+use super::downsampling::{Downsampling, NewestSample};
+use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row};
+use crate::model::{as_count, meters};
+
+/// A host's newest instance poll, which was complete and moved the state of all its readings.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct InstanceList {
+    /// A hash of the instances, their states and their metadata, in order.
+    digest: u64,
+    paths: ReceivePaths,
+    /// The sequence number in the `instance.round` row.
+    stored_seq: i64,
+    /// How often the poll was repeated since the rows were written.
+    repeats: i64,
+    /// The newest `instance.round` reading.
+    order: ReadingOrder,
+    observed_at: i64,
+    received_at: i64,
+    /// The instances' oldest entry in history; None if one has none.
+    instance_sample: Option<NewestSample>,
+    round_sample: Option<NewestSample>,
+}
+
+/// What the `instance.round` row records of a repeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Repeat {
+    pub(crate) advance: i64,
+    pub(crate) repeats: i64,
+    pub(crate) observed_at: i64,
+    pub(crate) received_at: i64,
+}
+
+/// One complete instance poll within a batch.
+#[derive(Debug)]
+pub(crate) struct InstancePoll<'r, 'a> {
+    /// The instances in order, followed by the `instance.round` reading.
+    rows: Vec<&'r Row<'a>>,
+    round: AgentReading<'a>,
+    digest: u64,
+    paths: ReceivePaths,
+}
+
+/// Whether a state's row is part of its host's instance list, or overrides it.
+pub(crate) fn concerns_list(meter: &str, resource_id: &str) -> bool {
+    let (state, round) = (&meters::INSTANCE_STATE.name, &meters::INSTANCE_ROUND.name);
+    let has_failed = || meter == meters::POLLSTER_FAILED.name && resource_id.ends_with(&**round);
+    meter == state || meter == round || has_failed()
+}
+
+/// The hosts whose instance states a batch can change. A host comes with its poll if the batch holds
+/// exactly one for it, complete and new, and nothing else about its instances.
+pub(crate) fn polls<'r, 'a>(
+    sorted: &'r Sorted<'a>,
+) -> Vec<(&'a str, Option<InstancePoll<'r, 'a>>)> {
+    let new = sorted.new.iter();
+    let new = new.filter(|row| matches!(row.held_back, None | Some(HeldBack::Backlog)));
+    let copies = sorted.duplicates.iter();
+    let copies = copies.filter(|row| row.held_back.is_none());
+    let all = new.map(|row| (row, true));
+    let all = all.chain(copies.map(|row| (row, false)));
+    let all = all.filter_map(|(row, is_new)| {
+        let is_relevant = concerns_list(&row.received.meter.name, &row.received.resource_id);
+        Some((row, row.ours.as_ref().filter(|_| is_relevant)?, is_new))
+    });
+    let hosts = grouped(all, |(_, ours, _)| ours.observer).into_iter();
+    let polls = hosts.map(|(host, readings)| (host, InstancePoll::of(readings)));
+    polls.collect()
+}
+
+/// A reading, and whether it is new or a copy.
+type Arrival<'r, 'a> = (&'r Row<'a>, &'r AgentReading<'a>, bool);
+
+impl<'r, 'a> InstancePoll<'r, 'a> {
+    fn of(mut arrivals: Vec<Arrival<'r, 'a>>) -> Option<Self> {
+        arrivals.sort_by_key(|(_, ours, _)| ours.order);
+        let (_, &round, _) = *arrivals.last()?;
+        let first_seq = round.order.seq - i64::from(as_count(round.volume)?);
+        let readings = arrivals.chunk_by(|a, b| a.1.order == b.1.order);
+        let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+        let (mut rows, mut paths) = (Vec::with_capacity(arrivals.len()), None);
+        for (copies, seq) in readings.zip(first_seq..=round.order.seq) {
+            let &(row, ours, is_new) = copies.first()?;
+            let (meter, resource) = (&row.received.meter.name, &row.received.resource_id);
+            let is_in_place = match seq == round.order.seq {
+                true => *meter == meters::INSTANCE_ROUND.name && resource == ours.observer,
+                false => *meter == meters::INSTANCE_STATE.name,
+            };
+            let heard = BTreeSet::from_iter(copies.iter().flat_map(|it| &it.0.received.path));
+            let belongs = is_in_place
+                && is_new
+                && row.held_back.is_none()
+                && ours.order == ReadingOrder { seq, ..round.order }
+                && (ours.observed_at, ours.interval) == (round.observed_at, round.interval)
+                && *paths.get_or_insert_with(|| heard.clone()) == heard;
+            if !belongs {
+                return None;
+            }
+            (resource, ours.volume.to_bits(), rows::tags(row.received)).hash(&mut hasher);
+            rows.push(row);
+        }
+        Some(InstancePoll {
+            rows,
+            round,
+            digest: hasher.finish(),
+            paths: paths?.into_iter().cloned().collect(),
+        })
+    }
+
+    pub(crate) fn readings(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// The list after this poll has been stored in full. `state` returns a state that the batch changed.
+    pub(crate) fn stored<'s>(
+        &self,
+        state: impl Fn(StateKey<'a>) -> Option<&'s KnownState>,
+    ) -> Option<InstanceList> {
+        let mut samples = Vec::with_capacity(self.rows.len());
+        for row in &self.rows {
+            let state = state(StateKey {
+                observer: self.round.observer,
+                meter: &row.received.meter.name,
+                resource_id: &row.received.resource_id,
+            })?;
+            if state.run.order != row.ours?.order || state.paths != self.paths {
+                return None;
+            }
+            samples.push(state.in_history);
+        }
+        let round_sample = samples.pop()?;
+        let oldest = samples.into_iter().min_by_key(|it| it.map(|it| it.at));
+        Some(InstanceList {
+            digest: self.digest,
+            paths: ReceivePaths::clone(&self.paths),
+            stored_seq: self.round.order.seq,
+            repeats: 0,
+            order: self.round.order,
+            observed_at: self.round.observed_at.unix_micros(),
+            received_at: self.round.received_at,
+            instance_sample: oldest.flatten(),
+            round_sample,
+        })
+    }
+}
+
+impl InstanceList {
+    /// Whether a poll has the same content and follows without interruption.
+    pub(crate) fn is_repeated_by(&self, poll: &InstancePoll<'_, '_>) -> bool {
+        let round = &poll.round;
+        let expires_at = self.received_at.saturating_add(round.believed_for);
+        let first = poll.rows.first().and_then(|row| row.ours);
+        poll.digest == self.digest
+            && poll.paths == self.paths
+            && round.order.epoch == self.order.epoch
+            && first.is_some_and(|first| first.order > self.order)
+            && round.observed_at.unix_micros() > self.observed_at
+            && (self.received_at..=expires_at).contains(&round.received_at)
+    }
+
+    /// Takes a poll that repeats this list, unless history wants a sample that the states' rows would
+    /// have to record. Readings of meters that are not downsampled are added to `history`.
+    pub(crate) fn repeat(
+        &mut self,
+        poll: &InstancePoll<'_, '_>,
+        thinning: Downsampling,
+        history: &mut HistoryPart,
+    ) -> Option<Repeat> {
+        let round = &poll.round;
+        let (round_row, instances) = poll.rows.split_last()?;
+        let parts = [
+            (&meters::INSTANCE_STATE, instances, self.instance_sample),
+            (&meters::INSTANCE_ROUND, &[*round_row], self.round_sample),
+        ];
+        let mut kept = Vec::new();
+        for (meter, rows, newest) in parts {
+            match thinning.is_due(&meter.name, round, newest) {
+                None => kept.extend(rows.iter().map(|row| row.index)),
+                Some(true) if history.reserve(newest.is_none(), rows.len()) => return None,
+                Some(_) => {}
+            }
+        }
+        history.rows.extend(kept);
+        self.repeats += 1;
+        self.order = round.order;
+        (self.observed_at, self.received_at) = (round.observed_at.unix_micros(), round.received_at);
+        Some(Repeat {
+            advance: round.order.seq - self.stored_seq,
+            repeats: self.repeats,
+            observed_at: self.observed_at,
+            received_at: self.received_at,
+        })
+    }
+}

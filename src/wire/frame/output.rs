@@ -1,0 +1,58 @@
+//! Writes a frame's numbers and texts.
+//!
+//! Pure: no I/O and no clock.
+
+use super::tags::{self, TAG_BITS, special};
+use crate::model::{Value, as_count, leb128};
+use crate::wire::message::agreed;
+
+/// The bytes so far.
+pub(super) struct Output(pub(super) Vec<u8>);
+
+impl Output {
+    /// Writes a float as Ceilometer's format rounds it.
+    pub(super) fn rounded(&mut self, number: f64) {
+        match agreed(number) {
+            Value::Int(whole) => self.integer(whole),
+            other => self.float(other.as_f64().unwrap_or(number)),
+        }
+    }
+
+    pub(super) fn float(&mut self, number: f64) {
+        match as_count(number) {
+            Some(whole) => self.head(tags::WHOLE_FLOAT, whole.into()),
+            None => self.fixed(special::FLOAT, &number.to_be_bytes()),
+        }
+    }
+
+    /// Writes an integer that fits 64 bits, signed or unsigned.
+    pub(super) fn integer(&mut self, number: i128) {
+        match (u64::try_from(number), i64::try_from(number)) {
+            (Ok(small), _) if small.leading_zeros() >= TAG_BITS => self.head(tags::INTEGER, small),
+            (Ok(large), _) => self.fixed(special::UNSIGNED, &large.to_be_bytes()),
+            (_, signed) => self.fixed(special::SIGNED, &signed.unwrap_or_default().to_be_bytes()),
+        }
+    }
+
+    pub(super) fn literal(&mut self, text: &str) {
+        self.count(tags::TEXT, text.len());
+        self.0.extend_from_slice(text.as_bytes());
+    }
+
+    pub(super) fn fixed(&mut self, kind: u64, bytes: &[u8]) {
+        self.head(tags::SPECIAL, kind);
+        self.0.extend_from_slice(bytes);
+    }
+
+    pub(super) fn count(&mut self, tag: u64, count: usize) {
+        self.head(tag, count as u64);
+    }
+
+    pub(super) fn head(&mut self, tag: u64, argument: u64) {
+        self.number(argument << TAG_BITS | tag);
+    }
+
+    pub(super) fn number(&mut self, number: u64) {
+        leb128::write(&mut self.0, number);
+    }
+}

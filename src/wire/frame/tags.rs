@@ -1,0 +1,85 @@
+//! Defines how a frame's values are tagged, and the words that every frame can refer to.
+//!
+//! A value begins with one LEB128 number. Its low three bits are a tag, and the rest is an argument.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) const TAG_BITS: u32 = 3;
+
+/// The argument is one of [`special`].
+pub(super) const SPECIAL: u64 = 0;
+/// The argument is a non-negative integer.
+pub(super) const INTEGER: u64 = 1;
+/// The argument is a float with a whole value.
+pub(super) const WHOLE_FLOAT: u64 = 2;
+/// So many bytes of UTF-8 follow.
+pub(super) const TEXT: u64 = 3;
+/// The argument indexes [`WORDS`], continued by the texts that the frame has spelled out so far.
+pub(super) const KNOWN_TEXT: u64 = 4;
+/// So many values follow.
+pub(super) const LIST: u64 = 5;
+/// So many keys follow, each with its value.
+pub(super) const MAP: u64 = 6;
+/// In place of a metadata key and its value: the index of an entry that the frame has spelled out.
+pub(super) const KNOWN_ENTRY: u64 = 7;
+
+/// The arguments of [`SPECIAL`].
+pub(super) mod special {
+    pub(in super::super) const NULL: u64 = 0;
+    pub(in super::super) const FALSE: u64 = 1;
+    pub(in super::super) const TRUE: u64 = 2;
+    /// Eight big-endian bytes follow.
+    pub(in super::super) const FLOAT: u64 = 3;
+    /// Eight big-endian bytes follow.
+    pub(in super::super) const SIGNED: u64 = 4;
+    /// Eight big-endian bytes follow.
+    pub(in super::super) const UNSIGNED: u64 = 5;
+    /// Sixteen bytes follow, for a text that is a lower-case UUID with hyphens.
+    pub(in super::super) const UUID: u64 = 6;
+    /// A text follows, to which the observer's name and a slash are prepended.
+    pub(in super::super) const BELOW_OBSERVER: u64 = 7;
+}
+
+/// Frequent texts. The first sixteen take one byte. The list is part of the format: never edit it.
+pub(super) const WORDS: [&str; 40] = [
+    "",
+    "gauge",
+    "node",
+    "interval",
+    "cluster",
+    "user_metadata",
+    "gateway",
+    "name",
+    "storage_gateway.status",
+    "storage_gateway.loss_ratio",
+    "storage_gateway.rtt",
+    "ratio",
+    "us",
+    "host",
+    "project",
+    "disks",
+    "openstack",
+    "storage_connectivity",
+    "compute.heartbeat",
+    "cumulative",
+    "hypervisor.connectivity",
+    "epoch",
+    "version",
+    "boot_id",
+    "address",
+    "instance.state",
+    "instance.round",
+    "instance",
+    "power.state",
+    "reason",
+    "booted",
+    "rbd_monitors",
+    "host.connectivity",
+    "host_network.connectivity",
+    "network",
+    "pollster.failed",
+    "self_fencing",
+    "role",
+    "rack",
+    "storage_gateway.mtu",
+];

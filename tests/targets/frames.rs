@@ -1,0 +1,45 @@
+//! Compact frames. An attacker without a key ends at the MAC, so the bytes are also given a valid one.
+
+use ceilometer_ha::model::{Secret, is_host_name};
+use ceilometer_ha::wire::keys::{HostKey, KeyRing};
+use ceilometer_ha::wire::{self, KeyOwners, Policy, Verifier, Via};
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+
+const KEY: [u8; 32] = [7; 32];
+
+/// Marker, version, key 1 and the observer `node-1`.
+const HEADER: &[u8] = b"\xc1\x01\x01\x33node-1";
+
+/// The bytes are a frame from its epoch up to its MAC.
+pub(super) fn frame(bytes: &[u8]) {
+    let mut keys = KeyRing::default();
+    keys.add(&HostKey::new("node-1", 1, KEY));
+    let policy = Policy {
+        keys,
+        ..Policy::default()
+    };
+    let verifier = Verifier::with(Secret::new("a secret"), policy, &KeyOwners::default());
+    let receive = |datagram: &[u8]| wire::receive(datagram, &verifier, Via::Anywhere);
+
+    let (forged, refusals) = receive(&[&HEADER[..2], bytes].concat());
+    assert_eq!((forged.len(), refusals.len()), (0, 1));
+
+    let mut datagram = [HEADER, bytes].concat();
+    let mac = Hmac::<Sha256>::new_from_slice(&KEY).unwrap();
+    let sum = mac.chain_update(&datagram).finalize().into_bytes();
+    datagram.extend(&sum[..16]);
+    let (readings, refusals) = receive(&datagram);
+    assert!(readings.len() + refusals.len() <= 256);
+    for reading in &readings {
+        let identity = reading.identity.as_ref().unwrap();
+        assert!(identity.observer == "node-1" && is_host_name(&identity.observer));
+        assert!(identity.seq > 0 && reading.volume.is_some() && reading.timestamp.is_some());
+        assert!(reading.metadata.as_map().is_some());
+    }
+    if !readings.is_empty() {
+        let middle = datagram.len() / 2;
+        datagram[middle] ^= 1;
+        assert_eq!(receive(&datagram).0, []);
+    }
+}
