@@ -1,5 +1,5 @@
 //! What a fleet costs a controller: simulated hosts say what hosts say to a new collector and a new database on the same
-//! machine, and a few of them have each kind of trouble.
+//! machine, and a few of them have each kind of trouble. The decider runs, and a dashboard is open.
 //!
 //! `cargo bench --bench fleet -- mariadb 1000 600 50 1` is a thousand hosts for 600 s, with 50 instances and a round each
 //! second; numbers may be left out from the end. Instead of `mariadb` there are `sqlite`, `galera` with three nodes, and
@@ -55,6 +55,12 @@ const SIZES: [&str; 2] = [
 const DISK_BYTES: u64 = 1 << 30;
 /// The kernel counts processor time in hundredths of a second.
 const TICKS: f64 = 100.0;
+
+/// How fast the fleet joins the new database, unless that takes more than a quarter of the run.
+const HOSTS_STARTED_PER_SECOND: f64 = 70.0;
+/// What an open page does: it follows the event stream, and fetches itself for each change.
+const VIEWER: &str = r#"curl -sN --noproxy '*' "$1"live | while read -r line; do
+    [[ $line != data:* ]] || curl -s --noproxy '*' --compressed -o /dev/null "$1"; done"#;
 
 /// What stands between the hosts and the present.
 enum Way {
@@ -131,13 +137,13 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let mut way = Way::start(name, &site);
     let connection = way.connection(&site);
     let mut lines = format!("[database]\nhistory_interval = 30\nconnection = {connection}\n");
-    let mut to = site.url();
+    lines += &format!(
+        "[decider]\nhttp_listen = {}\n[dashboard]\nhttp_listen = {}:8780\n",
+        site.http_address(Daemon::Decider),
+        site.ip
+    );
+    let mut to = format!("{}?format=compact", site.url());
     if let Way::Rabbitmq(server) = &way {
-        // As docs/reference/performance.md advises.
-        lines += &format!(
-            "[collector]\nprefetch = {}\n",
-            (2 * hosts).clamp(500, 10_000)
-        );
         lines += &format!("[DEFAULT]\ntransport_url = {}", server.url());
         to = "notifier://".to_owned();
     }
@@ -156,10 +162,23 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     );
     site.wait_for_health(Daemon::Collector);
 
+    let decider = Process::start(
+        &mut command("compute-ha", "decide"),
+        &site.path("decider.log"),
+    );
+    let dashboard = Process::start(&mut command("compute-ha", "serve"), &site.path("serve.log"));
+    dashboard.wait_for_log("serving the dashboard");
+    let page = format!("http://{}:8780/", site.ip);
+    let _viewer = Process::start(
+        Command::new("bash").args(["-c", VIEWER, "viewer", &page]),
+        &site.path("viewer.log"),
+    );
+
+    let ramp = (f64::from(hosts) / HOSTS_STARTED_PER_SECOND).clamp(0.05, f64::from(seconds) / 4.0);
     let few = (hosts / 10).clamp(1, WATCHED);
     let simulate = format!(
         "simulate-fleet --publisher {to} --manifest told.json --hosts {hosts} --for {seconds} \
-         --instances {instances} --interval {interval} \
+         --instances {instances} --interval {interval} --ramp {ramp} \
          --cut {few} --silent {few} --restart {few} --double {few} --lossy {few} --skewed {few}"
     );
     let length = Duration::from_secs(seconds.into());
@@ -174,7 +193,13 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     }
     sleep(middle.saturating_duration_since(Instant::now()));
     let first_half = losses(&site);
-    let pids = [vec![collector.pid()], way.pids(), vec![fleet.pid()]];
+    let pids = [
+        vec![collector.pid()],
+        way.pids(),
+        vec![fleet.pid()],
+        vec![decider.pid()],
+        vec![dashboard.pid()],
+    ];
     let used = || {
         pids.each_ref()
             .map(|pids| pids.iter().copied().map(cpu_seconds).sum::<f64>())
@@ -182,7 +207,7 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let (before, since) = (used(), Instant::now());
     let seen = reader.join().unwrap();
     let (after, took) = (used(), since.elapsed().as_secs_f64());
-    let cores = [0, 1, 2].map(|who| (after[who] - before[who]) / took);
+    let cores = [0, 1, 2, 3, 4].map(|who| (after[who] - before[who]) / took);
     while fleet.is_running() {
         sleep(LOOK_EVERY);
     }
@@ -191,11 +216,13 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
         "{name}, {hosts} hosts with {instances} instances, every {interval} s for {seconds} s"
     );
     println!(
-        "  cores in the second half: collector {:.3}, servers {:.2}, simulation {:.2}",
-        cores[0], cores[1], cores[2]
+        "  cores in the second half: collector {:.3}, servers {:.2}, simulation {:.2}, decider {:.2}, dashboard {:.2}",
+        cores[0], cores[1], cores[2], cores[3], cores[4]
     );
     let [most, now] = ["VmHWM", "VmRSS"].map(|which| collector.status(which) / 1024);
     println!("  collector's memory: {most} MB at most, {now} MB in the end");
+    let [of_decider, of_dashboard] = [&decider, &dashboard].map(|it| it.status("VmHWM") / 1024);
+    println!("  decider's and dashboard's memory: {of_decider} and {of_dashboard} MB at most");
     println!("  {}\n  {seen}", fleet.log().lines().last().unwrap());
     println!(
         "  dropped in the first half: {first_half}; in all: {}",
