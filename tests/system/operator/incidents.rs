@@ -8,6 +8,8 @@ use ceilometer_ha::decider::{Mode, Report, Write};
 use ceilometer_ha::model::{Secret, UtcTime, Volume, meters};
 use ceilometer_ha::storage::journal::Journal;
 use serde_json::{Value as Json, json};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 
 use super::served::Served;
 use crate::journal::cloud::Cloud;
@@ -104,7 +106,12 @@ on_each_engine! {
         served.wait_for("/v1/incidents?host=NODE-2", "/incidents/0/id", 2);
         assert_eq!(served.json("/v1/incidents?since=1s&host=node-3")["incidents"], json!([]));
         served.validate(&["200:/v1/incidents?since=1h", "200:/v1/incidents/1", "200:/v1/incidents/2"]);
-        assert_eq!(scratch.cells("SELECT name FROM ha_decider_data").await.len(), 0);
+        // The leader publishes its previews at most once a second.
+        wait_until("the last preview to be withdrawn", || {
+            let names = scratch.look("SELECT name FROM ha_decider_data");
+            let names = block_in_place(|| Handle::current().block_on(names));
+            names.is_empty().then_some(()).ok_or(names.concat())
+        });
 
         cloud.freeze().await;
         scratch.run("DELETE FROM ha_decider").await;
