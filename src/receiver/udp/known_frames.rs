@@ -23,7 +23,7 @@ const INTERVALS_APART_MAX: f64 = 1.5;
 
 /// The most kinds of frame that are remembered, at about 150 bytes each. A host has up to ten on
 /// each path. Frames of further kinds are decoded in full.
-const KINDS_MAX: usize = 1 << 18;
+const KINDS_MAX: usize = 262_144;
 
 /// How long a kind that no longer arrives is kept, at least.
 const KEPT_FOR: Duration = Duration::from_secs(60);

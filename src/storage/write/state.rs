@@ -177,6 +177,9 @@ impl Transaction {
         deduplicated: bool,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
+        let all = sorted.new.iter().chain(&sorted.duplicates);
+        let hosts = distinct(all.filter_map(|row| Some(row.ours?.observer)));
+        self.read_states(hosts).await?;
         let mut history =
             HistoryPart::of(&sorted.new, self.memory.hosts(), self.thinning, self.now);
         let mut polls = instance_lists::polls(sorted);
@@ -188,7 +191,6 @@ impl Transaction {
         let mut readings = ByState::of(sorted, |row| polls.has_repeated(row));
         let mut by_state = readings.states();
         let keys: Vec<StateKey<'a>> = by_state.iter().map(|(key, _)| *key).collect();
-        self.read_states(&keys).await?;
         let alone = self.read_states_alone(keys).await?;
         let mut changes = StateChanges {
             by_state: Vec::with_capacity(by_state.len()),

@@ -6,7 +6,7 @@ use super::state::{SHARED_ROUNDS, STATES, of_observer};
 use super::transaction::Transaction;
 use crate::storage::error::StoreError;
 use crate::storage::json;
-use crate::storage::plan::batch::{KnownState, RoundPlace, StateKey, distinct};
+use crate::storage::plan::batch::{KnownState, RoundPlace, StateKey};
 use crate::storage::plan::downsampling::NewestSample;
 use crate::storage::plan::instance_rounds::InstanceRound;
 use crate::storage::plan::rounds::{self, SharedRound};
@@ -38,13 +38,12 @@ impl Transaction {
             .collect())
     }
 
-    /// Reads all rounds of the observers of these states, and the states that may share them, where they aren't remembered.
-    pub(super) async fn read_states(&mut self, keys: &[StateKey<'_>]) -> Result<(), StoreError> {
+    /// Reads all rounds of these observers, and the states that may share them, where they aren't remembered.
+    pub(super) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
         let is_read = |observer: &&str| {
             let known = self.memory.observer(observer);
             known.is_some_and(|known| known.is_read)
         };
-        let mut unread = distinct(keys.iter().map(|key| key.observer));
         unread.retain(|observer| !is_read(observer));
         let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
         let find = self

@@ -42,7 +42,7 @@ impl<'a> Frame<'a> {
         }
         let (covered, mac) = datagram.split_last_chunk().ok_or(MALFORMED)?;
         let [MARKER, VERSION, rest @ ..] = covered else {
-            return Err(Refusal::UnsupportedVersion);
+            return Err(Refusal::NotMsgpack);
         };
         let mut input = Input(rest);
         let key_number = input.number()?.try_into().map_err(|_| MALFORMED)?;

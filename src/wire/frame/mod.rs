@@ -63,9 +63,10 @@ mod step {
     pub(super) const TIMESTAMP: u8 = 1 << 1;
 }
 
-/// Whether a datagram is a compact frame, of any version.
+/// Whether a datagram claims to be a compact frame. One of another version is refused as not being msgpack,
+/// as it is by earlier releases.
 pub(crate) fn is_frame(datagram: &[u8]) -> bool {
-    datagram.first() == Some(&MARKER)
+    datagram.starts_with(&[MARKER, VERSION])
 }
 
 fn mac(key: &HostKey, covered: &[u8]) -> HmacSha256 {
