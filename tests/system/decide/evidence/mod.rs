@@ -315,11 +315,14 @@ async fn a_pass_reads_what_changed_and_the_rest_within_a_minute(scratch: Scratch
     assert_eq!(fleet.run(1).await, 303);
     assert_eq!(fleet.run(1).await, 6, "only the rolling refresh");
     if !fleet.scratch.is_sqlite() {
-        let lookups = "SELECT variable_value FROM information_schema.global_status \
-             WHERE variable_name = 'handler_read_key'";
-        let before = fleet.scratch.server().number(lookups);
+        // MariaDB and MySQL keep their status tables in different schemas.
+        let lookups = |scratch: &mut Scratch| -> u64 {
+            let row = (scratch.server()).sql("SHOW GLOBAL STATUS LIKE 'Handler_read_key'");
+            row[0].split_whitespace().nth(1).unwrap().parse().unwrap()
+        };
+        let before = lookups(&mut fleet.scratch);
         assert_eq!(fleet.read(&["node-7", "node-8"]).await, 2);
-        let lookups = fleet.scratch.server().number(lookups) - before;
+        let lookups = lookups(&mut fleet.scratch) - before;
         assert!(lookups < 300, "{lookups} index lookups for two hosts");
     }
 
