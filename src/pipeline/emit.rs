@@ -81,6 +81,14 @@ impl Emitter {
         publish(readings);
     }
 
+    /// Takes so many sequence numbers, and returns the first.
+    #[cfg(feature = "decider")]
+    pub(crate) fn take_numbers(&self, count: u64) -> u64 {
+        let mut state = self.state.lock();
+        state.last_seq += count;
+        state.last_seq - count + 1
+    }
+
     /// Numbers the agent's last sample. Later ones are discarded.
     #[cfg(feature = "agent")]
     pub(crate) fn emit_last(&self, interval: Duration, sample: Sample) -> Reading {

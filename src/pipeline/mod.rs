@@ -25,6 +25,8 @@ pub use known::KnownMeters;
 pub use meters::{MeterFilter, matches, may_match_below};
 pub use notifier::{NotifierTarget, Policy};
 pub use reader::quoted;
+#[cfg(feature = "decider")]
+pub(crate) use target::COMPACT;
 pub use target::{DEFAULT_UDP_PORT, Publisher, UdpTarget};
 
 /// The keys at the top of a file. docs/reference/pipeline.md explains all keys to operators.

@@ -14,7 +14,7 @@ const OPTION_CHARS_MAX: usize = 32;
 pub const DEFAULT_UDP_PORT: u16 = 4952;
 
 /// The end of the URL of a publisher that sends compact frames.
-const COMPACT: &str = "?format=compact";
+pub(crate) const COMPACT: &str = "?format=compact";
 
 /// Where a sink's readings go.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -177,8 +177,24 @@ impl UdpPublisher {
                 };
             }
         };
+        self.send_all(self.datagrams(&polls, payload_max))
+    }
+
+    /// The compact frame that these polls are sent as, if they take exactly one.
+    pub(crate) fn single_frame(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Datagram> {
+        let limit = self
+            .connection
+            .as_ref()
+            .filter(|_| self.is_compact)?
+            .payload_max;
+        let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
+        let [frame] = self.datagrams(&polls, limit).try_into().ok()?;
+        Some(frame)
+    }
+
+    pub(crate) fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {
         let mut outcome = Outcome::default();
-        for Datagram { bytes, messages } in self.datagrams(&polls, payload_max) {
+        for Datagram { bytes, messages } in datagrams {
             match self.send(&bytes) {
                 Ok(reported) => {
                     outcome.sent += messages;

@@ -25,6 +25,8 @@ pub mod signature;
 mod verifier;
 
 pub use self::frame::frames;
+#[cfg(feature = "decider")]
+pub(crate) use self::frame::with_measurements;
 pub(crate) use self::frame::{Frame, Measurement, RepeatedFrame, is_frame};
 pub(crate) use self::legacy::LegacyHosts;
 pub use self::origin::Via;

@@ -2,6 +2,7 @@
 
 mod history;
 mod manifest;
+mod template;
 mod verify;
 
 use std::net::Ipv4Addr;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 
 use self::manifest::{HostState, SentTimes};
+use self::template::FrameTemplate;
 use crate::clock;
 use crate::model::{
     GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
@@ -127,6 +129,8 @@ struct SimulatedHost {
     rival: Option<Emitter>,
     signing: Signing,
     told: HostState,
+    /// Its last health frame, while it has no fault.
+    template: Option<FrameTemplate>,
 }
 
 /// The address before that of the first host: a collector gives each address its share.
@@ -152,7 +156,7 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
         );
         return Err(DaemonError::failed(what, why));
     }
-    let publishers = (fleet.publisher.as_slice(), "?format=compact");
+    let publishers = (fleet.publisher.as_slice(), crate::pipeline::COMPACT);
     super::send(args, publishers, |_, signing, sending, stop| {
         let mut hosts = hosts(fleet, signing);
         let (sent, late) = send_all(fleet, &mut hosts, sending, stop);
@@ -193,6 +197,7 @@ fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
             signing: signing.clone().ready_for(&name),
             start_delay: fleet.ramp.unwrap_or_default() * (number - 1) / fleet.hosts,
             rival: None,
+            template: None,
             address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
             fault,
             skew,
@@ -246,13 +251,16 @@ fn send_all(
             // Instances of the fleet are spread over the rounds, as agents do that began at different times.
             let has_instances = (round + number) % instances_every == 0;
             if has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0 {
-                host.round(fleet, has_failed, has_instances, drop);
+                host.health(fleet, has_failed, drop);
+                drop(has_instances.then(|| host.instance_poll(fleet)));
                 continue;
             }
             sending.pretend(&host.signing, host.address);
-            let mut polls = Vec::new();
-            host.told = host.round(fleet, has_failed, has_instances, |poll| polls.push(poll));
-            sending.send_together(&polls, stop);
+            host.send_health(fleet, has_failed, &mut sending, stop);
+            if has_instances {
+                sending.send(&host.instance_poll(fleet), stop);
+                host.told.instances = Some(fleet.instances);
+            }
         }
         let now = clock::now();
         if now - told >= PROGRESS_EVERY {
@@ -271,17 +279,56 @@ fn rounds_between(every: Duration, interval: Duration) -> u32 {
     u32::try_from(rounds).unwrap_or(u32::MAX).max(1)
 }
 
-/// What one looks at.
+/// Takes a poll's samples at this time.
 type Pollster<'p> = &'p dyn Fn(UtcTime) -> Vec<Sample>;
 
 impl SimulatedHost {
-    /// Says what a host says in a second: each pollster's readings by themselves, as an agent does. Returns what
-    /// the database has to show if it arrives.
-    fn round(
+    fn send_health(
         &mut self,
         fleet: &FleetArgs,
         has_failed: bool,
-        has_instances: bool,
+        sending: &mut Sending,
+        stop: &Stop,
+    ) {
+        let (now, template) = (clock::utc(), self.template.as_ref());
+        if let Some((frame, seq)) =
+            template.and_then(|it| it.next(&self.emitter, &self.signing, now))
+        {
+            self.told.seq = seq;
+            self.told.sent = Some(SentTimes::with(self.told.sent, now.unix_micros()));
+            return sending.send_frame(frame);
+        }
+        let mut polls = Vec::new();
+        self.told = self.health(fleet, has_failed, |poll| polls.push(poll));
+        sending.send_together(&polls, stop);
+        if self.fault == Fault::None {
+            let frame = sending.single_frame(&polls);
+            self.template = frame.map(|frame| FrameTemplate::new(frame, &polls));
+        }
+    }
+
+    /// The time by its own clock.
+    fn now(&self) -> UtcTime {
+        UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew)
+    }
+
+    fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
+        let mut batch = Batch::from([]);
+        self.emitter.emit(interval, samples, |it| batch = it.into());
+        batch
+    }
+
+    fn instance_poll(&self, fleet: &FleetArgs) -> Batch {
+        let interval = fleet.interval * rounds_between(INSTANCES_EVERY, fleet.interval);
+        self.emit(interval, self.instances(fleet, self.now()))
+    }
+
+    /// Makes the polls of one interval, each pollster's by itself as an agent does. Returns what
+    /// the database has to show if they arrive.
+    fn health(
+        &mut self,
+        fleet: &FleetArgs,
+        has_failed: bool,
         mut send: impl FnMut(Batch),
     ) -> HostState {
         let mut told = self.told;
@@ -303,23 +350,15 @@ impl SimulatedHost {
         let is_up = !(has_failed && self.fault == Fault::Cut);
         let host = self.name.as_str();
         let one = |meter, volume, now| vec![Sample::of_host(meter, volume, host, now)];
-        let often = fleet.interval;
-        let seldom = often * rounds_between(INSTANCES_EVERY, often);
-        let looks: [(Duration, Pollster<'_>); 4] = [
-            (often, &|now| self.storage(fleet, is_up, now)),
-            (often, &|now| one(meters::HEARTBEAT, 0, now)),
-            (often, &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now)),
-            (seldom, &|now| self.instances(fleet, now)),
+        let pollsters: [Pollster<'_>; 3] = [
+            &|now| self.storage(fleet, is_up, now),
+            &|now| one(meters::HEARTBEAT, 0, now),
+            &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now),
         ];
-        let looks = looks.iter().take(3 + usize::from(has_instances));
-        for (pollster, (interval, look)) in looks.enumerate() {
-            // No two pollsters look at the same moment.
-            let now = UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew);
-            let samples = look(now);
-            let mut batch = Batch::from([]);
-            self.emitter.emit(*interval, samples, |readings| {
-                batch = readings.into();
-            });
+        for (pollster, poll) in pollsters.iter().enumerate() {
+            // No two pollsters poll at the same moment.
+            let now = self.now();
+            let batch = self.emit(fleet.interval, poll(now));
             if let (0, Some(first)) = (pollster, batch.first()) {
                 let storage = i64::from(is_up);
                 if told.storage != storage || told.since == 0 {
@@ -329,9 +368,6 @@ impl SimulatedHost {
                 told.sent = Some(SentTimes::with(told.sent, now.unix_micros()));
             }
             send(batch);
-        }
-        if has_instances {
-            told.instances = Some(fleet.instances);
         }
         told
     }
@@ -360,8 +396,7 @@ impl SimulatedHost {
             ));
             samples.push(of_gateway(meters::GATEWAY_LOSS_RATIO, Volume::ratio(loss)));
             if is_up {
-                let rtt = 150 + now.unix_micros() % 97;
-                samples.push(of_gateway(meters::GATEWAY_RTT, Volume::Int(rtt)));
+                samples.push(of_gateway(meters::GATEWAY_RTT, Volume::Int(rtt_at(now))));
             }
         }
         samples
@@ -387,6 +422,11 @@ impl SimulatedHost {
         samples.push(Sample::of_host(meters::INSTANCE_ROUND, count, host, now));
         samples
     }
+}
+
+/// A round-trip time in microseconds that varies from poll to poll.
+fn rtt_at(now: UtcTime) -> i64 {
+    150 + now.unix_micros() % 97
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {

@@ -15,8 +15,8 @@ use crate::program::{DaemonError, Stop, files};
 use crate::publisher::notifier::delivery::Delivery;
 use crate::publisher::notifier::{self, NotifierPublisher};
 use crate::publisher::queue::{Batch, Queue};
-use crate::publisher::udp::UdpPublisher;
-use crate::wire::Signing;
+use crate::publisher::udp::{Outcome, UdpPublisher};
+use crate::wire::{Datagram, Signing};
 
 /// How many rounds may wait for the broker before whoever makes more waits too. Nothing is lost here: a
 /// tool waits, other than an agent.
@@ -117,14 +117,7 @@ impl Sending {
             match transport {
                 Transport::Udp(publisher) => {
                     let outcome = publisher.publish_polls(polls);
-                    let mut sent = self.sent.lock();
-                    sent.sent += outcome.sent;
-                    sent.messages += outcome.datagrams;
-                    sent.bytes += outcome.bytes;
-                    let trouble = outcome.error.or(outcome.refused);
-                    sent.trouble = trouble
-                        .map(|error| error.to_string())
-                        .or(sent.trouble.take());
+                    self.sent.lock().add(outcome);
                 }
                 Transport::Notifier(queue, _) => {
                     while queue.len() >= WAITING_MAX && !stop.wait_until(clock::now() + LOOK) {}
@@ -133,6 +126,23 @@ impl Sending {
                     }
                 }
             }
+        }
+    }
+
+    /// The compact frame of these polls, if they take exactly one and there is only one publisher.
+    pub(crate) fn single_frame(&self, polls: &[Batch]) -> Option<Datagram> {
+        match self.transports.as_slice() {
+            [Transport::Udp(publisher)] => publisher.single_frame(polls),
+            _ => None,
+        }
+    }
+
+    /// Sends a frame that was derived from [`Self::single_frame`].
+    pub(crate) fn send_frame(&mut self, frame: Datagram) {
+        self.sent.lock().given += frame.messages;
+        if let [Transport::Udp(publisher)] = self.transports.as_mut_slice() {
+            let outcome = publisher.send_all(vec![frame]);
+            self.sent.lock().add(outcome);
         }
     }
 
@@ -149,6 +159,14 @@ impl Sending {
 }
 
 impl Sent {
+    fn add(&mut self, outcome: Outcome) {
+        self.sent += outcome.sent;
+        self.messages += outcome.datagrams;
+        self.bytes += outcome.bytes;
+        let trouble = outcome.error.or(outcome.refused);
+        self.trouble = trouble.map(|it| it.to_string()).or(self.trouble.take());
+    }
+
     fn note(&mut self, delivery: &Delivery<'_>) {
         match delivery {
             Delivery::Confirmed {

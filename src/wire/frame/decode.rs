@@ -60,6 +60,13 @@ impl<'a> Frame<'a> {
         })
     }
 
+    /// The header and the layout.
+    #[cfg(feature = "decider")]
+    pub(super) fn before_measurements(&self) -> &'a [u8] {
+        let length = self.covered.len() - self.measurements.len();
+        self.covered.get(..length).unwrap_or_default()
+    }
+
     /// Checks the MAC.
     pub(crate) fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
         verifier.check_frame(self.observer, self.key_number, |key| {
@@ -133,6 +140,15 @@ impl<'a> Frame<'a> {
 
     /// Decodes the readings without checking the MAC.
     pub(crate) fn readings(&self, proof: Proof) -> Result<Vec<Received>, Refusal> {
+        self.first_readings(proof, READINGS_MAX)
+    }
+
+    /// Like [`Self::readings`], but ignores all after the first `count`.
+    pub(super) fn first_readings(
+        &self,
+        proof: Proof,
+        count: usize,
+    ) -> Result<Vec<Received>, Refusal> {
         if !is_host_name(self.observer) {
             return Err(Refusal::NotAHost);
         }
@@ -165,8 +181,10 @@ impl<'a> Frame<'a> {
                 metadata: series.metadata,
             })
         };
-        let readings: Result<_, Refusal> = self.measurements()?.into_iter().map(reading).collect();
-        let readings = readings?;
-        layout.is_finished().then_some(readings).ok_or(MALFORMED)
+        let mut measurements = self.measurements()?.into_iter();
+        let readings = measurements.by_ref().take(count).map(reading);
+        let readings = readings.collect::<Result<_, Refusal>>()?;
+        let is_consistent = layout.is_finished() == (measurements.len() == 0);
+        is_consistent.then_some(readings).ok_or(MALFORMED)
     }
 }

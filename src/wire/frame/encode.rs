@@ -8,8 +8,8 @@ use hmac::Mac;
 
 use super::output::Output;
 use super::tags::{self, WORDS, special};
-use super::{MAC_BYTES, MARKER, READINGS_MAX, VERSION, field, mac, step, time_base};
-use crate::model::{Identity, Reading, Sample, Value, Volume};
+use super::{MAC_BYTES, MARKER, READINGS_MAX, VERSION, field, mac};
+use crate::model::{Identity, Reading, Sample, Value};
 use crate::wire::keys::{HostKey, SHARED};
 use crate::wire::message::{Datagram, Signing};
 
@@ -47,6 +47,29 @@ pub fn frames<'r>(
         frames.push(frame.seal(key));
     }
     frames
+}
+
+/// A copy of a frame with other measurements, as if the same readings had been encoded with them.
+#[cfg(feature = "decider")]
+pub(crate) fn with_measurements(
+    frame: &super::Frame<'_>,
+    measurements: impl Iterator<Item = (super::output::Place, crate::model::Volume)>,
+    signing: &Signing,
+) -> Datagram {
+    let (mut out, mut previous, mut messages) = (Output(Vec::with_capacity(512)), None, 0);
+    out.0.extend(frame.before_measurements());
+    for (place, volume) in measurements {
+        out.measurement(frame.epoch, (previous.replace(place), place), volume);
+        messages += 1;
+    }
+    let mut bytes = out.0;
+    append_mac(&mut bytes, signing.key_of(frame.observer).as_deref());
+    Datagram { bytes, messages }
+}
+
+fn append_mac(bytes: &mut Vec<u8>, key: Option<&HostKey>) {
+    let sum = key.map(|key| mac(key, bytes).finalize().into_bytes());
+    bytes.extend(sum.unwrap_or_default().iter().take(MAC_BYTES));
 }
 
 struct FrameWriter<'a> {
@@ -113,8 +136,7 @@ impl<'a> FrameWriter<'a> {
         let mut bytes = frame.0;
         bytes.extend(self.layout.0);
         bytes.extend(self.measurements.0);
-        let sum = key.map(|key| mac(key, &bytes).finalize().into_bytes());
-        bytes.extend(sum.unwrap_or_default().iter().take(MAC_BYTES));
+        append_mac(&mut bytes, key);
         Datagram {
             bytes,
             messages: self.readings,
@@ -124,32 +146,13 @@ impl<'a> FrameWriter<'a> {
     fn reading(&mut self, reading: &'a Reading) {
         let previous = self.previous.replace(reading);
         self.series(reading, previous.map(|it| &it.sample));
-        self.measurement(reading, previous);
+        let place = |it: &Reading| (it.identity.seq, it.sample.timestamp);
+        let places = (previous.map(place), place(reading));
+        (self.measurements).measurement(self.first.epoch, places, reading.sample.volume);
         if previous.is_none() {
             self.first_step_bytes = self.measurements.0.len();
         }
         self.readings += 1;
-    }
-
-    fn measurement(&mut self, reading: &Reading, previous: Option<&Reading>) {
-        let (seq, out) = (reading.identity.seq, &mut self.measurements);
-        let jumps = previous.map_or(Some(1), |it| it.identity.seq.checked_add(1)) != Some(seq);
-        let base = previous.map(|it| it.sample.timestamp.unix_micros());
-        let base = base.unwrap_or(time_base(self.first.epoch));
-        let micros = reading.sample.timestamp.unix_micros().wrapping_sub(base);
-        let steps = (u8::from(jumps) * step::SEQ) | (u8::from(micros != 0) * step::TIMESTAMP);
-        out.0.push(steps);
-        if jumps {
-            out.number(seq);
-        }
-        if micros != 0 {
-            // Zigzag encoding keeps small negative steps short.
-            out.number(((micros << 1) ^ (micros >> 63)).cast_unsigned());
-        }
-        match reading.sample.volume {
-            Volume::Int(number) => out.integer(number.into()),
-            Volume::Float(number) => out.rounded(number),
-        }
     }
 
     /// Nothing is left out by `..`: a new field has to find its place here.

@@ -23,6 +23,8 @@ use hmac::Mac;
 
 pub(crate) use self::decode::{Frame, Measurement};
 pub use self::encode::frames;
+#[cfg(feature = "decider")]
+pub(crate) use self::encode::with_measurements;
 pub(crate) use self::repeated::RepeatedFrame;
 use super::Refusal;
 use super::keys::HostKey;

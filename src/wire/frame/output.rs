@@ -3,13 +3,42 @@
 //! Pure: no I/O and no clock.
 
 use super::tags::{self, TAG_BITS, special};
-use crate::model::{Value, as_count, leb128};
+use super::{step, time_base};
+use crate::model::{UtcTime, Value, Volume, as_count, leb128};
 use crate::wire::message::agreed;
 
 /// The bytes so far.
 pub(super) struct Output(pub(super) Vec<u8>);
 
+/// A reading's sequence number and timestamp.
+pub(crate) type Place = (u64, UtcTime);
+
 impl Output {
+    /// Writes a measurement, relative to the previous one if there is one.
+    pub(super) fn measurement(
+        &mut self,
+        epoch: u64,
+        (previous, (seq, at)): (Option<Place>, Place),
+        volume: Volume,
+    ) {
+        let jumps = previous.map_or(Some(1), |(seq, _)| seq.checked_add(1)) != Some(seq);
+        let base = previous.map_or(time_base(epoch), |(_, at)| at.unix_micros());
+        let micros = at.unix_micros().wrapping_sub(base);
+        let steps = (u8::from(jumps) * step::SEQ) | (u8::from(micros != 0) * step::TIMESTAMP);
+        self.0.push(steps);
+        if jumps {
+            self.number(seq);
+        }
+        if micros != 0 {
+            // Zigzag encoding keeps small negative steps short.
+            self.number(((micros << 1) ^ (micros >> 63)).cast_unsigned());
+        }
+        match volume {
+            Volume::Int(number) => self.integer(number.into()),
+            Volume::Float(number) => self.rounded(number),
+        }
+    }
+
     /// Writes a float as Ceilometer's format rounds it.
     pub(super) fn rounded(&mut self, number: f64) {
         match agreed(number) {
