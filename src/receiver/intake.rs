@@ -41,6 +41,10 @@ const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
 /// and new hosts must still get their turn.
 const BESIDE_REPEATS_MAX: usize = 1000;
 
+/// How many transactions of repeated frames go before one of other messages while they are backed up. A host whose
+/// repeats are dropped becomes expensive itself, so with equal turns an overload would never end.
+const BACKED_UP_TURNS: usize = 4;
+
 /// Makes the two ends.
 pub fn intake() -> (Inlet, Outlet) {
     let shared = Arc::new(Intake::default());
@@ -113,8 +117,8 @@ struct Intake {
 struct IntakeState {
     waiting: Waiting,
     repeats: RepeatQueue,
-    /// Whether the last job came from `repeats`. The two queues take turns.
-    repeats_went_last: bool,
+    /// How many jobs in a row came from `repeats`. The two queues take turns.
+    repeat_turns: usize,
     /// How many there are that may still hand something over.
     inlets: usize,
     /// How many must wait for the writer to be woken before its time.
@@ -140,13 +144,14 @@ impl IntakeState {
             .due_at(limits.timeout)
             .is_some_and(|at| at <= now);
         let has_turn = match is_other_due {
-            true => !self.repeats_went_last,
+            true if self.repeats.is_backed_up() => self.repeat_turns < BACKED_UP_TURNS,
+            true => self.repeat_turns == 0,
             false => is_due || is_closed,
         };
         let batch = has_turn
             .then(|| self.repeats.take(is_closed, now))
             .flatten();
-        self.repeats_went_last = batch.is_some();
+        self.repeat_turns = batch.as_ref().map_or(0, |_| self.repeat_turns + 1);
         self.forward_heartbeats();
         batch
     }
@@ -357,7 +362,11 @@ impl Outlet {
                 let batch_at = match due {
                     Due::Batch => {
                         self.0.room.notify_waiters();
-                        return Some(Job::Work(Work::Batch(inside.waiting.take(limits.size)?)));
+                        let size = match inside.repeats.is_backed_up() {
+                            true => limits.size.min(BESIDE_REPEATS_MAX),
+                            false => limits.size,
+                        };
+                        return Some(Job::Work(Work::Batch(inside.waiting.take(size)?)));
                     }
                     Due::States => {
                         return Some(Job::Work(Work::States(inside.waiting.states(limits))));
@@ -508,6 +517,35 @@ mod tests {
         };
         assert!(next(&outlet, half).await.starts_with("batch"));
         assert!(!inlet.is_congested(now), "there is room");
+    }
+
+    #[tokio::test]
+    async fn backed_up_repeats_get_most_turns_but_not_all() {
+        let (inlet, outlet) = intake();
+        let long_ago = clock::now().checked_sub(Duration::from_secs(1)).unwrap();
+        for host in 0..200 {
+            let frame = super::super::repeat_queue::tests::frame(host, 1000, long_ago).frame;
+            let from = Ipv4Addr::from_bits(host.try_into().unwrap()).into();
+            assert_eq!(inlet.push_repeat(frame, Some(from), false, long_ago), None);
+        }
+        for n in 1..=3000 {
+            let from = Ipv4Addr::from_bits(n).into();
+            inlet.push([message(n.into())], Some(from), long_ago);
+        }
+        let limits = Limits {
+            size: 5000,
+            timeout: Duration::ZERO,
+            states_first: false,
+        };
+        let mut jobs = Vec::new();
+        for _ in 0..13 {
+            jobs.push(match outlet.next_job(|| limits).await.unwrap() {
+                Job::Repeats(_) => "R".to_owned(),
+                Job::Work(Work::Batch(batch)) => batch.messages.len().to_string(),
+                Job::Work(Work::States(_)) => "states".to_owned(),
+            });
+        }
+        assert_eq!(jobs.join(" "), "R R R R 1000 R R R R 1000 R 1000 R");
     }
 
     #[tokio::test]

@@ -5,6 +5,10 @@
 //! next heartbeat, which follows them out and so still shows that everything before it is stored.
 //! The frames of a host that is marked as urgent leave at once.
 //!
+//! A fleet that is too large for one transaction is written in ranges of host names, one after the
+//! other, as the tables are ordered. A page is then written once per sweep instead of once per
+//! transaction, and a slower sweep costs less per frame.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::VecDeque;
@@ -18,8 +22,16 @@ use crate::wire::RepeatedFrame;
 /// The longest wait if no collector heartbeat arrives, as one does every 0.75 s.
 const WAIT_MAX: Duration = Duration::from_millis(800);
 
-/// The most readings in one transaction, which so many frames fill without waiting: 2,200 usual hosts.
-const BATCH_READINGS: usize = 20_000;
+/// The longest wait if more than one transaction's worth waits. The rest of a second is for that transaction.
+const SWEEP_PERIOD: Duration = Duration::from_millis(500);
+
+/// The readings that fill a range: 0.75 s of 2,000 usual hosts.
+const BATCH_READINGS: usize = 16_000;
+/// The most in one transaction, with those of urgent hosts and of a range's last host.
+const BATCH_READINGS_MAX: usize = 2 * BATCH_READINGS;
+
+/// With more waiting readings, the writer is behind: a sweep period of 10,000 hosts.
+const BACKED_UP_READINGS: usize = 60_000;
 
 /// How many readings may wait: two seconds of 10,000 hosts. Further frames take the ordinary queue.
 const REPEATED_READINGS_MAX: usize = 220_000;
@@ -66,6 +78,8 @@ pub(super) struct RepeatQueue {
     hosts: HashMap<u64, usize>,
     urgent: HashSet<u64>,
     urgent_since: Option<Instant>,
+    /// The last host name of the previous range.
+    swept_to: String,
 }
 
 impl RepeatQueue {
@@ -128,37 +142,58 @@ impl RepeatQueue {
 
     fn all_due_at(&self) -> Option<Instant> {
         let (_, first) = self.frames.front()?;
-        match self.load.count >= BATCH_READINGS || !self.heartbeats.is_empty() {
-            true => Some(first.at),
-            false => Some(first.at + WAIT_MAX),
-        }
+        let wait = match (self.load.count > BATCH_READINGS, self.heartbeats.is_empty()) {
+            (true, _) => SWEEP_PERIOD,
+            (false, true) => WAIT_MAX,
+            (false, false) => Duration::ZERO,
+        };
+        Some(first.at + wait)
     }
 
-    /// Takes the oldest frames if all are due or `is_ending`, and otherwise those of urgent hosts.
+    /// Takes the frames of urgent hosts, and those of the next range if it is due or `is_ending`.
     pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
-        let takes_all = is_ending || self.all_due_at().is_some_and(|at| at <= now);
-        if !takes_all && self.urgent.is_empty() {
+        let is_due = is_ending || self.all_due_at().is_some_and(|at| at <= now);
+        if !is_due && self.urgent.is_empty() {
             return None;
         }
-        let (mut frames, mut since, mut readings) = (Vec::new(), None, 0);
-        let mut kept = Vec::new();
-        while readings < BATCH_READINGS
-            && let Some((number, queued)) = self.frames.pop_front()
-        {
-            if !takes_all && !self.urgent.contains(&queued.host) {
-                kept.push((number, queued));
-                continue;
-            }
-            self.uncount(&queued);
-            readings += queued.frame.measurements.len();
-            since.get_or_insert(queued.at);
-            frames.push(queued.frame);
+        let mut hosts = self
+            .next_hosts(|queued| self.urgent.contains(&queued.host))
+            .0;
+        if is_due {
+            let (range, last) = self.next_hosts(|_| true);
+            self.swept_to = last.to_owned();
+            hosts.extend(range);
         }
-        for entry in kept.into_iter().rev() {
-            self.frames.push_front(entry);
-        }
+        let (all, mut readings) = (std::mem::take(&mut self.frames).into_iter(), 0);
+        let (taken, kept): (VecDeque<_>, _) = all.partition(|(_, it)| {
+            let is_taken = readings < BATCH_READINGS_MAX && hosts.contains(&it.host);
+            readings += usize::from(is_taken) * it.frame.measurements.len();
+            is_taken
+        });
+        self.frames = kept;
+        taken.iter().for_each(|(_, queued)| self.uncount(queued));
         self.urgent_since = self.urgent_since.filter(|_| !self.urgent.is_empty());
-        since.map(|since| RepeatBatch { frames, since })
+        Some(RepeatBatch {
+            since: taken.front()?.1.at,
+            frames: taken.into_iter().map(|(_, queued)| queued.frame).collect(),
+        })
+    }
+
+    /// The wanted hosts that fill a transaction, going on from the previous range, and the last one's name.
+    fn next_hosts(&self, is_wanted: impl Fn(&QueuedFrame) -> bool) -> (HashSet<u64>, &str) {
+        let waiting = self.frames.iter().map(|(_, queued)| queued);
+        let mut waiting = Vec::from_iter(waiting.filter(|queued| is_wanted(queued)));
+        waiting.sort_unstable_by_key(|it| (it.frame.observer <= self.swept_to, &it.frame.observer));
+        let (mut hosts, mut last, mut readings) = (HashSet::default(), "", 0);
+        for queued in waiting {
+            if readings >= BATCH_READINGS {
+                break;
+            }
+            readings += queued.frame.measurements.len();
+            hosts.insert(queued.host);
+            last = &queued.frame.observer;
+        }
+        (hosts, last)
     }
 
     fn uncount(&mut self, queued: &QueuedFrame) {
@@ -184,9 +219,9 @@ impl RepeatQueue {
         self.load.count
     }
 
-    /// Whether more than two transactions' worth waits.
+    /// Whether the writer is behind.
     pub(super) fn is_backed_up(&self) -> bool {
-        self.load.count > 2 * BATCH_READINGS
+        self.load.count > BACKED_UP_READINGS
     }
 
     /// Whether less than a tenth of the capacity is left.
@@ -204,7 +239,7 @@ fn size_of_frame(frame: &RepeatedFrame) -> Load {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::clock;
     use crate::model::{Proof, UtcTime};
@@ -212,7 +247,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_millis(50);
 
-    fn frame(host: u64, readings: usize, at: Instant) -> QueuedFrame {
+    pub(in crate::receiver) fn frame(host: u64, readings: usize, at: Instant) -> QueuedFrame {
         let time = UtcTime::from_unix_micros(0);
         let measurement = Measurement {
             seq: 1,
@@ -260,15 +295,47 @@ mod tests {
     #[test]
     fn a_heartbeat_releases_the_frames_before_it_and_never_overtakes_them() {
         let (mut queue, now) = (RepeatQueue::default(), clock::now());
-        queue.push(frame(1, BATCH_READINGS, now));
-        queue.push(frame(2, 9, now));
+        queue.push(frame(1, 9, now));
         queue.push_heartbeat(7);
-        assert_eq!(take(&mut queue, now), "1");
         assert_eq!(queue.pop_heartbeat(), None);
-        assert_eq!(take(&mut queue, now), "2");
+        assert_eq!(take(&mut queue, now), "1");
         queue.push(frame(3, 9, now));
         assert_eq!(queue.pop_heartbeat(), Some(7));
         assert_eq!(take(&mut queue, now), "");
+    }
+
+    #[test]
+    fn a_large_fleet_is_swept_in_the_order_of_its_names() {
+        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        let push = |queue: &mut RepeatQueue, hosts: &[u64]| {
+            for host in hosts {
+                assert_eq!(queue.push(frame(*host, BATCH_READINGS / 2, now)), None);
+            }
+        };
+        push(&mut queue, &[5, 2, 4, 1, 3, 6, 2]);
+        queue.push_heartbeat(7);
+        assert_eq!(take(&mut queue, now), "");
+        let due = now + SWEEP_PERIOD;
+        assert_eq!(take(&mut queue, due), "212");
+        push(&mut queue, &[1, 2]);
+        queue.hurry(6, now);
+        assert_eq!(take(&mut queue, due), "436");
+        assert_eq!(queue.pop_heartbeat(), None);
+        assert_eq!(take(&mut queue, due), "51");
+        assert_eq!(
+            (queue.pop_heartbeat(), queue.len()),
+            (Some(7), BATCH_READINGS / 2)
+        );
+    }
+
+    #[test]
+    fn one_hosts_backlog_takes_several_transactions() {
+        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        for _ in 0..7 {
+            assert_eq!(queue.push(frame(1, BATCH_READINGS / 2, now)), None);
+        }
+        assert_eq!(take(&mut queue, now + WAIT_MAX), "1111");
+        assert_eq!(take(&mut queue, now + WAIT_MAX), "111");
     }
 
     #[test]

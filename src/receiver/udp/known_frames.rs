@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use foldhash::HashMap;
 use foldhash::quality::RandomState;
 
-use crate::model::{INTERVAL, INTERVAL_SECONDS_MAX, Received, declared_interval, meters};
+use crate::model::{
+    INTERVAL, INTERVAL_SECONDS_MAX, Received, UtcTime, believed_for, declared_interval, meters,
+};
 use crate::receiver::delay;
 use crate::wire::{Frame, Measurement, entry};
 
@@ -50,9 +52,12 @@ pub(super) struct KnownFrame {
     /// A hash of the volumes that are states.
     states: u64,
     first_seq: u64,
+    observed_at: UtcTime,
     /// The configuration under which its sender's rights were checked.
     pub(super) checked_in: u64,
     gap_max: Duration,
+    /// How long its readings are valid.
+    timeout_seconds: f64,
     last_at: Instant,
     /// Since when it has repeated without a gap.
     regular_since: Instant,
@@ -105,8 +110,10 @@ impl KnownFrames {
             states: states(&self.hasher, &roles, volumes),
             roles,
             first_seq,
+            observed_at: first.timestamp?,
             checked_in,
             gap_max: Duration::try_from_secs_f64(gap_max).ok()?,
+            timeout_seconds: believed_for(Some(interval)).as_secs_f64(),
             last_at: now,
             regular_since: now,
         };
@@ -115,15 +122,22 @@ impl KnownFrames {
     }
 
     /// The earlier frame, if these measurements are newer and report the same states.
+    ///
+    /// A frame after a timeout is no repeat, because its states must be rewritten. Under overload such
+    /// frames would crowd out the cheap ones, whose hosts would then time out as well.
     pub(super) fn repeated_by(
         &mut self,
         kind: FrameKind,
         measurements: &[Measurement],
     ) -> Option<&mut KnownFrame> {
         let known = self.kinds.get_mut(&kind.key)?;
-        let volumes = measurements.iter().map(|it| it.volume);
+        let (first, volumes) = (
+            measurements.first()?,
+            measurements.iter().map(|it| it.volume),
+        );
         let is_repeat = measurements.len() == known.roles.len()
-            && measurements.first()?.seq > known.first_seq
+            && first.seq > known.first_seq
+            && first.observed_at.seconds_since(known.observed_at) <= known.timeout_seconds
             && states(&self.hasher, &known.roles, volumes) == known.states;
         is_repeat.then_some(known)
     }
@@ -131,11 +145,11 @@ impl KnownFrames {
 
 impl KnownFrame {
     /// Records a repeat, and returns whether it is urgent.
-    pub(super) fn repeat(&mut self, first_seq: u64, now: Instant) -> bool {
+    pub(super) fn repeat(&mut self, first: &Measurement, now: Instant) -> bool {
         if now > self.last_at + self.gap_max {
             self.regular_since = now;
         }
-        (self.first_seq, self.last_at) = (first_seq, now);
+        (self.first_seq, self.observed_at, self.last_at) = (first.seq, first.observed_at, now);
         now < self.regular_since + SETTLED_AFTER
     }
 }
@@ -164,11 +178,12 @@ mod tests {
     }
 
     impl Host {
-        fn frame(&self, storage: i64, rtt: i64) -> Vec<u8> {
-            let sample = |meter, volume| Sample::of_host(meter, volume, "node-1", clock::utc());
+        fn frame(&self, storage: i64, second: i64) -> Vec<u8> {
+            let at = UtcTime::from_unix_micros(second * 1_000_000);
+            let sample = |meter, volume| Sample::of_host(meter, volume, "node-1", at);
             let samples = vec![
                 sample(meters::STORAGE_CONNECTIVITY, storage),
-                sample(meters::GATEWAY_RTT, rtt),
+                sample(meters::GATEWAY_RTT, 100 + second),
             ];
             let (signing, mut frames) = (Signing::new("test", Secret::new("secret")), Vec::new());
             self.emitter.emit(Duration::from_secs(1), samples, |it| {
@@ -183,7 +198,7 @@ mod tests {
             let kind = self.known.kind_of(&frame, ([127, 0, 0, 1], 1).into());
             let measurements = frame.measurements().unwrap();
             let known = self.known.repeated_by(kind, &measurements);
-            match known.map(|known| known.repeat(measurements[0].seq, now)) {
+            match known.map(|known| known.repeat(&measurements[0], now)) {
                 Some(true) => "urgent",
                 Some(false) => "waits",
                 None => {
@@ -202,7 +217,7 @@ mod tests {
             known: KnownFrames::default(),
             began: clock::now(),
         };
-        let replayed = host.frame(0, 1);
+        let replayed = host.frame(0, 0);
         for (second, storage, expected) in [
             (0_u8, 1, "decoded"),
             (1, 1, "urgent"),
@@ -216,8 +231,11 @@ mod tests {
             (9, 0, "decoded"),
             (10, 0, "urgent"),
             (11, 1, "decoded"),
+            (14, 1, "urgent"),
+            // The stored states have expired.
+            (18, 1, "decoded"),
         ] {
-            let frame = host.frame(storage, 100 + i64::from(second));
+            let frame = host.frame(storage, second.into());
             assert_eq!(
                 host.receive(&frame, second.into()),
                 expected,

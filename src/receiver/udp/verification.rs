@@ -122,7 +122,7 @@ impl<'a> DatagramVerifier<'a> {
             epoch: frame.epoch,
             seq: measurements.first()?.seq,
         };
-        let is_urgent = known.repeat(identity.seq, now);
+        let is_urgent = known.repeat(measurements.first()?, now);
         self.health.in_time(&identity, now);
         let mut dated: Vec<(wire::Measurement, _)> = Vec::with_capacity(measurements.len());
         for (measurement, role) in measurements.into_iter().zip(&known.roles) {
