@@ -132,17 +132,20 @@ impl BatchWriter {
 
     async fn store_repeats(&self, batch: RepeatBatch) -> Option<StoreReport> {
         let RepeatBatch { frames, since } = batch;
+        let frames: Arc<[_]> = frames.into();
         let size = frames.iter().map(|frame| frame.measurements.len()).sum();
         let stored = self.persist((size, size), since, || self.database.store_repeats(&frames));
         let (report, decoded) = stored.await?;
         let (now, mut observers) = (clock::now(), self.health.observers());
-        for frame in &frames {
+        for frame in frames.iter() {
             if let Some((last, arrived_at)) = frame.measurements.last() {
                 observers.heard(&frame.observer, last.observed_at, *arrived_at, now);
             }
         }
         drop(observers);
         tell_report(&report, &decoded, &self.health, now);
+        // Freeing them takes a tenth as long as storing them.
+        tokio::task::spawn_blocking(move || drop((frames, decoded)));
         Some(report)
     }
 

@@ -37,7 +37,7 @@ pub use self::maintenance::retention::{Expired, Reach, Sweep};
 #[cfg(feature = "decider")]
 pub(crate) use self::maintenance::windows::MaintenanceChange;
 #[cfg(feature = "decider")]
-pub(crate) use self::plan::batch::SMALL_FLEET;
+pub(crate) use self::plan::first_samples::SMALL_FLEET;
 pub use self::plan::identity::IdentityConflict;
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::queries::CHANGES_MAX;

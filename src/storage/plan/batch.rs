@@ -236,21 +236,6 @@ impl<'r, 'a> ByState<'r, 'a> {
 /// get their turn.
 const HISTORY_ROOM: usize = 1000;
 
-/// How many states of a large fleet get their first sample in a transaction, and fewer if it has more readings than this. Most need a new
-/// resource with its metadata, which costs as much as ten readings do, and a fleet that is new has half a million. The
-/// others are in the present and in `ha_change` at once, and in history with a later round.
-const FIRST_SAMPLES_ROOM: usize = 500;
-
-/// How many first samples there is room for anyway, per second over which a transaction's readings arrived. Otherwise few
-/// large transactions would take many times as long to sample a new fleet as many small ones.
-const FIRST_SAMPLES_PER_SECOND: i64 = 1000;
-
-/// There is no such room if even the newest reading has waited this long.
-const BEHIND_MICROS: i64 = 100_000;
-
-/// Up to how many hosts a fleet isn't large: all their first samples keep nobody waiting.
-pub(crate) const SMALL_FLEET: usize = 500;
-
 /// What history gets of a batch.
 #[derive(Debug)]
 pub(crate) struct HistoryPart {
@@ -265,43 +250,31 @@ pub(crate) struct HistoryPart {
 }
 
 impl HistoryPart {
-    /// Of a transaction with these readings, where so many hosts are heard.
-    pub(crate) fn of(readings: &[Row<'_>], hosts: usize, thinning: Downsampling, now: i64) -> Self {
+    /// Of a transaction with these readings, of which `firsts` may be the first samples of their states.
+    pub(crate) fn of(readings: &[Row<'_>], thinning: Downsampling, firsts: usize) -> Self {
         let share = |row: &Row<'_>| {
-            let ours = row.ours.as_ref()?;
-            Some(thinning.of_a_thousand(&row.received.meter.name, ours))
+            let interval = row.ours.as_ref()?.interval;
+            Some(thinning.of_a_thousand(&row.received.meter.name, interval))
         };
         let thousandths = readings.iter().filter_map(share).sum();
-        let arrivals = readings
-            .iter()
-            .filter_map(|row| Some(row.live()?.received_at));
-        HistoryPart::new(readings.len(), thousandths, arrivals, hosts, now)
+        HistoryPart::new(readings.len(), thousandths, firsts)
     }
 
-    /// Of so many readings, which need so many thousandths of a sample and arrived at these times.
-    pub(crate) fn new(
-        readings: usize,
-        thousandths: usize,
-        arrivals: impl Iterator<Item = i64> + Clone,
-        hosts: usize,
-        now: i64,
-    ) -> Self {
+    /// Of so many readings, which need so many thousandths of a sample.
+    pub(crate) fn new(readings: usize, thousandths: usize, firsts: usize) -> Self {
         let needed = thousandths / 1000;
         let room = HISTORY_ROOM * HISTORY_ROOM / readings.max(HISTORY_ROOM);
-        let times = readings.div_ceil(FIRST_SAMPLES_ROOM).max(1);
-        let span = arrivals.clone().max().zip(arrivals.min());
-        let span = span.filter(|(last, _)| now - last < BEHIND_MICROS);
-        let micros = span.map_or(0, |(last, first)| last.saturating_sub(first).min(1_000_000));
-        let by_time = usize::try_from(micros * FIRST_SAMPLES_PER_SECOND / 1_000_000).unwrap_or(0);
         HistoryPart {
             rows: BTreeSet::new(),
             reserved: [0, 0],
             room: room.max(2 * needed),
-            room_for_firsts: match hosts {
-                ..=SMALL_FLEET => usize::MAX,
-                _ => FIRST_SAMPLES_ROOM.div_ceil(times).max(by_time),
-            },
+            room_for_firsts: firsts,
         }
+    }
+
+    /// How many more first samples there is room for.
+    pub(crate) fn firsts_left(&self) -> usize {
+        self.room_for_firsts
     }
 
     /// The room for a state's first sample, or for a later one.

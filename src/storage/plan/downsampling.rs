@@ -73,7 +73,7 @@ impl Downsampling {
         ours: &AgentReading<'_>,
         newest: Option<NewestSample>,
     ) -> Option<bool> {
-        let stretch = self.stretch(meter, ours)?;
+        let stretch = self.stretch(meter, ours.interval)?;
         Some(newest.is_none_or(|newest| {
             let begin = begin(ours.observer);
             let number = |at: i64| (at - begin).div_euclid(stretch);
@@ -85,35 +85,26 @@ impl Downsampling {
     /// Like [`Self::takes`], for a reading of which nobody knows what history has of its state.
     pub(crate) fn takes_by_time(self, meter: &str, ours: &AgentReading<'_>) -> bool {
         let is_instance = meter == meters::INSTANCE_STATE.name;
-        let stretch = self.stretch(meter, ours);
+        let stretch = self.stretch(meter, ours.interval);
         stretch.is_none_or(|stretch| is_instance || is_first(stretch, ours))
     }
 
-    /// How many of a thousand readings like this one have to be the first of their stretch.
-    pub(crate) fn of_a_thousand(self, meter: &str, ours: &AgentReading<'_>) -> usize {
-        let Some((stretch, interval)) = self.stretch(meter, ours).zip(ours.interval) else {
+    /// How many of a thousand readings with this interval have to be the first of their stretch.
+    pub(crate) fn of_a_thousand(self, meter: &str, interval: Option<i64>) -> usize {
+        let Some((stretch, interval)) = self.stretch(meter, interval).zip(interval) else {
             return 0;
         };
         usize::try_from(interval.saturating_mul(1000) / stretch).unwrap_or_default()
     }
 
-    /// The same for readings with this interval that are not states of instances.
-    pub(crate) fn share_of(self, interval: Option<i64>) -> usize {
-        let interval = interval.filter(|interval| *interval < self.0);
-        let share = interval.map_or(0, |interval| interval.saturating_mul(1000) / self.0);
-        usize::try_from(share).unwrap_or_default()
-    }
-
     /// The length of the stretches that have one reading each; None if there is one for every reading.
-    fn stretch(self, meter: &str, ours: &AgentReading<'_>) -> Option<i64> {
+    fn stretch(self, meter: &str, interval: Option<i64>) -> Option<i64> {
         let stretch = match self.0 {
             0 => return None,
             every if meter == meters::INSTANCE_STATE.name => every.max(INSTANCE_STATE_MICROS),
             every => every,
         };
-        ours.interval
-            .is_some_and(|interval| interval < stretch)
-            .then_some(stretch)
+        (interval? < stretch).then_some(stretch)
     }
 }
 
@@ -232,8 +223,9 @@ mod tests {
     #[test]
     fn a_slower_source_has_more_of_its_readings_in_history() {
         let thinning = Downsampling::from(Duration::from_secs(30));
-        let of_a_thousand =
-            |meter, interval| thinning.of_a_thousand(meter, &taken_at(0.0, 1.0, Some(interval)));
+        let of_a_thousand = |meter, interval| {
+            thinning.of_a_thousand(meter, taken_at(0.0, 1.0, Some(interval)).interval)
+        };
         let meter = "storage_connectivity";
         assert_eq!(
             [1, 10, 30].map(|every| of_a_thousand(meter, every)),

@@ -60,9 +60,11 @@ pub(crate) fn concerns_list(meter: &str, resource_id: &str) -> bool {
 }
 
 /// The hosts whose instance states a batch can change. A host comes with its poll if the batch holds
-/// exactly one for it, complete and new, and nothing else about its instances.
+/// exactly one for it, complete and new, and nothing else about its instances. Only `deduplicated`
+/// readings are known to be new.
 pub(crate) fn polls<'r, 'a>(
     sorted: &'r Sorted<'a>,
+    deduplicated: bool,
 ) -> Vec<(&'a str, Option<InstancePoll<'r, 'a>>)> {
     let new = sorted.new.iter();
     let new = new.filter(|row| matches!(row.held_back, None | Some(HeldBack::Backlog)));
@@ -75,8 +77,8 @@ pub(crate) fn polls<'r, 'a>(
         Some((row, row.ours.as_ref().filter(|_| is_relevant)?, is_new))
     });
     let hosts = grouped(all, |(_, ours, _)| ours.observer).into_iter();
-    let polls = hosts.map(|(host, readings)| (host, InstancePoll::of(readings)));
-    polls.collect()
+    let poll = |readings| deduplicated.then(|| InstancePoll::of(readings)).flatten();
+    Vec::from_iter(hosts.map(|(host, readings)| (host, poll(readings))))
 }
 
 /// A reading, and whether it is new or a copy.

@@ -7,6 +7,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use tokio::task::JoinHandle;
+
 /// Device and inode.
 type Id = (u64, u64);
 
@@ -49,6 +51,14 @@ impl OpenFile {
         .await;
         *self = file;
         is_in_place
+    }
+
+    /// Starts writing its log to the disk. Errors are left to the next synchronous commit.
+    ///
+    /// Closing a file releases the process's locks on it, but SQLite takes none on the log.
+    pub(super) fn start_log_sync(&self) -> JoinHandle<io::Result<()>> {
+        let log = self.beside(LOG);
+        tokio::task::spawn_blocking(move || fs::File::open(log)?.sync_data())
     }
 
     fn look(&mut self) -> bool {

@@ -1,5 +1,6 @@
 //! A database connection with one interface for SQLite, MySQL and MariaDB.
 
+mod checkpoints;
 mod engine;
 mod file;
 mod mysql;
@@ -44,6 +45,15 @@ pub(crate) enum Access {
     Write,
     /// Reading alone.
     Read,
+}
+
+/// When a commit reaches the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Durability {
+    /// Before it returns.
+    Synchronous,
+    /// On SQLite, with the next synchronous commit at the latest. A power loss can undo it until then.
+    Deferred,
 }
 
 impl DbTarget {
@@ -128,6 +138,15 @@ impl DbSession {
         }
     }
 
+    /// Sets the durability of the following transactions. A MySQL server has one setting for all sessions.
+    pub(crate) async fn set_durability(&mut self, wanted: Durability) -> Result<(), StoreError> {
+        match self {
+            DbSession::Sqlite(session) => session.set_durability(wanted).await,
+            DbSession::Mysql(_) => Ok(()),
+        }
+        .map_err(during("failed to start a write transaction"))
+    }
+
     /// Begins a transaction that no other collector writes beside, and tells whether anybody else
     /// has written since this session's last one: then rows may have changed, and ids may mean other rows.
     pub(crate) async fn begin_write(
@@ -160,7 +179,7 @@ impl DbSession {
         self.run_all(operation, text).await
     }
 
-    /// Ends the transaction. When it returns, what was written is on the disk.
+    /// Ends the transaction. See [`Durability`].
     pub(crate) async fn commit(&mut self, operation: &'static str) -> Result<(), StoreError> {
         either!(self.commit()).map_err(during(operation))
     }

@@ -8,10 +8,12 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteRow, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection as _, SqlStr, Sqlite, raw_sql};
+use tokio::task::JoinHandle;
 
+use super::checkpoints::{self, Checkpoints};
 use super::file::{OpenFile, replaced};
 use super::write_marks::WriteMarks;
-use super::{Access, SqlDone, SqlValue, arguments};
+use super::{Access, Durability, SqlDone, SqlValue, arguments};
 use crate::storage::error::{StoreError, during};
 
 /// How long a statement waits for another process's lock before it fails as passing. A batch takes
@@ -19,18 +21,9 @@ use crate::storage::error::{StoreError, during};
 /// below what a daemon is given to end in, so that the end can still be reported.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the write-ahead log is cut back to after a checkpoint, so that one long reader doesn't
-/// leave gigabytes behind.
-const WAL_BYTES_MAX: &str = "67108864";
-
-/// Pages of the write-ahead log, of 4 KiB each, after which what is in them goes into the file: half of
-/// [`WAL_BYTES_MAX`]. Indexes scatter what a batch writes; with SQLite's thousand pages each batch's
-/// would be written once more and synced twice.
-const CHECKPOINT_PAGES: &str = "8192";
-
-/// The writer's page cache in KiB, with a minus sign as SQLite has it: the inner pages of the indexes
-/// of a few hundred million samples. SQLite's two MiB hold one batch.
-const CACHE_KIB: &str = "-16384";
+/// The writer's page cache in KiB, which SQLite takes as a negative number. It holds all pages that
+/// a transaction of 10,000 hosts changes; a smaller one would write some of them twice.
+const CACHE_KIB: &str = "-32768";
 
 /// How many prepared statements a connection keeps: more than there are texts.
 const STATEMENTS_MAX: usize = 256;
@@ -43,6 +36,11 @@ const FILE_MODE: u32 = 0o640;
 pub(crate) struct SqliteSession {
     conn: SqliteConnection,
     file: OpenFile,
+    /// Only a writer has them.
+    checkpoints: Option<Checkpoints>,
+    durability: Durability,
+    /// Writes deferred commits to the disk, so that the next synchronous one has little to wait for.
+    log_sync: Option<JoinHandle<std::io::Result<()>>>,
     /// Its ID in [`WriteMarks`].
     id: u64,
     /// SQLite's count of what others committed and the file's marks, as of the last transaction.
@@ -77,7 +75,7 @@ impl SqliteSession {
             // Ids of meters and resources are cached: a dangling one must fail, not be stored.
             .foreign_keys(true)
             .statement_cache_capacity(STATEMENTS_MAX)
-            .pragma("journal_size_limit", WAL_BYTES_MAX)
+            .pragma("journal_size_limit", checkpoints::LOG_BYTES_KEPT)
             .disable_statement_logging();
         let options = match access {
             Access::Read => options.read_only(true),
@@ -88,7 +86,7 @@ impl SqliteSession {
                 let temp_store = if is_writer { "MEMORY" } else { "FILE" };
                 options
                     .synchronous(SqliteSynchronous::Full)
-                    .pragma("wal_autocheckpoint", CHECKPOINT_PAGES)
+                    .pragma("wal_autocheckpoint", checkpoints::AUTOMATIC_PAGES)
                     .pragma("cache_size", CACHE_KIB)
                     .pragma("temp_store", temp_store)
             }
@@ -98,6 +96,9 @@ impl SqliteSession {
         Ok(SqliteSession {
             conn: connecting.map_err(during("failed to open the SQLite database"))?,
             file,
+            checkpoints: (access == Access::Write).then(|| Checkpoints::new(options)),
+            durability: Durability::Synchronous,
+            log_sync: None,
             id: RandomState::new().hash_one(std::process::id()),
             seen: None,
         })
@@ -105,6 +106,18 @@ impl SqliteSession {
 
     pub(super) async fn is_in_place(&mut self) -> bool {
         self.file.is_in_place().await
+    }
+
+    pub(super) async fn set_durability(&mut self, wanted: Durability) -> Result<(), sqlx::Error> {
+        if wanted != self.durability {
+            let text = match wanted {
+                Durability::Synchronous => "PRAGMA synchronous = FULL",
+                Durability::Deferred => "PRAGMA synchronous = NORMAL",
+            };
+            self.run_all(text).await?;
+            self.durability = wanted;
+        }
+        Ok(())
     }
 
     pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
@@ -143,10 +156,17 @@ impl SqliteSession {
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
         self.run_all("COMMIT").await?;
-        match self.file.is_in_place().await {
-            true => Ok(()),
-            false => Err(replaced()),
+        if !self.file.is_in_place().await {
+            return Err(replaced());
         }
+        let is_syncing = self.log_sync.as_ref().is_some_and(|it| !it.is_finished());
+        if self.durability == Durability::Deferred && !is_syncing {
+            self.log_sync = Some(self.file.start_log_sync());
+        }
+        if let Some(checkpoints) = &mut self.checkpoints {
+            checkpoints.after_commit(&mut self.conn).await;
+        }
+        Ok(())
     }
 
     pub(super) async fn rollback(&mut self) -> Result<(), sqlx::Error> {
@@ -188,6 +208,9 @@ impl SqliteSession {
     }
 
     pub(super) async fn close(mut self) {
+        if let Some(checkpoints) = self.checkpoints {
+            checkpoints.finish().await;
+        }
         let _ = self.conn.close().await;
         // Nobody else may come to look what a replaced one left behind.
         self.file.is_in_place().await;
@@ -230,6 +253,21 @@ mod tests {
             }
             assert_eq!(writer.begin_write().await.unwrap(), expected, "{commits:?}");
             writer.commit().await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn commits_are_synchronous_again_after_deferred_ones() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let connecting = SqliteSession::connect(file.path(), Access::Write);
+        let mut session = connecting.await.unwrap();
+        let (full, normal) = ((Durability::Synchronous, 2), (Durability::Deferred, 1));
+        for (durability, expected) in [full, normal, normal, full, normal, full] {
+            session.set_durability(durability).await.unwrap();
+            session.begin_write().await.unwrap();
+            let level = raw_sql("PRAGMA synchronous").fetch_one(&mut session.conn);
+            assert_eq!(sqlx::Row::get::<i64, _>(&level.await.unwrap(), 0), expected);
+            session.commit().await.unwrap();
         }
     }
 }

@@ -32,6 +32,8 @@ pub(crate) enum Existing {
     Stays,
     /// It takes the values of the new one.
     Changes(&'static [&'static str]),
+    /// The same where the new one has all columns. SQLite then looks the row up once instead of three times.
+    Replaced(&'static [&'static str]),
     /// The same, if the (epoch, seq) of the new one compares so with its own. The comparison is in the statement, so
     /// that of two collectors that race, in whatever order, the newer reading stays.
     ChangesIf(&'static str, &'static [&'static str]),
@@ -73,7 +75,10 @@ impl SqlTable {
     pub(super) fn again(&self) -> Again {
         match self.existing {
             Existing::Never => ONCE,
-            Existing::Stays | Existing::Changes(_) | Existing::ChangesIf(..) => SAME,
+            Existing::Stays
+            | Existing::Changes(_)
+            | Existing::Replaced(_)
+            | Existing::ChangesIf(..) => SAME,
         }
     }
 }
@@ -129,8 +134,12 @@ pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count:
     let rows = vec![marks.as_str(); count].join(",");
     let existing = if_there(engine, table.name, table.existing, &columns);
     let columns = columns.join(", ");
+    let insert = match (engine, table.existing) {
+        (Engine::Sqlite, Existing::Replaced(_)) => "INSERT OR REPLACE",
+        _ => "INSERT",
+    };
     format!(
-        "INSERT INTO {} ({columns}) VALUES {rows}{existing}",
+        "{insert} INTO {} ({columns}) VALUES {rows}{existing}",
         table.name
     )
 }
@@ -142,7 +151,7 @@ fn if_there(engine: Engine, table: &str, existing: Existing, columns: &[&str]) -
         changes.join(", ")
     };
     match (engine, existing) {
-        (_, Existing::Never) => String::new(),
+        (_, Existing::Never) | (Engine::Sqlite, Existing::Replaced(_)) => String::new(),
         (Engine::Sqlite, Existing::Stays) => " ON CONFLICT DO NOTHING".to_owned(),
         (Engine::Sqlite, Existing::Changes(kept)) => {
             let changes = changes(kept, &|column| format!("{column} = excluded.{column}"));
@@ -158,7 +167,7 @@ fn if_there(engine: Engine, table: &str, existing: Existing, columns: &[&str]) -
             let first = columns.first().copied().unwrap_or_default();
             format!(" ON DUPLICATE KEY UPDATE {first} = {first}")
         }
-        (Engine::Mysql, Existing::Changes(kept)) => {
+        (Engine::Mysql, Existing::Changes(kept) | Existing::Replaced(kept)) => {
             let changes = changes(kept, &|column| format!("{column} = VALUES({column})"));
             format!(" ON DUPLICATE KEY UPDATE {changes}")
         }

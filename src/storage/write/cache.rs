@@ -31,6 +31,9 @@ const RESOURCE_BYTES: usize = 50;
 /// What a run of sequence numbers takes.
 const RUN_BYTES: usize = 16;
 
+/// How often the use of a key by a host is written: no reading costs a write of its own.
+const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
+
 /// What needn't be asked again, as long as nobody else writes into the database: an expirer deletes
 /// resources without samples, and SQLite gives the same id again.
 #[derive(Debug, Default)]
@@ -185,6 +188,18 @@ impl WriterCache {
     /// About how many hosts are heard. Uses of keys tell it where another collector makes this one forget the rest.
     pub(crate) fn hosts(&self) -> usize {
         self.observers.len().max(self.key_uses.len())
+    }
+
+    /// Records that a host used a key, and returns whether that is due to be written.
+    pub(crate) fn record_key_use(&mut self, host: &str, number: u32, now: i64) -> bool {
+        let written = self.key_uses.entry((host.to_owned(), number));
+        let written = written.or_insert(i64::MIN);
+        // A clock that was set back makes it due as well.
+        let is_due = !(*written..written.saturating_add(KEY_USES_EVERY_MICROS)).contains(&now);
+        if is_due {
+            *written = now;
+        }
+        is_due
     }
 
     /// By what the resource of a message is remembered.

@@ -1,6 +1,7 @@
 //! Records repeated instance polls, and writes them into the instances' rows before anything changes.
 
-use super::state::{STATES, of_observer};
+use super::state::STATES;
+use super::state_rows::of_observer;
 use super::transaction::Transaction;
 use crate::model::{as_count, meters};
 use crate::storage::error::StoreError;

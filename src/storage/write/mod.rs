@@ -15,6 +15,7 @@ mod lost_storage;
 mod notifications;
 mod postdated;
 mod quarantine;
+mod repeat_planner;
 mod repeated_frames;
 #[cfg(test)]
 #[cfg(feature = "publisher")]
@@ -23,6 +24,7 @@ pub(super) mod report;
 mod silence;
 pub(super) mod state;
 mod state_lookup;
+mod state_rows;
 pub(super) mod transaction;
 pub(super) mod writer;
 
@@ -52,7 +54,7 @@ impl Database {
     /// decoded, to which the report's indexes refer.
     pub(crate) async fn store_repeats(
         &self,
-        frames: &[RepeatedFrame],
+        frames: &Arc<[RepeatedFrame]>,
     ) -> Result<(StoreReport, Vec<Received>), StoreError> {
         self.writer()?.await.store_repeats(frames).await
     }

@@ -235,6 +235,7 @@ impl Pair {
                 messages.push(message);
             }
         }
+        let frames = frames.into();
         let (report, decoded) = self.databases[0].store_repeats(&frames).await.unwrap();
         self.undecoded += messages.len() - decoded.len();
         self.databases[1].close().await;

@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 
 use super::lost_storage;
 use super::report::StoreReport;
+use super::state_rows::{
+    change_row, key_number, key_use_row, observer_row, of_observer, path_row, round_row,
+    shared_round_row, state_row,
+};
 use super::transaction::Transaction;
-use crate::model::{Proof, Received, UtcTime, meters};
+use crate::model::{UtcTime, meters};
 use crate::storage::error::StoreError;
-use crate::storage::json::{self, NonFinite};
+use crate::storage::json;
 use crate::storage::plan::batch::{
     self, ByState, HistoryPart, KnownState, MAX_PATHS, Sorted, StateChange, StateKey, Windows,
     distinct,
@@ -17,11 +21,9 @@ use crate::storage::plan::identity::{
 };
 use crate::storage::plan::instance_lists;
 use crate::storage::plan::instance_rounds::{self, InstanceRound};
-use crate::storage::plan::rounds::{self, InRound, Moved, SharedRound};
-use crate::storage::plan::rows::{self, AgentReading};
+use crate::storage::plan::rounds::{self, InRound, Moved};
 use crate::storage::plan::subject;
-use crate::storage::plan::value_run::ValueRun;
-use crate::storage::session::{Existing, SqlColumn, SqlTable, table, values};
+use crate::storage::session::{Existing, SqlTable, table, values};
 
 /// The newest reading of each observer, meter and resource, with the paths by which it was heard.
 pub(super) const STATES: SqlTable = table(
@@ -63,7 +65,7 @@ pub(crate) const SAMPLE: (&str, &str) = (
 pub(super) const SHARED_ROUNDS: SqlTable = table(
     "ha_round",
     "failed to update polling rounds",
-    Existing::Changes(&["observer", "round"]),
+    Existing::Replaced(&["observer", "round"]),
 );
 
 /// What states held before, and since when they hold something else.
@@ -89,7 +91,7 @@ pub(super) const PATHS: SqlTable = table(
 
 /// By which keys hosts proved themselves. Number 0 is the key that the fleet's secret yields; it says no more than that a
 /// host has an agent of ours.
-const KEY_USES: SqlTable = table(
+pub(super) const KEY_USES: SqlTable = table(
     "ha_host_key",
     "failed to record host key usage",
     Existing::Changes(&["observer", "number", "first_used_at"]),
@@ -104,9 +106,6 @@ const INSTANCE_ROUNDS: SqlTable = table(
 
 /// How many rows of states are made before they are written. All those of a fleet that is new would take tens of megabytes.
 const STATES_AT_ONCE: usize = 512;
-
-/// How often the use of a key by a host is written: no reading costs a write of its own.
-const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
 
 /// What came together: epoch, time, whether it is the heartbeat, and of which other host it tells. Of a thousand hosts that one
 /// looks at some are always late, and a round that comes without one of its states costs a row for each.
@@ -180,12 +179,11 @@ impl Transaction {
         let all = sorted.new.iter().chain(&sorted.duplicates);
         let hosts = distinct(all.filter_map(|row| Some(row.ours?.observer)));
         self.read_states(hosts).await?;
-        let mut history =
-            HistoryPart::of(&sorted.new, self.memory.hosts(), self.thinning, self.now);
-        let mut polls = instance_lists::polls(sorted);
-        if !deduplicated {
-            polls.iter_mut().for_each(|(_, poll)| *poll = None);
-        }
+        let firsts = self
+            .first_samples
+            .limit(self.memory.hosts(), sorted.new.len());
+        let mut history = HistoryPart::of(&sorted.new, self.thinning, firsts);
+        let polls = instance_lists::polls(sorted, deduplicated);
         let polls = self.put_repeats(polls, &mut history).await?;
         report.moved += polls.readings as u64;
         let mut readings = ByState::of(sorted, |row| polls.has_repeated(row));
@@ -212,6 +210,7 @@ impl Transaction {
                 changes.by_state.push((key, change));
             }
         }
+        self.first_samples = (self.first_samples).reduced_to(changes.history.firsts_left());
         changes.by_state.sort_by_key(|(key, _)| *key);
         self.remember_lists(polls.others, &changes.by_state);
         Ok(changes)
@@ -473,25 +472,11 @@ impl Transaction {
     }
 
     /// Writes down by which keys live readings were proven, where that wasn't done lately.
-    pub(super) async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
-        let used = distinct(uses.into_iter());
-        let now = self.now;
-        let mut rows = Vec::new();
-        for (host, number) in used {
-            let written = self.memory.key_uses.entry((host.to_owned(), number));
-            let written = written.or_insert(i64::MIN);
-            // A clock that was set back makes it due as well.
-            if (*written..written.saturating_add(KEY_USES_EVERY_MICROS)).contains(&now) {
-                continue;
-            }
-            *written = now;
-            rows.push(vec![
-                ("observer", host.into()),
-                ("number", i64::from(number).into()),
-                ("first_used_at", now.into()),
-                ("last_used_at", now.into()),
-            ]);
-        }
+    async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
+        let (mut uses, now) = (distinct(uses.into_iter()), self.now);
+        uses.retain(|(host, number)| self.memory.record_key_use(host, *number, now));
+        let row = |(host, number): (&str, u32)| key_use_row(host, number, now);
+        let rows = Vec::from_iter(uses.into_iter().map(row));
         self.session.put(&KEY_USES, rows).await
     }
 
@@ -557,142 +542,4 @@ fn looks<'a>(changes: &[(StateKey<'a>, StateChange<'_, '_>)]) -> BTreeMap<Look<'
         }
     }
     looks
-}
-
-pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
-    vec![("observer", (*observer).into())]
-}
-
-pub(super) fn state_row(
-    received: &Received,
-    ours: &AgentReading<'_>,
-    KnownState {
-        run,
-        paths,
-        in_history,
-        place,
-        tags,
-    }: &KnownState,
-) -> Vec<SqlColumn> {
-    let quality = match received.evidence.proof {
-        Proof::LEGACY => "legacy",
-        Proof::SharedSecret => "shared_secret",
-        Proof::HostKey(_) => "host_key",
-    };
-    let metadata = received.metadata.as_map().unwrap_or_default();
-    vec![
-        ("observer", ours.observer.into()),
-        ("meter", (&received.meter.name).into()),
-        ("resource_id", (&received.resource_id).into()),
-        ("epoch", run.order.epoch.into()),
-        ("seq", run.order.seq.into()),
-        ("volume", run.volume.into()),
-        ("since", run.since.into()),
-        ("since_epoch", run.began.epoch.into()),
-        ("since_seq", run.began.seq.into()),
-        ("rounds", run.rounds.into()),
-        ("observed_at", ours.observed_at.unix_micros().into()),
-        ("received_at", run.received_at.into()),
-        ("believed_for", ours.believed_for.into()),
-        ("history_at", in_history.map(|it| it.at).into()),
-        ("history_volume", in_history.map(|it| it.volume).into()),
-        ("round", place.map(|at| at.round).into()),
-        ("round_place", place.map(|at| at.place).into()),
-        ("round_before", place.map(|at| at.before).into()),
-        ("tags", tags.cast_signed().into()),
-        ("quality", quality.into()),
-        ("cluster", rows::cluster(received).into()),
-        (
-            "metadata",
-            json::write_map(metadata, NonFinite::AsNull).into(),
-        ),
-        ("paths", json::write_texts(&**paths).into()),
-    ]
-}
-
-pub(super) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
-    let newest = &change.newest;
-    vec![
-        ("observer", newest.observer.into()),
-        ("epoch", newest.order.epoch.into()),
-        ("seq", newest.order.seq.into()),
-        ("began_at", change.life.began_at.into()),
-        ("observed_at", newest.observed_at.unix_micros().into()),
-        ("received_at", newest.received_at.into()),
-        ("believed_for", newest.believed_for.into()),
-        ("collector", collector.into()),
-    ]
-}
-
-pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> {
-    vec![
-        ("observer", newest.observer.into()),
-        ("path", path.into()),
-        ("epoch", newest.order.epoch.into()),
-        ("seq", newest.order.seq.into()),
-        ("received_at", newest.received_at.into()),
-    ]
-}
-
-/// The number that `ha_host_key` records for a reading with this proof.
-pub(super) fn key_number(proof: Proof) -> Option<u32> {
-    match proof {
-        // A row there would mark the host as upgraded.
-        Proof::LEGACY => None,
-        Proof::SharedSecret => Some(0),
-        Proof::HostKey(number) => Some(number),
-    }
-}
-
-fn change_row(
-    key: StateKey<'_>,
-    (ours, before): &(AgentReading<'_>, Option<ValueRun>),
-) -> Vec<SqlColumn> {
-    vec![
-        ("since", ours.received_at.into()),
-        ("observer", key.observer.into()),
-        ("meter", key.meter.into()),
-        ("resource_id", key.resource_id.into()),
-        ("epoch", ours.order.epoch.into()),
-        ("seq", ours.order.seq.into()),
-        ("volume", ours.volume.into()),
-        ("before_volume", before.map(|run| run.volume).into()),
-        ("before_until", before.map(|run| run.received_at).into()),
-    ]
-}
-
-pub(super) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
-    let SharedRound {
-        first,
-        observed_at,
-        received_at,
-        believed_for,
-        count,
-        paths,
-        volumes,
-    } = row;
-    let volumes = serde_json::to_string(volumes).unwrap_or_default();
-    vec![
-        ("observer", observer.into()),
-        ("round", round.into()),
-        ("epoch", first.epoch.into()),
-        ("first_seq", first.seq.into()),
-        ("observed_at", (*observed_at).into()),
-        ("received_at", (*received_at).into()),
-        ("believed_for", (*believed_for).into()),
-        ("count", (*count).into()),
-        ("paths", json::write_texts(&**paths).into()),
-        ("volumes", volumes.into()),
-    ]
-}
-
-fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
-    vec![
-        ("observer", observer.into()),
-        ("epoch", round.order.epoch.into()),
-        ("seq", round.order.seq.into()),
-        ("instances", round.instances.into()),
-        ("missing", round.missing.into()),
-        ("received_at", round.received_at.into()),
-    ]
 }

@@ -2,7 +2,8 @@
 
 use foldhash::HashMap;
 
-use super::state::{SHARED_ROUNDS, STATES, of_observer};
+use super::state::{SHARED_ROUNDS, STATES};
+use super::state_rows::of_observer;
 use super::transaction::Transaction;
 use crate::storage::error::StoreError;
 use crate::storage::json;

@@ -12,6 +12,7 @@ use crate::storage::error::StoreError;
 use crate::storage::plan::batch::{self, EpochKey, EpochWindow, Sorted, Windows, distinct};
 use crate::storage::plan::bisect::BatchPart;
 use crate::storage::plan::downsampling::Downsampling;
+use crate::storage::plan::first_samples::FirstSamples;
 use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::storage::plan::seq_set::SeqSet;
@@ -63,6 +64,8 @@ pub(crate) struct Transaction {
     pub(crate) receptions: Arc<Mutex<Receptions>>,
     /// How much of it history gets.
     pub(crate) thinning: Downsampling,
+    /// How many states may still get their first sample.
+    pub(crate) first_samples: FirstSamples,
 }
 
 impl Transaction {
@@ -159,15 +162,9 @@ impl Transaction {
     fn date(&self, rows: &mut [Row<'_>]) {
         for row in rows {
             if let Some(ours) = &mut row.ours {
-                ours.received_at = self.received_at(row.received.arrived_at);
+                ours.received_at = received_at(row.received.arrived_at, self.ahead, self.now);
             }
         }
-    }
-
-    /// The time of an arrival by the database's clock.
-    pub(super) fn received_at(&self, arrived_at: Option<UtcTime>) -> i64 {
-        let at = arrived_at.map(|at| at.unix_micros().saturating_add(self.ahead));
-        at.unwrap_or(self.now).min(self.now)
     }
 
     /// Takes out what plain senders say of hosts that prove what they say. Samples of plain Ceilometer senders are
@@ -330,6 +327,12 @@ impl Transaction {
         self.session.put(&SEEN_MESSAGES, rows).await?;
         Ok(fresh.map(|id| (*id).to_owned()).collect())
     }
+}
+
+/// The time of an arrival by the database's clock, which shows `now` and is `ahead` of this machine's.
+pub(super) fn received_at(arrived_at: Option<UtcTime>, ahead: i64, now: i64) -> i64 {
+    let at = arrived_at.map(|at| at.unix_micros().saturating_add(ahead));
+    at.unwrap_or(now).min(now)
 }
 
 pub(super) fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {

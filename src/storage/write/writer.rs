@@ -3,6 +3,7 @@
 //! A batch is one transaction unless the database rejects individual rows; then it is bisected.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -17,10 +18,11 @@ use crate::storage::connection::ManagedConnection;
 use crate::storage::error::{StoreError, is_about_a_missing_row, is_about_data};
 use crate::storage::plan::bisect::BatchParts;
 use crate::storage::plan::downsampling::Downsampling;
+use crate::storage::plan::first_samples::FirstSamples;
 use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rows::RowRefusal;
 use crate::storage::schema;
-use crate::storage::session::{Access, DbSession, DbTarget};
+use crate::storage::session::{Access, DbSession, DbTarget, Durability};
 use crate::wire::RepeatedFrame;
 
 /// The connection, and what it remembers.
@@ -33,6 +35,10 @@ pub(crate) struct Writer {
     pub(crate) history: Shared<HistorySettings>,
     is_taken_over: Option<bool>,
     receptions: Arc<Mutex<Receptions>>,
+    first_samples: FirstSamples,
+    /// When the last transaction began and ended.
+    began_at: Instant,
+    ended_at: Instant,
 }
 
 impl Writer {
@@ -42,6 +48,7 @@ impl Writer {
         history: Shared<HistorySettings>,
         receptions: Arc<Mutex<Receptions>>,
     ) -> Self {
+        let now = clock::now();
         Writer {
             link: ManagedConnection::new(target, Access::Write),
             memory: WriterCache::default(),
@@ -49,6 +56,9 @@ impl Writer {
             history,
             is_taken_over: None,
             receptions,
+            first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
+            began_at: now,
+            ended_at: now,
         }
     }
 
@@ -85,18 +95,18 @@ impl Writer {
     /// Stores repeated frames in one transaction, or as an ordinary batch if the engine refuses some data.
     pub(crate) async fn store_repeats(
         &mut self,
-        frames: &[RepeatedFrame],
+        frames: &Arc<[RepeatedFrame]>,
     ) -> Result<(StoreReport, Vec<Received>), StoreError> {
-        let mut report = StoreReport::default();
-        let mut transaction = self.begin().await?;
+        // No sender is told that these are stored, and the next collector heartbeat is synchronous.
+        let mut transaction = self.begin_with(Durability::Deferred).await?;
         let stored = async {
-            let others = transaction.store_repeats(frames, &mut report).await?;
+            let (mut report, others) = transaction.store_repeats(Arc::clone(frames)).await?;
             let batch = Vec::from_iter(&others);
             if let Some(whole) = BatchParts::of(batch.len()).take() {
                 transaction.store(&batch, &whole, &mut report).await?;
             }
             report.thins = transaction.thinning != Downsampling::default();
-            Ok(others)
+            Ok((report, others))
         };
         let stored = stored.await;
         match self.end(transaction, stored).await {
@@ -104,15 +114,23 @@ impl Writer {
                 let all = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
                 Ok((self.store(&Vec::from_iter(&all)).await?, all))
             }
-            result => result.map(|others| (report, others)),
+            result => result,
         }
     }
 
     /// Begins a transaction, which takes along what is remembered.
     pub(crate) async fn begin(&mut self) -> Result<Transaction, StoreError> {
+        self.begin_with(Durability::Synchronous).await
+    }
+
+    async fn begin_with(&mut self, durability: Durability) -> Result<Transaction, StoreError> {
+        let busy = self.ended_at.saturating_duration_since(self.began_at);
+        self.began_at = clock::now();
+        let idle = self.began_at.saturating_duration_since(self.ended_at);
         let (mut session, is_known) = self.link.take().await?;
         let known = self.is_taken_over.filter(|_| is_known);
-        let (others_wrote, now, is_taken_over) = match begin(&mut session, known).await {
+        let (others_wrote, now, is_taken_over) = match begin(&mut session, durability, known).await
+        {
             Ok(begun) => begun,
             Err(error) => {
                 // It may have been about to say that others wrote.
@@ -138,6 +156,7 @@ impl Writer {
             collector: self.collector.clone(),
             receptions: Arc::clone(&self.receptions),
             thinning: self.history.get().interval(is_taken_over).into(),
+            first_samples: self.first_samples.after(busy, idle),
         })
     }
 
@@ -158,6 +177,7 @@ impl Writer {
             }
             Err(error) => Err(error),
         };
+        (self.first_samples, self.ended_at) = (transaction.first_samples, clock::now());
         if result.is_ok() {
             self.memory = transaction.memory;
         }
@@ -188,8 +208,10 @@ impl Writer {
 /// from Ceilometer, if that isn't known.
 async fn begin(
     session: &mut DbSession,
+    durability: Durability,
     is_taken_over: Option<bool>,
 ) -> Result<(bool, i64, bool), StoreError> {
+    session.set_durability(durability).await?;
     let others_wrote = session
         .begin_write("failed to start a write transaction")
         .await?;

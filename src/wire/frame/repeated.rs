@@ -22,7 +22,13 @@ pub(crate) struct RepeatedFrame {
 impl RepeatedFrame {
     /// Decodes it in full. That cannot fail, since both its layout and its measurements were decoded before.
     pub(crate) fn readings(&self) -> Vec<Received> {
-        let readings = Frame::open(&self.datagram).and_then(|frame| frame.readings(self.proof));
+        self.first_readings(self.measurements.len())
+    }
+
+    /// Decodes the first `count` readings.
+    pub(crate) fn first_readings(&self, count: usize) -> Vec<Received> {
+        let frame = Frame::open(&self.datagram);
+        let readings = frame.and_then(|frame| frame.first_readings(self.proof, count));
         let mut readings = readings.unwrap_or_default();
         for (reading, (_, arrived_at)) in readings.iter_mut().zip(&self.measurements) {
             reading.arrived_at = Some(*arrived_at);

@@ -256,12 +256,17 @@ on_each_engine! {
         assert_eq!(round(10, 0, 1.0).await, INSTANCES, "a small one doesn't wait");
 
         scratch.empty().await;
-        assert!(round(600, 0, 1.0).await < INSTANCES / 2);
+        assert!(round(600, 0, 1.0).await < INSTANCES);
         for table in ["ha_present", "ha_change"] {
             assert_eq!(scratch.look(&format!("SELECT count(*) FROM {table}")).await, ["600"]);
         }
-        round(600, 1, 1.0).await;
-        assert_eq!(round(600, 2, 1.0).await, INSTANCES);
+        // However busy the writer is, each round adds some.
+        let (mut number, mut sampled) = (0, 0);
+        while sampled < INSTANCES {
+            number += 1;
+            let before = std::mem::replace(&mut sampled, round(600, number, 1.0).await);
+            assert!(sampled > before);
+        }
 
         scratch.empty().await;
         round(600, 0, 1.0).await;

@@ -1,0 +1,122 @@
+//! Copies SQLite's write-ahead log into the database file on a second connection.
+//!
+//! SQLite's automatic checkpoint runs within a commit, and so stalls the writer. Here the writer
+//! copies only what it committed during the background checkpoint. That last step is needed because
+//! SQLite restarts the log only if all of it has been copied when a transaction begins.
+//!
+//! Checkpoints beside a writer need SQLite 3.51.3, before which they could corrupt the database.
+
+use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
+use sqlx::{ConnectOptions as _, Connection as _};
+use tokio::task::JoinHandle;
+
+/// The length of the log, in pages of 4 KiB, at which a checkpoint starts: 96 MiB. A page that
+/// changes many times in between is copied once.
+const BACKGROUND_PAGES: i64 = 24_576;
+
+/// The length at which SQLite runs its own checkpoint, in case those here fail: 256 MiB.
+pub(super) const AUTOMATIC_PAGES: &str = "65536";
+
+/// What the log file is cut back to, so that one long reader does not leave gigabytes behind: 128 MiB.
+pub(super) const LOG_BYTES_KEPT: &str = "134217728";
+
+/// Copies what no reader needs in the log, without waiting for any lock.
+const COPY: &str = "PRAGMA wal_checkpoint(PASSIVE)";
+
+/// The checkpoints of one writer.
+#[derive(Debug)]
+pub(super) struct Checkpoints {
+    options: Box<SqliteConnectOptions>,
+    start_at_pages: i64,
+    running: Option<JoinHandle<Result<(), sqlx::Error>>>,
+}
+
+impl Checkpoints {
+    pub(super) fn new(options: SqliteConnectOptions) -> Self {
+        Checkpoints {
+            options: Box::new(options),
+            start_at_pages: BACKGROUND_PAGES,
+            running: None,
+        }
+    }
+
+    /// Starts or completes a checkpoint if one is due. Errors are ignored, as in SQLite's own
+    /// checkpoints: the data stays in the log, and a later commit tries again.
+    pub(super) async fn after_commit(&mut self, writer: &mut SqliteConnection) {
+        if self.running.take_if(|it| it.is_finished()).is_some() {
+            let _ = sqlx::raw_sql(COPY).execute(writer).await;
+        } else if self.running.is_none()
+            && (log_pages(writer).await).is_ok_and(|pages| pages >= self.start_at_pages)
+        {
+            let options = self.options.clone();
+            self.running = Some(tokio::spawn(async move {
+                let mut connection = options.connect().await?;
+                sqlx::raw_sql(COPY).execute(&mut connection).await?;
+                connection.close().await
+            }));
+        }
+    }
+
+    /// Waits for a running checkpoint.
+    pub(super) async fn finish(self) {
+        if let Some(running) = self.running {
+            let _ = running.await;
+        }
+    }
+}
+
+async fn log_pages(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
+    let query = sqlx::query_as("PRAGMA wal_checkpoint(NOOP)");
+    let (_is_busy, pages, _copied): (bool, i64, i64) = query.fetch_one(connection).await?;
+    Ok(pages)
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlx::sqlite::SqliteJournalMode;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_log_restarts_despite_commits_during_a_checkpoint() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = SqliteConnectOptions::new()
+            .filename(directory.path().join("database"))
+            .create_if_missing(true)
+            .journal_mode(SqliteJournalMode::Wal)
+            .pragma("wal_autocheckpoint", "0");
+        let mut writer = options.connect().await.unwrap();
+        let mut checkpoints = Checkpoints {
+            start_at_pages: 50,
+            ..Checkpoints::new(options)
+        };
+        let write = async |writer: &mut SqliteConnection| {
+            let text = "CREATE TABLE IF NOT EXISTS t (n); INSERT INTO t VALUES (zeroblob(40000))";
+            sqlx::raw_sql(text).execute(&mut *writer).await.unwrap();
+            log_pages(writer).await.unwrap()
+        };
+        while write(&mut writer).await < 50 {
+            checkpoints.after_commit(&mut writer).await;
+            assert!(checkpoints.running.is_none());
+        }
+        let mut other = checkpoints.options.connect().await.unwrap();
+        let mut run = async |text| sqlx::raw_sql(text).execute(&mut other).await.unwrap();
+        run("BEGIN IMMEDIATE").await;
+        checkpoints.after_commit(&mut writer).await;
+        let running = checkpoints.running.as_mut().unwrap();
+        running.await.unwrap().unwrap();
+        run("DELETE FROM t; COMMIT").await;
+        assert!(log_pages(&mut writer).await.unwrap() > 50);
+        checkpoints.after_commit(&mut writer).await;
+        assert!(write(&mut writer).await < 20);
+    }
+
+    #[tokio::test]
+    async fn the_bundled_sqlite_allows_checkpoints_beside_a_writer() {
+        let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
+        let version = sqlx::query_scalar("SELECT sqlite_version()");
+        let version: String = version.fetch_one(&mut connection).await.unwrap();
+        let numbers = version.split('.').map(|it| it.parse::<u32>().unwrap());
+        assert!(numbers.ge([3, 51, 3]), "{version}");
+    }
+}
