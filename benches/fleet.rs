@@ -7,7 +7,7 @@
 //! first half of the time; MariaDB alone is also read-only for a while, and its disk is full.
 //!
 //! It says what the collector and the servers took, how soon a reader saw what hosts said, and whether the database shows it
-//! in the end. The collector has the package's allocator, which `make bench` installs.
+//! in the end. The collector has the package's priority, if run as root, and its allocator, which `make bench` installs.
 
 // A benchmark measures time, paces what it does and may stop at the first thing that is wrong.
 #![allow(
@@ -149,7 +149,9 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     }
     let config = site.collector_config(&lines);
     let command = |name: &str, arguments: &str| {
-        let mut command = Command::new(program(name));
+        let mut command = Command::new("nice");
+        let nice = unit_settings("Nice").find(|_| name == "ceilometer-collector-ha");
+        command.args(["-n", nice.unwrap_or("0")]).arg(program(name));
         command.args(arguments.split_whitespace()).envs(allocator());
         command.arg("--config-file").arg(&config);
         command.current_dir(site.path(""));
@@ -186,7 +188,8 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
         &mut command("compute-ha", &simulate),
         &site.path("fleet.log"),
     );
-    let reader = std::thread::spawn(move || watch(&Secret::new(connection), few, length));
+    let joining = Duration::from_secs_f64(ramp);
+    let reader = std::thread::spawn(move || watch(&Secret::new(connection), few, joining, length));
     let middle = Instant::now() + length / 2;
     if has_faults {
         befall(&mut way, &site, length / 20);
@@ -242,10 +245,14 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     }
 }
 
-/// What the package's unit sets.
-fn allocator() -> impl Iterator<Item = (&'static str, &'static str)> {
+/// The values of a setting in the collector's systemd unit.
+fn unit_settings(name: &'static str) -> impl Iterator<Item = &'static str> {
     let unit = include_str!("../packaging/systemd/ceilometer-collector-ha.service").lines();
-    let set = unit.filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+    unit.filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
+}
+
+fn allocator() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let set = unit_settings("Environment").filter_map(|it| it.split_once('='));
     set.filter(|(name, _)| ["LD_PRELOAD", "MALLOC_CONF"].contains(name))
 }
 
@@ -274,9 +281,9 @@ fn befall(way: &mut Way, site: &Site, pause: Duration) {
 /// Reads the present of the first hosts for so long, and says how long after a host had looked at its storage a reader saw
 /// that. The collector's own histogram doesn't know what waits unread.
 #[tokio::main(flavor = "current_thread")]
-async fn watch(connection: &Secret, hosts: u32, length: Duration) -> String {
+async fn watch(connection: &Secret, hosts: u32, joining: Duration, length: Duration) -> String {
     let database = Database::open_read_only(connection).await.unwrap();
-    let end = Instant::now() + length;
+    let (joined, end) = (Instant::now() + joining, Instant::now() + length);
     let (mut last, mut lags, mut loss_lag) = (HashMap::new(), Vec::new(), 0_f64);
     let mut looks = tokio::time::interval(LOOK_EVERY / hosts);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -293,17 +300,25 @@ async fn watch(connection: &Secret, hosts: u32, length: Duration) -> String {
             .insert(host, (state.seq, state.volume))
             .unwrap_or_default();
         if state.seq != seq {
-            lags.push(lag);
+            lags.push((lag, Instant::now() >= joined));
         }
         if state.volume < volume {
             loss_lag = loss_lag.max(lag);
         }
     }
-    lags.sort_by(f64::total_cmp);
-    let [p50, p99] = [50, 99].map(|percent| lags[(lags.len() - 1) * percent / 100]);
+    lags.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let summary = |lags: &[(f64, bool)]| {
+        let [p50, p99] = [50, 99].map(|percent| lags[(lags.len() - 1) * percent / 100].0);
+        format!(
+            "{} readings after p50 {p50:.2} s, p99 {p99:.2} s",
+            lags.len()
+        )
+    };
+    let all = summary(&lags);
+    lags.retain(|(_, has_joined)| *has_joined);
     format!(
-        "a reader saw {} readings after p50 {p50:.2} s, p99 {p99:.2} s; the losses after {loss_lag:.2} s at most",
-        lags.len()
+        "a reader saw {all}; once all hosts had started, {}; the losses after {loss_lag:.2} s at most",
+        summary(&lags)
     )
 }
 
