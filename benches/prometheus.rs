@@ -33,7 +33,7 @@ use support::process::{Process, ticks};
 use support::site::{Daemon, Site};
 use support::{program, run};
 
-/// Every host has reported its instances by then, and most first samples are stored.
+/// Every host has reported its instances by then.
 const WARM_UP: Duration = Duration::from_secs(65);
 const PROMETHEUS_WARM_UP: Duration = Duration::from_secs(15);
 /// The kernel counts CPU time in hundredths of a second.
@@ -115,6 +115,11 @@ fn collector(hosts: u32, seconds: u32, instances: u32, history_interval: u32) ->
     let log = site.path("fleet.log");
     let _fleet = Process::start(command.arg(site.path("collector.conf")), &log);
     sleep(WARM_UP);
+    // Each instance's first sample adds a resource, as do each host and its two gateways.
+    let resources = u64::from(hosts) * u64::from(instances + 3);
+    while site.number("SELECT count(DISTINCT resource_id) FROM resource") < resources {
+        sleep(Duration::from_secs(5));
+    }
     let samples = || site.number("SELECT max(id) FROM sample");
     let before = samples();
     let cost = measure(&collector, hosts, seconds);

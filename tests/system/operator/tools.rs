@@ -97,8 +97,9 @@ fn words(output: &Output) -> String {
 
 #[test]
 fn listen_shows_each_reading_of_a_compact_frame() {
+    // Two frames of nine readings, and the empty instance poll between them.
     let place = Place::new("");
-    let (listener, local) = place.listen(&["--udp", "127.0.0.1:0", "--count", "18"]);
+    let (listener, local) = place.listen(&["--udp", "127.0.0.1:0", "--count", "19"]);
     let url = local.replace("udp ", "udp://");
     let arguments = format!(
         "simulate-fleet --hosts 1 --instances 0 --interval 0.2 --for 1 --publisher {url}?format=compact"
@@ -107,7 +108,7 @@ fn listen_shows_each_reading_of_a_compact_frame() {
         run_unchecked(&mut place.command("compute-ha", &Vec::from_iter(arguments.split(' '))));
     let (is_success, shown) = listener.end();
     assert!(is_success, "{}", words(&output));
-    assert_eq!(shown.len(), 18);
+    assert_eq!(shown.len(), 19);
     for (reading, seq) in shown.iter().zip(1..) {
         assert_eq!(reading["verdict"], "ok");
         assert_eq!(reading["says"]["observer"], "simulated-00001");

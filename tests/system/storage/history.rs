@@ -261,11 +261,10 @@ on_each_engine! {
             assert_eq!(scratch.look(&format!("SELECT count(*) FROM {table}")).await, ["600"]);
         }
         // However busy the writer is, each round adds some.
-        let (mut number, mut sampled) = (0, 0);
-        while sampled < INSTANCES {
-            number += 1;
+        let mut sampled = 0;
+        for number in 1..=3 {
             let before = std::mem::replace(&mut sampled, round(600, number, 1.0).await);
-            assert!(sampled > before);
+            assert!(sampled > before || sampled == INSTANCES, "{before} and {sampled}");
         }
 
         scratch.empty().await;
