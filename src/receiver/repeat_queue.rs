@@ -156,9 +156,10 @@ impl RepeatQueue {
         if !is_due && self.urgent.is_empty() {
             return None;
         }
-        let mut hosts = self
-            .next_hosts(|queued| self.urgent.contains(&queued.host))
-            .0;
+        let mut hosts = HashSet::default();
+        if !self.urgent.is_empty() {
+            (hosts, _) = self.next_hosts(|queued| self.urgent.contains(&queued.host));
+        }
         if is_due {
             let (range, last) = self.next_hosts(|_| true);
             self.swept_to = last.to_owned();

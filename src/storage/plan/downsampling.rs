@@ -91,20 +91,28 @@ impl Downsampling {
 
     /// How many of a thousand readings with this interval have to be the first of their stretch.
     pub(crate) fn of_a_thousand(self, meter: &str, interval: Option<i64>) -> usize {
-        let Some((stretch, interval)) = self.stretch(meter, interval).zip(interval) else {
-            return 0;
-        };
-        usize::try_from(interval.saturating_mul(1000) / stretch).unwrap_or_default()
+        self.for_meter(meter).usual_share(interval)
+    }
+
+    /// Like [`Self::of_a_thousand`], for any meter but `instance.state`.
+    pub(crate) fn usual_share(self, interval: Option<i64>) -> usize {
+        let thinned = interval.filter(|interval| self.0 != 0 && *interval < self.0);
+        let share = thinned.map_or(0, |interval| interval.saturating_mul(1000) / self.0);
+        usize::try_from(share).unwrap_or_default()
+    }
+
+    /// Instances are sampled less often.
+    fn for_meter(self, meter: &str) -> Self {
+        match self.0 != 0 && meter == meters::INSTANCE_STATE.name {
+            true => Downsampling(self.0.max(INSTANCE_STATE_MICROS)),
+            false => self,
+        }
     }
 
     /// The length of the stretches that have one reading each; None if there is one for every reading.
     fn stretch(self, meter: &str, interval: Option<i64>) -> Option<i64> {
-        let stretch = match self.0 {
-            0 => return None,
-            every if meter == meters::INSTANCE_STATE.name => every.max(INSTANCE_STATE_MICROS),
-            every => every,
-        };
-        (interval? < stretch).then_some(stretch)
+        let stretch = self.for_meter(meter).0;
+        (stretch != 0 && interval? < stretch).then_some(stretch)
     }
 }
 

@@ -2,26 +2,26 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use foldhash::HashSet;
 use parking_lot::Mutex;
 
 use super::cache::{Observer, WriterCache};
 use super::report::StoreReport;
 use super::state_rows;
 use super::transaction::{received_at, seen_row};
-use crate::model::{Received, UtcTime, meters};
+use crate::model::{Received, UtcTime};
 use crate::storage::plan::batch::{HistoryPart, KnownState, MAX_PATHS, ReceivePaths, distinct};
 use crate::storage::plan::downsampling::Downsampling;
 use crate::storage::plan::first_samples::FirstSamples;
 use crate::storage::plan::frame_layout::FrameLayout;
-use crate::storage::plan::identity;
+use crate::storage::plan::identity::{self, ObserverChange};
 use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rounds::{self, InRound, Moved};
 use crate::storage::plan::rows::AgentReading;
 use crate::storage::plan::seq_set::MAX_GAPS;
-use crate::storage::session::{SqlColumn, SqlValue};
+use crate::storage::session::SqlColumn;
 use crate::wire::RepeatedFrame;
 
 /// The rows of this many hosts are handed over together. They fill whole statements.
@@ -38,30 +38,13 @@ pub(super) struct Chunk {
     pub(super) key_uses: Vec<Vec<SqlColumn>>,
 }
 
-impl Chunk {
-    /// The tables that every frame writes. Among the rows of one host, the second column is a key.
-    fn narrow_tables(&mut self) -> [&mut Vec<Vec<SqlColumn>>; 4] {
-        [
-            &mut self.rounds,
-            &mut self.observers,
-            &mut self.paths,
-            &mut self.seen,
-        ]
-    }
-
-    /// Drops the last host's rows that its later frames overwrite, so that a backlog costs fewer rows per frame.
-    fn drop_superseded(&mut self, starts: [usize; 4]) {
-        let key = |row: &[SqlColumn]| match row.get(1) {
-            Some((_, SqlValue::Int(number))) => (Some(*number), None),
-            Some((_, SqlValue::Text(text))) => (None, Some(Arc::clone(text))),
-            _ => (None, None),
-        };
-        for (rows, start) in self.narrow_tables().into_iter().zip(starts) {
-            let (of_host, mut keys) = (rows.split_off(start), HashSet::default());
-            let newest_first = of_host.into_iter().rev();
-            rows.extend(newest_first.filter(|row| keys.insert(key(row))));
-        }
-    }
+/// What one host's frames have changed. Its rows are built once, so a backlog costs fewer rows per frame.
+#[derive(Default)]
+struct HostChanges<'f> {
+    rounds: BTreeSet<i64>,
+    observer: Option<ObserverChange<'f>>,
+    /// The newest reading of each path.
+    paths: BTreeMap<&'f str, AgentReading<'f>>,
 }
 
 /// The part of a transaction that planning needs, and the results other than rows.
@@ -104,11 +87,7 @@ impl RepeatPlanner {
         });
         let (mut history, mut chunk) = (self.room_for(&frames), Chunk::default());
         for of_host in frames.chunk_by(|a, b| a.observer == b.observer) {
-            let starts = chunk.narrow_tables().map(|rows| rows.len());
             self.plan_host(of_host, &mut history, &mut chunk)?;
-            if of_host.len() > 1 {
-                chunk.drop_superseded(starts);
-            }
             if chunk.observers.len() >= HOSTS_PER_CHUNK {
                 write(std::mem::take(&mut chunk))?;
             }
@@ -124,11 +103,11 @@ impl RepeatPlanner {
         history: &mut HistoryPart,
         chunk: &mut Chunk,
     ) -> Option<()> {
-        let mut is_interrupted = false;
+        let (mut changes, mut is_interrupted) = (HostChanges::default(), false);
         for copies in frames.chunk_by(|a, b| is_copy(a, b)) {
             let decoded = match self.continuation(copies) {
                 Ok(next) if !is_interrupted => {
-                    self.advance(&next, history, chunk)?;
+                    self.advance(&next, history, &mut changes, chunk)?;
                     continue;
                 }
                 other => other.err().unwrap_or_default(),
@@ -141,6 +120,26 @@ impl RepeatPlanner {
             let mut meters = self.others.iter().skip(start).map(|it| &it.meter.name);
             is_interrupted |= meters.any(|meter| rounds::may_share(meter));
         }
+        self.add_rows(changes, chunk)
+    }
+
+    /// Adds the rows that every frame changes, from the cache. None only if that is inconsistent.
+    fn add_rows(&self, changes: HostChanges<'_>, chunk: &mut Chunk) -> Option<()> {
+        let Some(change) = changes.observer else {
+            return Some(());
+        };
+        let (host, epoch) = (change.newest.observer, change.life.epoch);
+        let known = self.memory.observer(host)?;
+        for number in changes.rounds {
+            let round = known.rounds.get(&number)?;
+            (chunk.rounds).push(state_rows::shared_round_row(host, number, round));
+        }
+        (chunk.observers).push(state_rows::observer_row(&change, &self.collector));
+        for (path, newest) in changes.paths {
+            chunk.paths.push(state_rows::path_row(path, &newest));
+        }
+        let seen = &known.windows.get(&epoch)?.seen;
+        chunk.seen.push(seen_row(host, epoch, seen, self.now));
         Some(())
     }
 
@@ -155,8 +154,7 @@ impl RepeatPlanner {
             let known = self.memory.observer(&frame.observer);
             if let Some(layout) = known.and_then(|known| known.layout(frame.layout)) {
                 readings += layout.slots.len();
-                let share = (self.thinning).of_a_thousand(&meters::HEARTBEAT.name, layout.interval);
-                thousandths += layout.slots.len() * share;
+                thousandths += layout.slots.len() * self.thinning.usual_share(layout.interval);
             }
         }
         let firsts = self.first_samples.limit(self.memory.hosts(), 0);
@@ -202,11 +200,12 @@ impl RepeatPlanner {
         })
     }
 
-    /// Updates the cache for one frame, and adds the rows that say the same. None only if the cache is inconsistent.
-    fn advance(
+    /// Updates the cache for one frame, and records what must be written. None only if the cache is inconsistent.
+    fn advance<'f>(
         &mut self,
-        next: &Continuation<'_>,
+        next: &Continuation<'f>,
         history: &mut HistoryPart,
+        changes: &mut HostChanges<'f>,
         chunk: &mut Chunk,
     ) -> Option<()> {
         let (frame, readings) = (*next.copies.first()?, &next.readings);
@@ -238,7 +237,7 @@ impl RepeatPlanner {
             }
             states.push(after);
         }
-        let placed = share_rounds(known, next, &mut states, &mut chunk.rounds)?;
+        let placed = share_rounds(known, next, &mut states, &mut changes.rounds)?;
         if let Some(last) = placed.iter().chain(&sampled).max() {
             let decoded = frame.first_readings(last + 1);
             for index in placed {
@@ -258,13 +257,12 @@ impl RepeatPlanner {
         let change = identity::judge(known.life, readings)?;
         known.life = Some(change.life);
         let (epoch, newest) = (change.life.epoch, change.newest);
-        (chunk.observers).push(state_rows::observer_row(&change, &self.collector));
+        changes.observer = Some(change);
         let seen = &mut known.windows.get_mut(&epoch)?.seen;
         for ours in readings {
             seen.insert(ours.order.seq.unsigned_abs());
         }
         self.report.closed_gaps += seen.close_gaps(MAX_GAPS);
-        chunk.seen.push(seen_row(host, epoch, seen, self.now));
         if let Some(number) = state_rows::key_number(frame.proof)
             && self.memory.record_key_use(host, number, self.now)
         {
@@ -279,7 +277,7 @@ impl RepeatPlanner {
                 ..newest
             };
             self.receptions.lock().record(&copy.path, &newest, self.now);
-            chunk.paths.push(state_rows::path_row(&copy.path, &newest));
+            changes.paths.insert(&copy.path, newest);
         }
         self.report.stored += readings.len();
         self.report.thinned += readings.len() - sampled.len();
@@ -289,12 +287,12 @@ impl RepeatPlanner {
     }
 }
 
-/// Adds the rows of the frame's rounds, and returns the indexes of the states that need their own row.
+/// Updates the frame's rounds and adds their numbers to `changed`. Returns the indexes of the states that need their own row.
 fn share_rounds(
     known: &mut Observer,
     next: &Continuation<'_>,
     states: &mut [KnownState],
-    rows: &mut Vec<Vec<SqlColumn>>,
+    changed: &mut BTreeSet<i64>,
 ) -> Option<Vec<usize>> {
     let members = known.members();
     let mut free = known.free_rounds(&members);
@@ -310,11 +308,10 @@ fn share_rounds(
             })
         };
         let came: Vec<Moved<'_>> = poll.clone().filter_map(moved).collect();
-        let host = next.readings.first()?.observer;
         let is_beat = next.layout.slots.get(poll.start)?.is_heartbeat;
         let write = rounds::write_round(&came, is_beat, &known.rounds, &members, &mut free)?;
         if let Some(row) = write.row {
-            rows.push(state_rows::shared_round_row(host, write.round, &row));
+            changed.insert(write.round);
             known.rounds.insert(write.round, row);
         }
         for (index, in_round) in poll.zip(write.states) {
