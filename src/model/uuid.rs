@@ -18,16 +18,14 @@ pub fn uuid(bits: u128, version: u8) -> String {
 
 /// 128 bits in the text form of a UUID, unchanged.
 pub(crate) fn hyphenated(bits: u128) -> String {
-    /// Where the two digits of each byte go.
-    const PLACES: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
-    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
-    let mut text = [b'-'; 36];
-    for (place, byte) in PLACES.into_iter().zip(bits.to_be_bytes()) {
-        if let Some(digits) = text.get_mut(place..place + 2) {
-            digits.copy_from_slice(&[digit(byte >> 4), digit(byte & 0xf)]);
-        }
+    let mut digits = [0; 32];
+    let digits = base16ct::lower::encode_str(&bits.to_be_bytes(), &mut digits).unwrap_or_default();
+    let mut text = String::with_capacity(36);
+    for group in [0..8, 8..12, 12..16, 16..20, 20..32] {
+        text.extend((group.start > 0).then_some('-'));
+        text.push_str(digits.get(group).unwrap_or_default());
     }
-    str::from_utf8(&text).unwrap_or_default().to_owned()
+    text
 }
 
 /// Whether a system UUID identifies no machine. Compares sorted bytes, which covers every byte order.
