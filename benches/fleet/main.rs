@@ -19,12 +19,14 @@
     missing_docs
 )]
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../../tests/support/mod.rs"]
 mod support;
+mod timeline;
 
 use std::collections::HashMap;
 use std::fs;
 use std::process::Command;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -132,7 +134,7 @@ fn main() {
 }
 
 fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faults: bool) {
-    let site = Site::new();
+    let site = Arc::new(Site::new());
     let _disk = has_faults.then(|| Disk::of(DISK_BYTES, &site.path("disk")));
     let mut way = Way::start(name, &site);
     let connection = way.connection(&site);
@@ -191,6 +193,11 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let joining = Duration::from_secs_f64(ramp);
     let reader = std::thread::spawn(move || watch(&Secret::new(connection), few, joining, length));
     let middle = Instant::now() + length / 2;
+    println!(
+        "{name}, {hosts} hosts with {instances} instances, every {interval} s for {seconds} s"
+    );
+    let observed = Arc::clone(&site);
+    let timeline = std::thread::spawn(move || timeline::print(&observed, length));
     if has_faults {
         befall(&mut way, &site, length / 20);
     }
@@ -211,13 +218,11 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let seen = reader.join().unwrap();
     let (after, took) = (used(), since.elapsed().as_secs_f64());
     let cores = [0, 1, 2, 3, 4].map(|who| (after[who] - before[who]) / took);
+    timeline.join().unwrap();
     while fleet.is_running() {
         sleep(LOOK_EVERY);
     }
 
-    println!(
-        "{name}, {hosts} hosts with {instances} instances, every {interval} s for {seconds} s"
-    );
     println!(
         "  cores in the second half: collector {:.3}, servers {:.2}, simulation {:.2}, decider {:.2}, dashboard {:.2}",
         cores[0], cores[1], cores[2], cores[3], cores[4]
@@ -247,7 +252,7 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
 
 /// The values of a setting in the collector's systemd unit.
 fn unit_settings(name: &'static str) -> impl Iterator<Item = &'static str> {
-    let unit = include_str!("../packaging/systemd/ceilometer-collector-ha.service").lines();
+    let unit = include_str!("../../packaging/systemd/ceilometer-collector-ha.service").lines();
     unit.filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
 }
 

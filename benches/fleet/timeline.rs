@@ -1,0 +1,43 @@
+//! Prints the collector's load during a run, which grows until every state has its first sample.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use crate::support::site::{Daemon, Site};
+
+const LINES: u32 = 12;
+
+const SERIES: [&str; 5] = [
+    "store_duration_seconds_sum",
+    "readings_total{result=\"stored\"}",
+    "readings_total{result=\"thinned\"}",
+    "datagrams_dropped_total{transport=\"udp\"}",
+    "messages_dropped_total{reason=\"queue_full\"}",
+];
+
+/// Prints rates per second at regular intervals, and returns after `length`.
+pub(super) fn print(site: &Site, length: Duration) {
+    let began = Instant::now();
+    let (mut before, mut before_at) = (counters(site), began);
+    for elapsed in (1..=LINES).map(|line| length * line / LINES) {
+        sleep((began + elapsed).saturating_duration_since(Instant::now()));
+        let (after, at) = (counters(site), Instant::now());
+        let [busy, stored, thinned, datagrams, unqueued] =
+            std::array::from_fn(|it| (after[it] - before[it]) / (at - before_at).as_secs_f64());
+        println!(
+            "  {:4} s: writer busy {busy:.2}, {stored:.0} readings/s, {:.0} samples/s; dropped {datagrams:.0} datagrams/s, {unqueued:.0} readings/s",
+            elapsed.as_secs(),
+            stored - thinned
+        );
+        (before, before_at) = (after, at);
+    }
+}
+
+fn counters(site: &Site) -> [f64; SERIES.len()] {
+    let text = site.scrape(Daemon::Collector);
+    SERIES.map(|series| {
+        let prefix = format!("ceilometer_ha_{series} ");
+        let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
+        value.map_or(0.0, |value| value.parse().unwrap())
+    })
+}
