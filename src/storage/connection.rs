@@ -40,12 +40,8 @@ impl ManagedConnection {
         }
         let mut session = self.target.connect(self.access).await?;
         schema::check(&mut session, &self.target).await?;
-        if let (Access::Write, DbSession::Sqlite(_)) = (self.access, &session) {
-            // In write-ahead logging readers and the writer don't wait for each other. The mode stays with the file.
-            let operation = "failed to enable SQLite write-ahead logging";
-            session
-                .run_all(operation, "PRAGMA journal_mode = WAL")
-                .await?;
+        if let (Access::Write, DbSession::Sqlite(sqlite)) = (self.access, &mut session) {
+            sqlite.enable_write_ahead_log().await?;
         }
         // What was asked so far has made all that belongs to it: it learns what that is.
         session.is_in_place().await;

@@ -178,6 +178,11 @@ pub(crate) fn is_conflict(error: &StoreError) -> bool {
     mysql.is_some_and(|mysql| mysql.number() == 1213)
 }
 
+/// Whether an error from SQLite is `SQLITE_BUSY`: another connection holds a lock.
+pub(crate) fn is_sqlite_busy(error: &sqlx::Error) -> bool {
+    error.as_database_error().and_then(primary_code) == Some(5)
+}
+
 /// SQLite's primary result codes that another try may not meet again (sqlite.org/rescode.html):
 /// BUSY, LOCKED, NOMEM, INTERRUPT, IOERR, FULL, CANTOPEN.
 const SQLITE_PASSING: [u32; 7] = [5, 6, 7, 9, 10, 13, 14];

@@ -14,12 +14,16 @@ use super::checkpoints::{self, Checkpoints};
 use super::file::{OpenFile, replaced};
 use super::write_marks::WriteMarks;
 use super::{Access, Durability, SqlDone, SqlValue, arguments};
-use crate::storage::error::{StoreError, during};
+use crate::clock;
+use crate::storage::error::{StoreError, during, is_sqlite_busy};
 
 /// How long a statement waits for another process's lock before it fails as passing. A batch takes
 /// tens of milliseconds, a checkpoint a second; who holds a lock for longer is stuck. It is well
 /// below what a daemon is given to end in, so that the end can still be reported.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause between attempts to take a lock for which SQLite does not wait.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The writer's page cache in KiB, which SQLite takes as a negative number. It holds all pages that
 /// a transaction of 10,000 hosts changes; a smaller one would write some of them twice.
@@ -102,6 +106,23 @@ impl SqliteSession {
             id: RandomState::new().hash_one(std::process::id()),
             seen: None,
         })
+    }
+
+    /// Switches the file to write-ahead logging, in which readers and the writer do not block each other. The mode
+    /// is stored in the file.
+    pub(crate) async fn enable_write_ahead_log(&mut self) -> Result<(), StoreError> {
+        // The switch upgrades a read lock, and SQLite skips its busy timeout for that to avoid a deadlock.
+        let deadline = clock::now() + BUSY_TIMEOUT;
+        loop {
+            match self.run_all("PRAGMA journal_mode = WAL").await {
+                Err(error) if is_sqlite_busy(&error) && clock::now() < deadline => {
+                    tokio::time::sleep(BUSY_RETRY_DELAY).await;
+                }
+                result => {
+                    return result.map_err(during("failed to enable SQLite write-ahead logging"));
+                }
+            }
+        }
     }
 
     pub(super) async fn is_in_place(&mut self) -> bool {
@@ -221,6 +242,7 @@ impl SqliteSession {
 #[cfg(feature = "decider")]
 mod tests {
     use super::*;
+    use crate::storage::StoreErrorKind;
 
     #[tokio::test]
     async fn only_commits_to_the_journal_leave_a_writers_cache_valid() {
@@ -254,6 +276,27 @@ mod tests {
             assert_eq!(writer.begin_write().await.unwrap(), expected, "{commits:?}");
             writer.commit().await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn enabling_the_log_waits_for_another_writer() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("database");
+        create(&path).await.unwrap();
+        let connect = async || SqliteSession::connect(&path, Access::Write).await.unwrap();
+        let (mut writer, mut other) = (connect().await, connect().await);
+        let lock = "CREATE TABLE t (n); BEGIN IMMEDIATE";
+        other.run_all(lock).await.unwrap();
+
+        let start = clock::now();
+        let error = writer.enable_write_ahead_log().await.unwrap_err();
+        assert!(clock::now() - start >= BUSY_TIMEOUT);
+        assert_eq!(error.kind(), StoreErrorKind::Passing);
+
+        let (enabled, _) = tokio::join!(writer.enable_write_ahead_log(), other.rollback());
+        enabled.unwrap();
+        let mode = sqlx::query_scalar::<_, String>("PRAGMA journal_mode");
+        assert_eq!(mode.fetch_one(&mut writer.conn).await.unwrap(), "wal");
     }
 
     #[tokio::test]
