@@ -1,5 +1,7 @@
 //! Reads samples in ID order for export to Gnocchi.
 
+use sqlx::AssertSqlSafe;
+
 use crate::model::UtcTime;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, FromRow, SqlRow, values};
@@ -54,13 +56,20 @@ pub(crate) async fn samples_between(
     (after, until): (i64, i64),
     most: usize,
 ) -> Result<Vec<StoredSample>, StoreError> {
-    let text = "SELECT sample.id, resource.resource_id, resource.user_id, resource.project_id, meter.name, meter.unit, \
+    let select = session.engine().select_samples_first();
+    let text = format!(
+        "{select} sample.id, resource.resource_id, resource.user_id, resource.project_id, meter.name, meter.unit, \
          sample.volume, coalesce(sample.timestamp, sample.recorded_at) \
          FROM sample JOIN meter ON meter.id = sample.meter_id \
          JOIN resource ON resource.internal_id = sample.resource_id \
-         WHERE sample.id > ? AND sample.id <= ? ORDER BY sample.id LIMIT ?";
+         WHERE sample.id > ? AND sample.id <= ? ORDER BY sample.id LIMIT ?"
+    );
     let values = values![after, until, i64::try_from(most).unwrap_or(i64::MAX)];
     session
-        .ask("failed to read samples for export to Gnocchi", text, values)
+        .ask(
+            "failed to read samples for export to Gnocchi",
+            AssertSqlSafe(text),
+            values,
+        )
         .await
 }

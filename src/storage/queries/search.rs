@@ -63,6 +63,12 @@ pub(crate) async fn samples(
     filter: &Filter,
     page: &mut Samples,
 ) -> Result<Vec<Row>, StoreError> {
+    // Other conditions may match few samples, which the server finds faster from their meter or resource.
+    let is_time = |condition: &Condition| matches!(condition, Condition::Taken(..));
+    let select = match filter.conditions.iter().all(is_time) {
+        true => session.engine().select_samples_first(),
+        false => "SELECT",
+    };
     while page.left > 0 {
         let (conditions, mut values) = conditions(filter, session.engine());
         let behind = match &page.position {
@@ -80,7 +86,7 @@ pub(crate) async fn samples(
         let size = page.left.min(SAMPLES_MAX);
         values.push(i64::try_from(size).unwrap_or(i64::MAX).into());
         let text = format!(
-            "SELECT sample.id, sample.timestamp, resource.resource_id, meter.name, meter.type, \
+            "{select} sample.id, sample.timestamp, resource.resource_id, meter.name, meter.type, \
              sample.volume, meter.unit, sample.timestamp, sample.recorded_at, resource.user_id, \
              resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
              {JOINED}{conditions} AND {behind} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"

@@ -24,6 +24,12 @@ impl Engine {
         }
     }
 
+    /// `SELECT` for a page of samples in index order, with `sample` as the first table. MySQL would otherwise start
+    /// from the small `meter` table and sort all remaining samples for each page.
+    pub(crate) fn select_samples_first(self) -> &'static str {
+        self.choose("SELECT", "SELECT STRAIGHT_JOIN")
+    }
+
     /// A moment as Ceilometer's tables hold it: ISO 8601, or unix seconds with six digits.
     pub(crate) fn moment(self, at: UtcTime) -> String {
         if self == Engine::Sqlite {

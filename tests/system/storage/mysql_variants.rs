@@ -11,7 +11,7 @@ use std::time::Duration;
 use ceilometer_ha::model::Secret;
 use ceilometer_ha::query::Filter;
 use ceilometer_ha::storage::{
-    Database, Expired, Reach, Resources, StoreError, StoreErrorKind, Sweep,
+    Database, Expired, Reach, Resources, Samples, StoreError, StoreErrorKind, Sweep,
 };
 
 use super::mysql::{free_port, on_port, said, url_of};
@@ -174,7 +174,7 @@ async fn assert_samples_are_not_scanned(server: &Server) {
         "INSERT INTO resource (internal_id, resource_id) SELECT seq + 1, seq FROM {}; \
          INSERT INTO meter (id, name) SELECT seq + 1, seq FROM {}; \
          INSERT INTO sample (meter_id, resource_id, volume, timestamp, recorded_at) \
-         SELECT seq % 3 + 1, seq % 100 + 1, 1, unix_timestamp(), unix_timestamp() FROM {}; \
+         SELECT seq % 3 + 1, seq % 100 + 1, 1, unix_timestamp() + seq / 1000, unix_timestamp() FROM {}; \
          ANALYZE TABLE sample, meter, resource",
         sequence(101),
         sequence(4),
@@ -199,14 +199,27 @@ async fn assert_samples_are_not_scanned(server: &Server) {
     let meters = db.meters(&everything, &mut Resources::default()).await;
     assert_eq!(meters.unwrap().unwrap().len(), 300);
     let listing = rows_read(server) - before;
+
+    let before = rows_read(server);
+    let page = db.samples_between((0, i64::MAX), 1000).await;
+    assert_eq!(page.unwrap().len(), 1000);
+    let export = rows_read(server) - before;
+
+    let mut newest = Vec::new();
+    for filter in ["", "timestamp>2020-01-01T00:00:00", "resource=1"] {
+        let (before, filter) = (rows_read(server), filter.parse().unwrap());
+        let page = db.samples(&filter, &mut Samples::newest(100)).await;
+        assert_eq!(page.unwrap().len(), 100);
+        newest.push(rows_read(server) - before);
+    }
     assert!(
-        retention.max(listing) < SAMPLES / 3,
-        "retention read {retention} rows, the meter list {listing}"
+        (newest.iter().chain([&retention, &listing, &export])).all(|rows| *rows < SAMPLES / 3),
+        "retention read {retention} rows, the meter list {listing}, the export {export}, sample lists {newest:?}"
     );
 }
 
 #[tokio::test]
-async fn retention_and_meter_list_do_not_scan_samples() {
+async fn retention_export_and_lists_do_not_scan_samples() {
     assert_samples_are_not_scanned(&Server::start()).await;
 }
 
