@@ -64,7 +64,9 @@ test-servers: ## Run long simulations and the tests against other server version
 	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-4
 	scripts/build-release 3bc7489
 	scripts/build-release f54a2a6
-	cargo install --locked --debug --git 'file://$(CURDIR)' --root target/installed --target-dir target/installed/build ceilometer-ha
+	@# Cargo does not notice that a Git dependency changed its commit if the target directory is shared.
+	cargo clean --package ceilometer-ha --target-dir target/installed/build
+	cargo install --force --locked --debug --git 'file://$(CURDIR)' --root target/installed --target-dir target/installed/build ceilometer-ha
 	cargo nextest run --profile long --filterset 'not binary(hosts)'
 	CEILOMETER_HA_TEST_MYSQL='$(SERVERS)/mysql-8.4' cargo nextest run --profile mysql
 	CEILOMETER_HA_TEST_RABBITMQ='$(SERVERS)/rabbitmq-4' cargo nextest run --profile rabbitmq
