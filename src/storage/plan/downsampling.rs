@@ -73,7 +73,7 @@ impl Downsampling {
         ours: &AgentReading<'_>,
         newest: Option<NewestSample>,
     ) -> Option<bool> {
-        let stretch = self.stretch(meter, ours.interval)?;
+        let stretch = self.for_meter(meter).stretch(ours.interval)?;
         Some(newest.is_none_or(|newest| {
             let begin = begin(ours.observer);
             let number = |at: i64| (at - begin).div_euclid(stretch);
@@ -85,7 +85,7 @@ impl Downsampling {
     /// Like [`Self::takes`], for a reading of which nobody knows what history has of its state.
     pub(crate) fn takes_by_time(self, meter: &str, ours: &AgentReading<'_>) -> bool {
         let is_instance = meter == meters::INSTANCE_STATE.name;
-        let stretch = self.stretch(meter, ours.interval);
+        let stretch = self.for_meter(meter).stretch(ours.interval);
         stretch.is_none_or(|stretch| is_instance || is_first(stretch, ours))
     }
 
@@ -96,8 +96,10 @@ impl Downsampling {
 
     /// Like [`Self::of_a_thousand`], for any meter but `instance.state`.
     pub(crate) fn usual_share(self, interval: Option<i64>) -> usize {
-        let thinned = interval.filter(|interval| self.0 != 0 && *interval < self.0);
-        let share = thinned.map_or(0, |interval| interval.saturating_mul(1000) / self.0);
+        let thinned = interval.zip(self.stretch(interval));
+        let share = thinned.map_or(0, |(interval, stretch)| {
+            interval.saturating_mul(1000) / stretch
+        });
         usize::try_from(share).unwrap_or_default()
     }
 
@@ -110,9 +112,8 @@ impl Downsampling {
     }
 
     /// The length of the stretches that have one reading each; None if there is one for every reading.
-    fn stretch(self, meter: &str, interval: Option<i64>) -> Option<i64> {
-        let stretch = self.for_meter(meter).0;
-        (stretch != 0 && interval? < stretch).then_some(stretch)
+    fn stretch(self, interval: Option<i64>) -> Option<i64> {
+        (self.0 != 0 && interval? < self.0).then_some(self.0)
     }
 }
 
