@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::site::{Daemon, Site};
+use crate::support::site::{Daemon, Site, series_value};
 
 const LINES: u32 = 12;
 
@@ -35,9 +35,5 @@ pub(super) fn print(site: &Site, length: Duration) {
 
 fn counters(site: &Site) -> [f64; SERIES.len()] {
     let text = site.scrape(Daemon::Collector);
-    SERIES.map(|series| {
-        let prefix = format!("ceilometer_ha_{series} ");
-        let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
-        value.map_or(0.0, |value| value.parse().unwrap())
-    })
+    SERIES.map(|series| series_value(&text, series).unwrap_or(0.0))
 }

@@ -3,11 +3,13 @@
 //! started again finds its ports free.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use ceilometer_ha::clock;
@@ -44,6 +46,13 @@ pub enum Daemon {
     Agent,
     Collector,
     Decider,
+}
+
+/// The value of a series in a scrape, given its name without the prefix and its labels in alphabetical order.
+pub fn series_value<T: FromStr<Err: Debug>>(scrape: &str, series: &str) -> Option<T> {
+    let start = format!("ceilometer_ha_{series} ");
+    let value = scrape.lines().find_map(|line| line.strip_prefix(&start));
+    value.map(|value| value.parse().expect("a number of the expected type"))
 }
 
 /// The files and the address of one test's daemons.
@@ -252,11 +261,7 @@ impl Site {
     /// The value of a series, its labels in alphabetical order; 0 while it isn't there.
     #[track_caller]
     pub fn metric(&self, daemon: Daemon, series: &str) -> u64 {
-        let text = self.scrape(daemon);
-        let value = text
-            .lines()
-            .find_map(|line| line.strip_prefix(&format!("ceilometer_ha_{series} ")));
-        value.map_or(0, |value| value.parse().expect("a whole number"))
+        series_value(&self.scrape(daemon), series).unwrap_or(0)
     }
 
     /// Messages by verdict.

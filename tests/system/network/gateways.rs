@@ -3,6 +3,7 @@
 
 use crate::support::lab::{AgentConfig, Family, Lab, gateway, gateway_status, verdict};
 use crate::support::process::Process;
+use crate::support::site::series_value;
 use crate::support::{first_zero_after, query, volumes, wait_for, wall_clock};
 use nix::sys::signal::Signal;
 
@@ -49,13 +50,6 @@ fn dead_gateways_v4() {
 #[test]
 fn dead_gateways_v6() {
     gateways_die_and_come_back(Family::V6);
-}
-
-/// The value of a series of the agent's, its labels in alphabetical order; None while it isn't there.
-fn metric(scrape: &str, series: &str) -> Option<f64> {
-    let start = format!("ceilometer_ha_{series} ");
-    let value = scrape.lines().find_map(|line| line.strip_prefix(&start));
-    value.map(|value| value.parse().expect("a number"))
 }
 
 #[test]
@@ -109,7 +103,7 @@ fn metrics_show_each_gateway_and_what_became_of_every_probe() {
         .unwrap();
     let source = source.split('"').next().unwrap();
     let of = |name: &str, gateway: &str| {
-        metric(
+        series_value::<f64>(
             &scrape,
             &format!("{name}{{gateway=\"{gateway}\",source=\"{source}\"}}"),
         )
@@ -121,7 +115,7 @@ fn metrics_show_each_gateway_and_what_became_of_every_probe() {
     assert_eq!(of("gateway_loss_ratio", first), Some(1.0));
     assert_eq!(of("gateway_rtt_seconds", first), None, "nothing came back");
     assert_eq!(
-        metric(
+        series_value::<f64>(
             &scrape,
             &format!("storage_reachable{{source=\"{source}\"}}")
         ),
