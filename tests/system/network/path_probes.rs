@@ -105,11 +105,17 @@ fn local_faults_of_a_path_are_unknown() {
     expect_unknown("No such file", &restore);
 
     // A helper that is stopped is replaced, even after an upgrade has removed the program's file.
+    // The replacement cannot start at first; otherwise it could succeed before a round reports the failure.
+    let executable = fs::File::open(lab.path("program")).unwrap();
+    let set_mode = |mode| {
+        executable
+            .set_permissions(Permissions::from_mode(mode))
+            .unwrap();
+    };
     fs::remove_file(lab.path("program")).unwrap();
+    set_mode(0o744);
     signal(Pid::from_raw(children(&agent)[0]), Signal::SIGSTOP);
-    agent.wait_for_log("system_error: the I/O probe process");
-    lab.wait_for_rounds(1);
-    wait_until_up(&lab, &[&name]);
+    expect_unknown("system_error: the I/O probe process", &|| set_mode(0o755));
     assert!(!lab.verdicts().contains(&0.0), "{:?}", lab.verdicts());
 
     let helper = format!("/proc/{}/exe", children(&agent)[0]);
