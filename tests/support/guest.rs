@@ -293,7 +293,7 @@ impl Guest {
     }
 }
 
-/// A disk that pauses the guest on an error, as Nova's do. The page cache stays between, because
+/// A disk that pauses the guest on an error, which Nova's do not. The page cache stays between, because
 /// not every kernel has direct IO on a tmpfs.
 fn disk(image: &str) -> String {
     format!(

@@ -235,8 +235,9 @@ pub struct HttpServer {
 }
 
 impl Request {
+    /// Not the request with `force` and no host, which only tests the right.
     pub fn is_evacuation(&self) -> bool {
-        self.body.contains("\"evacuate\"")
+        self.body.contains("\"evacuate\"") && !self.body.contains("\"force\"")
     }
 
     fn read(stream: impl Read) -> io::Result<Request> {

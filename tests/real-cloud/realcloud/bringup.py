@@ -1,0 +1,212 @@
+"""Starts the cloud, from inside the rack. Finished steps are skipped, so `up` can be repeated or extended."""
+import fcntl
+import json
+import shutil
+import socket
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from . import machines, services
+from .api import CATALOG, ENCRYPTED_TYPE, IMAGE, NETWORK_NAME, TENANT, Client, url
+from .configure import FSID, MON_HOST
+from .layout import CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, RACK, STORAGE, Lab, address, timed, wait_for
+from .machines import run_on
+
+POOLS = ["images", "vms", "volumes"]
+FLAVORS: dict[str, dict[str, Any]] = {"tiny": {}, "scratch": {"swap": 16, "OS-FLV-EXT-DATA:ephemeral": 1}}
+SCHEMA_SCRIPTS = [
+    """
+    nova-manage api_db sync
+    nova-manage cell_v2 map_cell0
+    nova-manage db sync
+    nova-manage cell_v2 create_cell --name cell1
+    placement-manage db sync
+    cinder-manage db sync
+    glance-manage db_sync
+    """, f"""
+    keystone-manage db_sync
+    keystone-manage bootstrap --bootstrap-password admin --bootstrap-region-id RegionOne \\
+        --bootstrap-public-url {url("identity")} --bootstrap-internal-url {url("identity")}
+    neutron-db-manage --config-file /etc/neutron/neutron.conf upgrade heads
+    """]
+
+
+def wait_for_port(port: int) -> None:
+    def accepts() -> bool:
+        with socket.create_connection((address(CONTROL_PLANE), port), timeout=5):
+            return True
+
+    wait_for(f"port {port} of {CONTROL_PLANE}", accepts)
+
+
+def wait_for_apis(*names: str) -> None:
+    for name in names:
+        wait_for_port(CATALOG[name][1])
+
+
+def hardware(lab: Lab) -> None:
+    for machine in MACHINES:
+        machines.power_on(lab, machine)
+    for machine in MACHINES:
+        machines.wait_for_boot(lab, machine)
+    services.start(lab, RACK, "witness", *(f"bmc-{node}" for node in NODES))
+
+
+def ceph(lab: Lab) -> None:
+    run_on(lab, STORAGE, "sh", "-ec", f"""
+        mkdir -p /run/ceph /var/lib/ceph/mon
+        monmaptool --create --clobber --enable-all-features --fsid {FSID} --addv a '{MON_HOST}' /run/monmap
+        ceph-mon --mkfs --id a --monmap /run/monmap --keyring /etc/ceph/keyring""")
+    services.start(lab, STORAGE, "ceph-mon")
+    run_on(lab, STORAGE, "sh", "-ec", """
+        uuid=$(cat /proc/sys/kernel/random/uuid)
+        ceph osd new $uuid
+        ceph-osd --mkfs --no-mon-config --id 0 --osd-uuid $uuid""")
+    # Nova needs the manager: without it, `ceph df` lists no pools.
+    services.start(lab, STORAGE, "ceph-osd", "ceph-mgr")
+    for pool in POOLS:
+        run_on(lab, STORAGE, "ceph", "osd", "pool", "create", pool, "1")
+        run_on(lab, STORAGE, "ceph", "osd", "pool", "application", "enable", pool, "rbd")
+
+    def has_statistics() -> bool:
+        pools = json.loads(run_on(lab, STORAGE, "ceph", "df", "--format=json"))["pools"]
+        return {pool["name"] for pool in pools if pool["stats"]["max_avail"]} >= set(POOLS)
+
+    wait_for("Ceph's pools", has_statistics, period=3)
+
+
+def start_mariadb(lab: Lab) -> None:
+    services.start(lab, CONTROL_PLANE, "mariadb")
+    wait_for("MariaDB", lambda: run_on(lab, CONTROL_PLANE, "mariadb", "-e", "SELECT 1"))
+
+
+def create_schemas(lab: Lab) -> None:
+    run_on(lab, CONTROL_PLANE, "mariadb-install-db", "--skip-test-db")
+    start_mariadb(lab)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda script: run_on(lab, CONTROL_PLANE, "sh", "-ec", script), SCHEMA_SCRIPTS))
+    services.stop(lab, CONTROL_PLANE, "mariadb")
+
+
+def databases(lab: Lab) -> None:
+    """Creates the schemas on the first start, and copies them on later ones."""
+    data = lab.root(CONTROL_PLANE) / "var/lib/mysql"
+    services.start(lab, CONTROL_PLANE, "rabbitmq")
+    run_on(lab, CONTROL_PLANE, "keystone-manage", "fernet_setup", "--keystone-user=root", "--keystone-group=root")
+    with lab.schemas.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if lab.schemas.exists():
+            shutil.copytree(lab.schemas, data)
+        else:
+            create_schemas(lab)
+            shutil.copytree(data, lab.schemas.with_suffix(".new"), dirs_exist_ok=True).rename(lab.schemas)
+    start_mariadb(lab)
+    wait_for_port(5672)
+
+
+def identity(lab: Lab) -> None:
+    services.start(lab, CONTROL_PLANE, "keystone")
+    wait_for_apis("identity")
+    client = Client()
+    for role in "evacuator", "key-reader":
+        client.create("identity", "role", name=role)
+    roles = {role["name"]: role["id"] for role in client.get("identity", "/roles")["roles"]}
+    projects = {name: client.create("identity", "project", name=name) for name in ("service", "ha", TENANT)}
+    users = {name: client.create("identity", "user", name=name, password=name) for name in ("service", "decider")}
+    users["admin"] = client.get("identity", "/users?name=admin")["users"][0]["id"]
+    for user, project, role in [("service", "service", "admin"), ("service", "service", "service"),
+                                ("admin", TENANT, "admin")]:
+        client.request("PUT", "identity", f"/projects/{projects[project]}/users/{users[user]}/roles/{roles[role]}")
+    for kind in CATALOG.keys() - {"identity"}:
+        service = client.create("identity", "service", type=kind, name=CATALOG[kind][0])
+        for interface in "public", "internal":
+            client.create("identity", "endpoint", service_id=service, interface=interface, region_id="RegionOne",
+                          url=url(kind))
+
+
+def control_plane(lab: Lab) -> None:
+    services.start(lab, CONTROL_PLANE, "placement", "glance", "neutron-api", "nova-api")
+    wait_for_apis("placement")
+    services.start(lab, CONTROL_PLANE, "nova-conductor", "nova-scheduler")
+    wait_for_apis("image", "network", "compute")
+    client = Client(project=TENANT)
+    client.request("POST", "image", "/v2/images", {
+        "id": IMAGE, "name": "journal", "disk_format": "raw", "container_format": "bare", "visibility": "private",
+        # The guest ignores the power button.
+        "os_shutdown_timeout": "1"})
+    client.request("PUT", "image", f"/v2/images/{IMAGE}/file", lab.image.read_bytes())
+    for name, extra in FLAVORS.items():
+        client.create("compute", "flavor", id=name, name=name, vcpus=1, ram=128, disk=1, **extra)
+
+
+def compute(lab: Lab) -> None:
+    for node in NODES:
+        services.start(lab, node, "virtlogd", "libvirtd", "nova-compute")
+    client = Client()
+    wait_for("the compute nodes in Placement", lambda: len(NODES) == len(client.get(
+        "placement", "/resource_providers?resources=VCPU:1")["resource_providers"]), period=3)
+    run_on(lab, CONTROL_PLANE, "nova-manage", "cell_v2", "discover_hosts")
+
+
+def product(lab: Lab) -> None:
+    run_on(lab, CONTROL_PLANE, "ceilometer-collector-ha", "dbsync")
+    for controller in CONTROLLERS:
+        services.start(lab, controller, "collector", "agent")
+    for node in NODES:
+        services.start(lab, node, "agent")
+
+
+def volumes(lab: Lab) -> None:
+    services.start(lab, CONTROL_PLANE, "cinder-api", "cinder-scheduler", "cinder-volume")
+    wait_for_apis("block-storage")
+    client = Client()
+    wait_for("Cinder's pool", lambda: client.get("block-storage", "/scheduler-stats/get_pools")["pools"], period=3)
+
+
+def networks(lab: Lab) -> None:
+    services.start(lab, CONTROL_PLANE, "neutron-rpc-server")
+    for node in NODES:
+        services.start(lab, node, "ovsdb", "vswitchd", "neutron-agent")
+    client = Client()
+    wait_for("Neutron's agents", lambda: len(client.get("network", "/v2.0/agents")["agents"]) == len(NODES), period=3)
+    provider = {"provider:network_type": "flat", "provider:physical_network": "physical"}
+    network = client.create("network", "network", "/v2.0", name=NETWORK_NAME, shared=True, **provider)
+    client.create("network", "subnet", "/v2.0", network_id=network, ip_version=6, cidr="2001:db8::/64",
+                  enable_dhcp=False)
+
+
+def keys(lab: Lab) -> None:
+    run_on(lab, CONTROL_PLANE, "barbican-manage", "db", "upgrade")
+    services.start(lab, CONTROL_PLANE, "barbican")
+    wait_for_apis("key-manager")
+    client = Client()
+    created = client.request("POST", "block-storage", "/types", {"volume_type": {"name": ENCRYPTED_TYPE}})
+    encryption = {"provider": "luks", "cipher": "aes-xts-plain64", "key_size": 256, "control_location": "front-end"}
+    client.request("POST", "block-storage", f"/types/{created['volume_type']['id']}/encryption",
+                   {"encryption": encryption})
+
+
+STEPS: list[Callable[[Lab], None]] = [hardware, ceph, databases, identity, control_plane, compute, product, volumes,
+                                      networks]
+
+
+def bring_up(lab: Lab, has_barbican: bool) -> None:
+    (lab.run / "done").mkdir(exist_ok=True)
+    for step in STEPS + [keys] * has_barbican:
+        if not (marker := lab.run / "done" / step.__name__).exists():
+            with timed(step.__name__):
+                step(lab)
+            marker.touch()
+
+
+def reset_product(lab: Lab) -> None:
+    """Restarts the product with an empty database, so that earlier fences no longer close the decider's gates."""
+    for controller in CONTROLLERS:
+        services.stop(lab, controller, "decider", "agent", "collector")
+    run_on(lab, CONTROL_PLANE, "mariadb", "-e", "DROP DATABASE ceilometer; CREATE DATABASE ceilometer")
+    for node in NODES:
+        services.stop(lab, node, "agent")
+    product(lab)
+    for controller in CONTROLLERS:
+        services.start(lab, controller, "decider")

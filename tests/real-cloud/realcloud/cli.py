@@ -1,0 +1,170 @@
+"""A small OpenStack cloud with real guests on Ceph, for testing failover. It needs root on Debian 12."""
+import argparse
+import json
+import os
+import re
+import shutil
+import sys
+import time
+from pathlib import Path
+from typing import NoReturn
+
+from . import bringup, configure, credentials, faults, init, install, instances, machines, services, verify, witness
+from .api import CATALOG, HOST, TENANT, Client
+from .layout import MACHINES, NODES, PROJECT, RACK, SOURCE, Failed, Lab
+
+INSIDE_RACK = "LAB_INSIDE_RACK"
+# Machines have their own versions of these directories.
+HIDDEN = ["/dev", "/etc", "/run", "/var", "/usr/local/bin"]
+
+
+def parser() -> argparse.ArgumentParser:
+    top = argparse.ArgumentParser(prog="lab", description=__doc__)
+    top.add_argument("directory", type=Path, help="where the lab keeps its files")
+    commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND")
+
+    def add(name: str, text: str) -> argparse.ArgumentParser:
+        return commands.add_parser(name, help=text, description=text, formatter_class=argparse.RawTextHelpFormatter)
+
+    add("install", "build the guest image")
+    up = add("up", "start the cloud and the product, or continue an interrupted start")
+    up.add_argument("--programs", type=Path, default=PROJECT / "target/debug", help="the product's programs")
+    up.add_argument("--credential", choices=credentials.KINDS, default="restricted")
+    up.add_argument("--barbican", action="store_true")
+    add("down", "stop everything; logs stay until the next `up`")
+    add("status", "show the machines and instances")
+    boot = add("boot", "create instances, wait for their first writes, and print their IDs")
+    boot.add_argument("wishes", nargs="+", type=instances.Wish.parse, metavar="NAME:NODE[:FEATURE,...]",
+                      help="\n".join(f"{name}: {text}" for name, text in instances.FEATURES.items()))
+    fault = add("fault", "break a node")
+    fault.add_argument("kind", choices=faults.FAULTS, metavar="KIND",
+                       help="\n".join(f"{name}: {function.__doc__}" for name, function in faults.FAULTS.items()))
+    fault.add_argument("node", choices=NODES)
+    repair = add("repair", "end a node's faults; a node that is off stays off")
+    repair.add_argument("node", choices=NODES)
+    repair.add_argument("--except-bmc", action="store_true")
+    add("power-on", "press a node's power button").add_argument("node", choices=NODES)
+    wait = add("wait", "wait until these instances write again")
+    wait.add_argument("names", nargs="+")
+    add("verify", "report lost writes, double writers and downtime").add_argument("names", nargs="*")
+    add("reset-product", "restart the product with an empty database")
+    credential = add("credential", "give the deciders another credential, and the services its policy files")
+    credential.add_argument("kind", choices=credentials.KINDS)
+    credential.add_argument("further_roles", nargs="*")
+    service = add("service", "start or stop a machine's service")
+    service.add_argument("action", choices=["start", "stop", "restart"])
+    service.add_argument("machine", choices=[RACK, *MACHINES])
+    service.add_argument("names", nargs="+")
+    execute = add("on", "run a command on a machine")
+    execute.add_argument("machine", choices=[RACK, *MACHINES])
+    execute.add_argument("words", nargs=argparse.REMAINDER)
+    api = add("api", "send a request to OpenStack as the administrator")
+    api.add_argument("method")
+    api.add_argument("service", choices=CATALOG)
+    api.add_argument("path")
+    api.add_argument("body", nargs="?", type=json.loads)
+    return top
+
+
+def continue_in_rack(lab: Lab) -> NoReturn:
+    """Repeats this command inside the rack, where the machines' PIDs, cables and addresses are valid."""
+    if not machines.pid_of(lab, RACK):
+        raise Failed("the lab is not up")
+    command = [*machines.enter(lab, RACK), *lab.command(*sys.argv[2:])]
+    os.execvpe(command[0], command, lab.environment() | {INSIDE_RACK: "1"})
+
+
+def prepare_rack(lab: Lab, programs: Path) -> None:
+    if not lab.image.exists():
+        raise Failed("run scripts/install-test-parts first")
+    is_new = not machines.pid_of(lab, RACK)
+    if is_new:
+        shutil.rmtree(lab.run, ignore_errors=True)
+        configure.configure(lab)
+    configure.install_product(lab, programs)
+    if is_new:
+        machines.start_rack(lab)
+
+
+def show_status(lab: Lab) -> None:
+    for machine in MACHINES:
+        running = sorted(path.name for path in (lab.root(machine) / "running").iterdir())
+        print(f"{machine:8}", " ".join(running) if machines.pid_of(lab, machine) else "(off)")
+    for server in Client().servers():
+        acks = verify.read_acks(lab, server["id"])
+        last = f"last write {time.time() - acks[-1].time:.1f} s ago on {acks[-1].node}" if acks else "no write yet"
+        print(f"{server['name']:8} {server['id']} {server['status']} on {server[HOST]}, {last}")
+
+
+def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
+    match options.command:
+        case "up":
+            bringup.bring_up(lab, options.barbican)
+            credentials.use(lab, options.credential, [])
+        case "status":
+            show_status(lab)
+        case "boot":
+            print(*instances.boot(lab, options.wishes))
+        case "fault":
+            lab.record(options.kind, options.node)
+            faults.FAULTS[options.kind](lab, options.node)
+        case "repair":
+            lab.record("repair", options.node)
+            (faults.reconnect if options.except_bmc else faults.repair)(lab, options.node)
+        case "power-on":
+            lab.record("power-on", options.node)
+            machines.power_on(lab, options.node)
+        case "wait":
+            verify.wait_for_writes(lab, [it["id"] for it in Client().servers(options.names)])
+        case "verify":
+            sys.exit(0 if verify.verify(lab, options.names) else 1)
+        case "reset-product":
+            bringup.reset_product(lab)
+        case "credential":
+            credentials.use(lab, options.kind, options.further_roles)
+        case "service":
+            if options.action != "start":
+                services.stop(lab, options.machine, *options.names)
+            if options.action != "stop":
+                services.start(lab, options.machine, *options.names)
+        case "on":
+            prefix = [] if options.machine == RACK else machines.enter(lab, options.machine)
+            command = [*prefix, *(options.words or ["bash"])]
+            os.execvpe(command[0], command, lab.environment())
+        case "api":
+            answer = Client(project=TENANT).request(options.method, options.service, options.path, options.body)
+            print(json.dumps(answer, indent=1))
+
+
+def dispatch() -> None:
+    match sys.argv[1:]:
+        case [directory, "_init", machine]:
+            return init.main(Lab(Path(directory)), machine)
+        case [directory, "_witness"]:
+            return witness.main(Lab(Path(directory)))
+        case [directory, "_chassis", node, *request]:
+            return machines.chassis(Lab(Path(directory)), node, request)
+    options = parser().parse_args()
+    lab = Lab(options.directory)
+    if os.geteuid() != 0:
+        raise Failed("the lab creates namespaces, which needs root")
+    for path in lab.dir, SOURCE:
+        if any(path.is_relative_to(hidden) for hidden in HIDDEN) or not re.fullmatch(r"[\w./+-]+", str(path)):
+            raise Failed(f"{path} must be outside {', '.join(HIDDEN)}, and have no spaces or special characters")
+    if INSIDE_RACK in os.environ:
+        inside_rack(lab, options)
+    elif options.command == "install":
+        install.install(lab)
+    elif options.command == "down":
+        machines.kill(lab, RACK)
+    else:
+        if options.command == "up":
+            prepare_rack(lab, options.programs)
+        continue_in_rack(lab)
+
+
+def main() -> None:
+    try:
+        dispatch()
+    except Failed as failure:
+        sys.exit(f"lab: {failure}")

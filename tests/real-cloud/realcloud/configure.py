@@ -1,0 +1,128 @@
+"""Writes each machine's /etc from the templates in etc/ROLE. Templates with the same path are concatenated."""
+import base64
+import os
+import re
+import secrets
+import shutil
+from pathlib import Path
+
+from .api import url
+from .credentials import install_policies
+from .layout import (CONTROL_PLANE, CONTROLLERS, DOMAIN, MACHINES, NODES, PREFIXES, PROJECT, RACK, SERVICE_UID, SOURCE,
+                     STORAGE, Failed, Lab, address, run, stable_uuid, write)
+
+PROGRAMS = ["ceilometer-polling-ha", "ceilometer-collector-ha", "compute-ha"]
+FSID, SECRET_UUID = stable_uuid("ceph"), stable_uuid("libvirt-secret")
+MON_HOST = "[v2:{0}:3300/0,v1:{0}:6789/0]".format(address(STORAGE, "storage"))
+CEPH_USERS = {
+    "mon.": {"mon": "allow *"},
+    "client.admin": {"mon": "allow *", "osd": "allow *", "mgr": "allow *"},
+    "mgr.a": {"mon": "allow profile mgr", "osd": "allow *"},
+    "osd.0": {"mon": "allow profile osd", "osd": "allow *", "mgr": "allow profile osd"},
+    "client.openstack": {"mon": "profile rbd", "osd": "profile rbd", "mgr": "profile rbd"},
+    "client.compute-ha": {"mon": ", ".join(f'allow command \\"{command}\\"' for command in [
+        "osd blocklist", "osd dump", "mon dump", "mgr metadata", "mds metadata"])}}
+
+
+def roles_of(machine: str) -> list[str]:
+    members = {"all": MACHINES, "controller": CONTROLLERS, "control-plane": [CONTROL_PLANE], "node": NODES}
+    return [role for role, machines in members.items() if machine in machines]
+
+
+def common_values(lab: Lab) -> dict[str, object]:
+    login = {"auth_type": "password", "auth_url": url("identity"), "username": "service", "password": "service",
+             "project_name": "service", "user_domain_id": "default", "project_domain_id": "default",
+             "region_name": "RegionOne"}
+    fence_host = "  {}:\n    levels:\n      - {{template: ipmi, ip: {}}}\n      - ceph: main"
+    return {
+        "venv": lab.venv, "fsid": FSID, "secret_uuid": SECRET_UUID, "mon_host": MON_HOST,
+        "ceph": address(STORAGE, "storage"), "storage_network": f"{PREFIXES['storage']}.0/24",
+        "control_plane": address(CONTROL_PLANE), "keystone": url("identity"),
+        "database": f"mysql+pymysql://lab:lab@{address(CONTROL_PLANE)}",
+        "transport_url": f"rabbit://guest:guest@{address(CONTROL_PLANE)}/",
+        "service_login": "\n".join(f"{key} = {value}" for key, value in login.items()),
+        "barbican": url("key-manager"), "master_key": base64.urlsafe_b64encode(secrets.token_bytes(32)).decode(),
+        "telemetry_secret": secrets.token_hex(24),
+        "collectors": ", ".join(address(it, network) for it in CONTROLLERS for network in ("mgmt", "storage")),
+        "fence_hosts": "\n".join(fence_host.format(node, address(node, "bmc")) for node in NODES)}
+
+
+def render(lab: Lab, machine: str, common: dict[str, object]) -> None:
+    values = common | {"my_ip": address(machine), "system_uuid": stable_uuid(machine),
+                       "polling_namespaces": "compute" if machine in NODES else "central"}
+    texts: dict[Path, str] = {}
+    for base in SOURCE / "etc", lab.dir / "override":
+        for role in roles_of(machine):
+            for path in filter(Path.is_file, (base / role).rglob("*")):
+                name = path.relative_to(base / role)
+                texts[name] = texts.get(name, "") + path.read_text()
+    for name, text in texts.items():
+        filled = re.sub(r"\{\{(\w+)}}", lambda match: str(values[match[1]]), text)
+        write(lab.root(machine) / "etc" / name, filled, 0o600 if "decider" in name.parts else 0o644)
+    # As in most clouds, Nova's service has the short name and its hypervisor the qualified one.
+    hosts = [f"{address(it)} {it}.{DOMAIN} {it}" for it in CONTROLLERS + NODES]
+    write(lab.root(machine) / "etc/hosts", "\n".join(["127.0.0.1 localhost", *hosts, ""]))
+    write(lab.root(machine) / "etc/resolv.conf", "")
+
+
+def write_ceph_keys(lab: Lab) -> None:
+    keys = {user: run("ceph-authtool", "--gen-print-key").strip() for user in CEPH_USERS}
+    entries = {user: f"[{user}]\nkey = {keys[user]}\n" + "".join(f'caps {to} = "{cap}"\n' for to, cap in caps.items())
+               for user, caps in CEPH_USERS.items()}
+    write(lab.root(STORAGE) / "etc/ceph/keyring", "".join(entries.values()), 0o600)
+    for daemon, user in ("mgr/ceph-a", "mgr.a"), ("osd/ceph-0", "osd.0"):
+        write(lab.root(STORAGE) / "var/lib/ceph" / daemon / "keyring", entries[user], 0o600)
+    for machine in CONTROL_PLANE, *NODES:
+        write(lab.root(machine) / "etc/ceph/ceph.client.openstack.keyring", entries["client.openstack"], 0o600)
+    for machine in CONTROLLERS:
+        write(lab.root(machine) / "etc/ceilometer/decider/ceph.keyring", entries["client.compute-ha"], 0o600)
+    for node in NODES:
+        secret = lab.root(node) / f"etc/libvirt/secrets/{SECRET_UUID}"
+        write(secret.with_suffix(".base64"), keys["client.openstack"], 0o600)
+        write(secret.with_suffix(".xml"), f"<secret ephemeral='no' private='no'><uuid>{SECRET_UUID}</uuid>"
+                                          "<usage type='ceph'><name>openstack</name></usage></secret>\n", 0o600)
+
+
+def write_bmc(lab: Lab, node: str) -> None:
+    """An ipmi_sim that reports the node's system UUID, so that the decider verifies it without a person."""
+    directory = lab.root(RACK) / f"bmc-{node}"
+    (directory / "state").mkdir(parents=True)
+    write(directory / "lan.conf", "\n".join([
+        f'name "{node}"', "set_working_mc 0x20",
+        "startlan 1", f"addr {address(node, 'bmc')} 623", "priv_limit admin", "allowed_auths_admin md5",
+        f"guid {stable_uuid(node).hex}", "endlan",
+        f'chassis_control "{" ".join(lab.command("_chassis", node))}"',
+        'user 2 true "fencer" "fencer" admin 10 md5', ""]))
+    write(directory / "commands", "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 1 1 0 0x80 0 0\nmc_enable 0x20\n")
+
+
+def install_product(lab: Lab, programs: Path) -> None:
+    """Copies the programs and the shipped pipeline."""
+    for name in PROGRAMS:
+        if not (programs / name).exists():
+            raise Failed(f"{programs / name} does not exist")
+        (lab.run / "bin" / name).unlink(missing_ok=True)
+        shutil.copy(programs / name, lab.run / "bin")
+    for machine in CONTROLLERS + NODES:
+        shutil.copy(PROJECT / "pipeline_ha.yaml", lab.root(machine) / "etc/ceilometer")
+
+
+def configure(lab: Lab) -> None:
+    common = common_values(lab)
+    for machine in MACHINES:
+        render(lab, machine, common)
+    write_ceph_keys(lab)
+    for node in NODES:
+        write_bmc(lab, node)
+        (lab.root(node) / "var/lib/nova/instances").mkdir(parents=True)
+    for machine in CONTROLLERS + NODES:
+        state, config = lab.root(machine) / "var/lib/ceilometer-ha", lab.root(machine) / "etc/ceilometer"
+        state.mkdir(parents=True)
+        for path, mode in (state, 0o750), (config / "ceilometer_ha.conf", 0o600):
+            os.chown(path, SERVICE_UID, SERVICE_UID)
+            path.chmod(mode)
+    shutil.copy(lab.venv / "etc/nova/api-paste.ini", lab.root(CONTROL_PLANE) / "etc/nova")
+    shutil.copy(lab.venv / "etc/barbican/barbican-api-paste.ini", lab.root(CONTROL_PLANE) / "etc/barbican")
+    install_policies(lab, False)
+    # OpenStack's services run as root here, but call their helpers through sudo.
+    write(lab.run / "bin/sudo", '#!/bin/sh\nexec "$@"\n', 0o755)

@@ -1,0 +1,54 @@
+"""Gives the deciders each kind of credential that docs/guide/credentials.md describes."""
+import json
+
+from . import services
+from .api import Client, Json, url
+from .layout import CONTROL_PLANE, CONTROLLERS, PROJECT, Lab, write
+
+# The roles of the decider's user.
+KINDS = {"restricted": ["admin"], "admin": ["admin"], "evacuator": ["evacuator"]}
+POLICIES = ["nova", "placement", "cinder", "neutron", "glance"]
+
+
+def install_policies(lab: Lab, is_wanted: bool) -> None:
+    """The services read their policy files again when these change."""
+    for service in POLICIES:
+        text = (PROJECT / f"packaging/{service}-policy.yaml").read_text() if is_wanted else "{}\n"
+        write(lab.root(CONTROL_PLANE) / f"etc/{service}/policy.yaml", text)
+
+
+def set_roles(client: Client, user: str, names: list[str]) -> None:
+    roles = {role["name"]: role["id"] for role in client.get("identity", "/roles")["roles"]}
+    project = client.get("identity", "/projects?name=ha")["projects"][0]["id"]
+    path = f"/projects/{project}/users/{user}/roles"
+    held = {role["name"] for role in client.get("identity", path)["roles"]}
+    for name in held ^ set(names):
+        client.request("DELETE" if name in held else "PUT", "identity", f"{path}/{roles[name]}")
+
+
+def restricted_login(user: str) -> Json:
+    client, path = Client("decider", "ha"), f"/users/{user}/application_credentials"
+    for old in client.get("identity", path)["application_credentials"]:
+        client.request("DELETE", "identity", f"{path}/{old['id']}")
+    fields = {"name": "compute-ha", "access_rules": json.loads((PROJECT / "packaging/access-rules.json").read_text())}
+    created = client.request("POST", "identity", path, {"application_credential": fields})["application_credential"]
+    return {"application_credential_id": created["id"], "application_credential_secret": created["secret"]}
+
+
+def use(lab: Lab, kind: str, further_roles: list[str]) -> None:
+    """Also restarts the deciders, so that they log in again."""
+    client = Client()
+    user = client.get("identity", "/users?name=decider")["users"][0]["id"]
+    set_roles(client, user, KINDS[kind] + further_roles)
+    install_policies(lab, kind == "evacuator")
+    login: Json = {"username": "decider", "password": "decider", "project_name": "ha",
+                   "user_domain_name": "Default", "project_domain_name": "Default"}
+    cloud: Json = {"region_name": "RegionOne", "interface": "internal"}
+    if kind == "restricted":
+        login, cloud["auth_type"] = restricted_login(user), "v3applicationcredential"
+    clouds = {"clouds": {"lab": cloud | {"auth": login | {"auth_url": url("identity")}}}}
+    for controller in CONTROLLERS:
+        write(lab.root(controller) / "etc/ceilometer/decider/clouds.yaml", json.dumps(clouds), 0o600)
+        services.stop(lab, controller, "decider")
+    for controller in CONTROLLERS:
+        services.start(lab, controller, "decider")

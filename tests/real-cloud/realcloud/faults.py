@@ -1,0 +1,65 @@
+"""Faults of a compute node. Each function's docstring is its help text."""
+import signal
+from collections.abc import Callable
+
+from . import machines, services
+from .layout import RACK, Lab, networks_of
+
+
+def power_loss(lab: Lab, node: str) -> None:
+    """the node loses power, and its BMC reports off"""
+    machines.power_off(lab, node)
+
+
+def storage_cut(lab: Lab, node: str) -> None:
+    """the storage cable is pulled"""
+    machines.set_links(node, ["storage"], "down")
+
+
+def management_cut(lab: Lab, node: str) -> None:
+    """the management cable is pulled; the guests keep writing"""
+    machines.set_links(node, ["mgmt"], "down")
+
+
+def isolate(lab: Lab, node: str) -> None:
+    """all cables are pulled; the node and its guests keep running"""
+    machines.set_links(node, networks_of(node), "down")
+
+
+def hang(lab: Lab, node: str) -> None:
+    """all processes stop, but the kernel still answers pings"""
+    machines.signal_all(lab, node, signal.SIGSTOP)
+
+
+def freeze(lab: Lab, node: str) -> None:
+    """the node locks up completely, and stays powered"""
+    isolate(lab, node)
+    hang(lab, node)
+
+
+def bmc_loss(lab: Lab, node: str) -> None:
+    """the BMC stops answering; combine it with another fault"""
+    services.stop(lab, RACK, f"bmc-{node}")
+
+
+def qemu_crash(lab: Lab, node: str) -> None:
+    """the QEMU process of every guest on the node dies"""
+    script = "for file in /run/libvirt/qemu/instance-*.pid; do kill -9 $(cat $file); done"
+    machines.run_on(lab, node, "sh", "-ec", script)
+
+
+def repair(lab: Lab, node: str) -> None:
+    """Ends every fault except a loss of power."""
+    services.start(lab, RACK, f"bmc-{node}")
+    reconnect(lab, node)
+
+
+def reconnect(lab: Lab, node: str) -> None:
+    if machines.pid_of(lab, node):
+        machines.set_links(node, networks_of(node), "up")
+        machines.signal_all(lab, node, signal.SIGCONT)
+
+
+FAULTS: dict[str, Callable[[Lab, str], None]] = {
+    fault.__name__.replace("_", "-"): fault
+    for fault in [power_loss, storage_cut, management_cut, isolate, hang, freeze, bmc_loss, qemu_crash]}

@@ -1,0 +1,50 @@
+"""Serves one OpenStack API. Usage: python serve.py MODULE PORT [EVENTS_FILE].
+
+With EVENTS_FILE, every evacuation request is recorded there on arrival, independently of what its sender claims.
+Each line `STATUS PATTERN` of /etc/api-faults/PORT makes the requests fail whose method, path and body match.
+"""
+import importlib
+import io
+import os
+import re
+import sys
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+Application = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
+
+
+def intercepting(application: Application, faults: Path, events: list[str]) -> Application:
+    def wrapper(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        path, body = environ["PATH_INFO"], b""
+        if path.endswith("/action"):
+            body = environ["wsgi.input"].read()
+            environ["wsgi.input"] = io.BytesIO(body)
+        for line in faults.read_text().splitlines() if faults.exists() else []:
+            status, pattern = line.split(maxsplit=1)
+            if re.search(pattern, f"{environ['REQUEST_METHOD']} {path} {body.decode()}"):
+                start_response(f"{status} Injected", [])
+                return []
+        # With `force`, the request only tests the right.
+        if events and b'"evacuate"' in body and b'"force"' not in body:
+            with open(events[0], "a") as file:
+                print(f"{time.time():.3f} evacuate {path.split('/')[-2]} {os.getloadavg()[0]:.1f}", file=file)
+        return application(environ, start_response)
+
+    return wrapper
+
+
+def main() -> None:
+    module, port, *events = sys.argv[1:]
+    del sys.argv[1:]  # The services parse the command line when they are imported.
+    application = importlib.import_module(module).application
+    # Otherwise Neutron fails to list ports until it has listed something else.
+    importlib.import_module("sqlalchemy.orm").configure_mappers()
+    importlib.import_module("waitress").serve(
+        intercepting(application, Path("/etc/api-faults", port), events), host="0.0.0.0", port=int(port), threads=8)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,72 @@
+"""The services that machines can run, as shell scripts for their init."""
+import shlex
+
+from .api import CATALOG
+from .layout import NODES, RACK, SERVICE_UID, SOURCE, Failed, Lab, wait_for, write
+
+UNPRIVILEGED = f"setpriv --reuid={SERVICE_UID} --regid={SERVICE_UID} --clear-groups"
+
+OVSDB = """
+mkdir -p /run/openvswitch /var/lib/openvswitch /var/log/openvswitch
+database=/var/lib/openvswitch/conf.db
+[ -e $database ] || ovsdb-tool create $database
+exec ovsdb-server $database --remote=punix:/run/openvswitch/db.sock --remote=ptcp:6640:127.0.0.1
+"""
+VSWITCHD = """
+ovs-vsctl --retry --no-wait -- init -- --may-exist add-br br-tenant -- set bridge br-tenant datapath_type=netdev \\
+    -- --may-exist add-port br-tenant tenant
+exec ovs-vswitchd
+"""
+
+
+def scripts(lab: Lab) -> dict[str, str]:
+    def api(service: str, module: str, *arguments: str) -> str:
+        port = str(CATALOG[service][1])
+        return "exec " + shlex.join([f"{lab.venv}/bin/python", "-P", f"{SOURCE}/realcloud/serve.py", module, port,
+                                     *arguments])
+
+    return {
+        "witness": "exec " + shlex.join(lab.command("_witness")),
+        **{f"bmc-{node}": f"cd {lab.root(RACK)}/bmc-{node}\nexec ipmi_sim -n -p -c lan.conf -f commands -s state"
+           for node in NODES},
+        "ceph-mon": "exec ceph-mon -d --id a",
+        "ceph-mgr": "exec ceph-mgr -d --id a",
+        "ceph-osd": "exec ceph-osd -d --id 0",
+        "mariadb": "exec mariadbd",
+        "rabbitmq": "export RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='+S 1 +sbwt none +sbwtdcpu none +sbwtdio none'\n"
+                    "exec /usr/lib/rabbitmq/bin/rabbitmq-server",
+        "keystone": api("identity", "keystone.wsgi.api"),
+        "placement": api("placement", "placement.wsgi.api"),
+        "glance": api("image", "glance.wsgi.api"),
+        "neutron-api": "export OS_NEUTRON_CONFIG_FILES=neutron.conf\n" + api("network", "neutron.wsgi.api"),
+        "neutron-rpc-server": "export OS_NEUTRON_CONFIG_FILES=neutron.conf\nexec neutron-rpc-server",
+        "nova-api": api("compute", "nova.wsgi.osapi_compute", str(lab.events)),
+        "barbican": api("key-manager", "barbican.wsgi.api"),
+        "cinder-api": api("block-storage", "cinder.wsgi.api"),
+        **{name: f"exec {name}" for name in [
+            "nova-conductor", "nova-scheduler", "nova-compute", "cinder-scheduler", "cinder-volume", "virtlogd"]},
+        "libvirtd": "exec libvirtd --listen",
+        "ovsdb": OVSDB,
+        "vswitchd": VSWITCHD,
+        "neutron-agent": "exec neutron-openvswitch-agent --config-file /etc/neutron/neutron.conf",
+        # The user and priority of the packaged unit.
+        "agent": "export RUNTIME_DIRECTORY=/run/ceilometer-polling-ha\n"
+                 f"exec nice -n -10 {UNPRIVILEGED} ceilometer-polling-ha",
+        "collector": f"exec {UNPRIVILEGED} ceilometer-collector-ha",
+        "decider": "exec compute-ha decide"}
+
+
+def start(lab: Lab, machine: str, *names: str) -> None:
+    """Starts the services now, and at each boot."""
+    known = scripts(lab)
+    for name in names:
+        if name not in known:
+            raise Failed(f"there is no service {name}; choose from {', '.join(known)}")
+        write(lab.root(machine) / "services" / name, known[name] + "\n")
+
+
+def stop(lab: Lab, machine: str, *names: str) -> None:
+    root = lab.root(machine)
+    for name in names:
+        (root / "services" / name).unlink(missing_ok=True)
+    wait_for(f"{', '.join(names)} to stop", lambda: not any((root / "running" / it).exists() for it in names), 0.2)
