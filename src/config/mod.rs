@@ -20,7 +20,7 @@ mod decider_policy;
 mod dns_name;
 mod draft;
 pub mod foreign;
-mod ini;
+pub(crate) mod ini;
 mod layers;
 mod lint;
 pub mod lookup;

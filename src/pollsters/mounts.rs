@@ -18,6 +18,8 @@ pub(crate) struct Mount {
     pub(crate) source: String,
     /// Its device number, as `MAJOR:MINOR`.
     pub(crate) device: String,
+    /// Which of its directories is mounted.
+    pub(crate) root: PathBuf,
     /// Where it is mounted.
     pub(crate) point: PathBuf,
 }
@@ -60,6 +62,7 @@ impl Mount {
             kind: system.next()?.to_owned(),
             source: unescaped(system.next()?),
             device: of_mount.split(' ').nth(2)?.to_owned(),
+            root: unescaped(of_mount.split(' ').nth(3)?).into(),
             point: unescaped(of_mount.split(' ').nth(4)?).into(),
         })
     }

@@ -68,6 +68,12 @@ pub struct Domain {
     pub interfaces: Vec<Interface>,
     /// Its writable disks, without the config drive.
     pub(super) disk_sources: Vec<DiskSource>,
+    /// Those of them that are neither Cinder volumes nor swap. Nova rebuilds them on a host that does not have them.
+    pub(super) nova_disks: Vec<DiskSource>,
+    /// How many of them are Cinder volumes.
+    pub(super) volumes: usize,
+    pub(super) has_encrypted_volume: bool,
+    pub(super) has_tpm: bool,
     /// What is said about it wherever it runs, in whichever state.
     metadata: Metadata,
 }
@@ -86,6 +92,22 @@ pub(super) enum DiskSource {
     },
     /// Another type of disk, or one with an incomplete source.
     Other(String),
+}
+
+impl DiskSource {
+    /// Its path or name.
+    pub(super) fn location(&self) -> &str {
+        match self {
+            DiskSource::File(path) | DiskSource::Block(path) => path,
+            DiskSource::Network { name, .. } => name,
+            DiskSource::Other(_) => "",
+        }
+    }
+
+    /// Whether it is the swap disk that a flavor adds, which holds nothing that survives a reboot.
+    pub(super) fn is_swap(&self) -> bool {
+        self.location().ends_with("disk.swap")
+    }
 }
 
 /// What Nova wrote into the domain about its instance, beside what is metadata alone.
@@ -168,7 +190,13 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
         ("architecture", or_null(architecture)),
     ]);
     metadata.extend(of_nova.unwrap_or_default());
+    let (volumes, others): (Vec<_>, Vec<_>) = devices(root, "disk").partition(is_volume);
+    let others = others.into_iter().filter_map(disk_source);
     Ok(Domain {
+        nova_disks: others.filter(|disk| !disk.is_swap()).collect(),
+        volumes: volumes.len(),
+        has_encrypted_volume: volumes.iter().any(is_encrypted),
+        has_tpm: devices(root, "tpm").next().is_some(),
         uuid,
         name,
         nova,
@@ -345,6 +373,19 @@ fn devices<'a>(root: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = N
 fn disk(node: Node<'_, '_>) -> Option<String> {
     child(node, "source")?;
     attribute(child(node, "target")?, "dev").filter(|device| !device.is_empty())
+}
+
+/// Nova gives a volume its ID as the serial number, and its other disks none.
+fn is_volume(disk: &Node<'_, '_>) -> bool {
+    let serial = child(*disk, "serial").and_then(|serial| serial.text());
+    serial.is_some_and(|serial| uuid::Uuid::try_parse(serial).is_ok())
+}
+
+/// QEMU decrypts LUKS version 1 itself. For other formats, os-brick points its link to a dm-crypt device.
+fn is_encrypted(disk: &Node<'_, '_>) -> bool {
+    let device = child(*disk, "source").and_then(|source| source.attribute("dev"));
+    disk.descendants().any(|it| it.has_tag_name("encryption"))
+        || device.is_some_and(|path| path.contains("/os-brick+"))
 }
 
 fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {

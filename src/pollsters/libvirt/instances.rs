@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::super::{Context, Pollster, failed};
-use super::disks::Resolver;
+use super::disks::{NovaConfig, Resolver};
 use super::inventory::Inventory;
 use super::link::LibvirtLink;
 use super::read_definition;
@@ -94,6 +94,8 @@ impl Instances {
         self.failed = None;
         self.inventory.replace(&states);
         self.read_definitions(now);
+        let storage = Resolver::new().host_storage(self.inventory.stores(), NovaConfig::read());
+        self.inventory.set_storage(storage);
         Ok(self.inventory.round(now, clock::utc()))
     }
 
@@ -122,9 +124,7 @@ impl Instances {
             // Who has none has vanished meanwhile.
             for (uuid, xml, autostart) in definitions {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
-                    let disks = resolver.describe(&definition.disk_sources);
-                    let monitors = resolver.rbd_monitors(&definition.disk_sources);
-                    self.inventory.set_disks(uuid, disks, monitors);
+                    self.inventory.set_disks(uuid, resolver.report(&definition));
                     self.inventory.set_autostart(uuid, autostart);
                     self.inventory.define(uuid, definition);
                 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
+use super::disks::{DiskReport, HostStorage};
 use super::domain::Domain;
 use super::report::{DomainEvent, DomainState};
 use super::state::{lifecycle, reason_name};
@@ -21,11 +22,15 @@ const REPEAT: Duration = Duration::from_secs(600);
 /// How often a definition is read again although no event said that it changed: events can be lost.
 const REREAD: Duration = Duration::from_secs(600);
 
+/// How long after its latest I/O error a guest is still reported as having them: two polls at the default interval.
+const IO_ERROR_SECONDS: f64 = 60.0;
+
 /// The instances of one node.
 pub struct Inventory {
     host: String,
     interval: Duration,
     instances: BTreeMap<Uuid, Instance>,
+    storage: HostStorage,
 }
 
 /// One of them.
@@ -38,11 +43,11 @@ struct Instance {
     state: Option<(i64, i64)>,
     definition: Option<Domain>,
     /// What its disks are stored on, once its definition was read.
-    disks: Option<Vec<String>>,
-    /// The monitors of its RBD disks.
-    rbd_monitors: Vec<String>,
-    /// Whether `disks` or `rbd_monitors` changed since it was last reported.
+    disks: Option<DiskReport>,
+    /// Whether `disks` changed since it was last reported.
     has_new_disks: bool,
+    /// When a disk last failed, unless it has been started or resumed since. Nova's guests keep running then.
+    io_error_at: Option<UtcTime>,
     /// Whether libvirt starts it when the host boots.
     autostart: bool,
     /// When its definition was last asked for.
@@ -58,6 +63,7 @@ impl Inventory {
             host: host.to_owned(),
             interval,
             instances: BTreeMap::new(),
+            storage: HostStorage::default(),
         }
     }
 
@@ -84,7 +90,14 @@ impl Inventory {
         samples.extend(states.filter_map(|instance| instance.state_sample(&self.host, None, at)));
         let count = i64::try_from(samples.len() - before).unwrap_or(i64::MAX);
         let meter = meters::INSTANCE_ROUND;
-        samples.push(Sample::of_host(meter, count, &self.host, at));
+        let mut round = Sample::of_host(meter, count, &self.host, at);
+        let HostStorage { stores, ceph_fsid } = &self.storage;
+        let stores = (!stores.is_empty()).then(|| ("nova_storage".to_owned(), list(stores)));
+        let fsid = ceph_fsid
+            .as_deref()
+            .map(|id| ("ceph_fsid".to_owned(), id.into()));
+        round.metadata.extend(stores.into_iter().chain(fsid));
+        samples.push(round);
         samples
     }
 
@@ -108,12 +121,21 @@ impl Inventory {
     }
 
     /// Records what an instance's disks are stored on.
-    pub(super) fn set_disks(&mut self, uuid: Uuid, disks: Vec<String>, rbd_monitors: Vec<String>) {
+    pub(super) fn set_disks(&mut self, uuid: Uuid, disks: DiskReport) {
         if let Some(instance) = self.instances.get_mut(&uuid) {
             instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
-            instance.has_new_disks |= instance.rbd_monitors != rbd_monitors;
-            (instance.disks, instance.rbd_monitors) = (Some(disks), rbd_monitors);
+            instance.disks = Some(disks);
         }
+    }
+
+    /// Where the disks are that Nova created for the instances.
+    pub(super) fn stores(&self) -> impl Iterator<Item = &String> {
+        let reports = self.instances.values().flat_map(|instance| &instance.disks);
+        reports.flat_map(|report| &report.host_storage)
+    }
+
+    pub(super) fn set_storage(&mut self, storage: HostStorage) {
+        self.storage = storage;
     }
 
     pub(super) fn set_autostart(&mut self, uuid: Uuid, autostart: bool) {
@@ -148,6 +170,11 @@ impl Inventory {
                 return None;
             }
         };
+        match words.0 {
+            "io_error" => instance.io_error_at = Some(at),
+            "started" | "resumed" | "stopped" => instance.io_error_at = None,
+            _ => {}
+        }
         instance.state_sample(&self.host, Some(words), at)
     }
 
@@ -237,16 +264,28 @@ impl Instance {
                 metadata.insert(key.to_owned(), text.into());
             }
         }
-        if let Some(disks) = &self.disks {
-            let disks = disks.iter().map(|disk| disk.as_str().into());
-            metadata.insert("disks".to_owned(), Value::List(disks.collect()));
+        if let Some(report) = &self.disks {
+            metadata.insert("disks".to_owned(), list(&report.disks));
+            metadata.insert("nova_storage".to_owned(), list(&report.nova_storage));
+            if !report.rbd_monitors.is_empty() {
+                metadata.insert("rbd_monitors".to_owned(), list(&report.rbd_monitors));
+            }
         }
-        if !self.rbd_monitors.is_empty() {
-            let lists = self.rbd_monitors.iter().map(|list| list.as_str().into());
-            metadata.insert("rbd_monitors".to_owned(), Value::List(lists.collect()));
+        let domain = self.definition.as_ref();
+        if let Some(count @ 1..) = domain.and_then(|it| i64::try_from(it.volumes).ok()) {
+            metadata.insert("volumes".to_owned(), Value::Int(count.into()));
         }
-        if self.autostart {
-            metadata.insert("autostart".to_owned(), Value::Bool(true));
+        let is_recent = |error_at| at.seconds_since(error_at).abs() < IO_ERROR_SECONDS;
+        for (key, is_set) in [
+            ("autostart", self.autostart),
+            (
+                "encrypted",
+                domain.is_some_and(|it| it.has_encrypted_volume),
+            ),
+            ("tpm", domain.is_some_and(|it| it.has_tpm)),
+            ("io_errors", self.io_error_at.is_some_and(is_recent)),
+        ] {
+            metadata.extend(is_set.then(|| (key.to_owned(), Value::Bool(true))));
         }
         Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
     }
@@ -266,6 +305,10 @@ impl Instance {
         let name = defined.or(self.name.as_ref());
         name.map_or_else(|| self.uuid.to_string(), String::clone)
     }
+}
+
+fn list(entries: &[String]) -> Value {
+    Value::List(entries.iter().map(|it| it.as_str().into()).collect())
 }
 
 #[cfg(test)]
@@ -475,6 +518,30 @@ mod tests {
             assert_eq!(sample.volume, Volume::Int(volume), "{what:?}");
             let words = ["reason", "event", "detail"].map(|key| text(&sample, key));
             assert_eq!(words, [reason, event, detail], "{what:?}");
+        }
+    }
+
+    #[test]
+    fn a_running_instance_reports_io_errors_for_a_minute_or_until_it_restarts() {
+        let mut inventory = inventory();
+        inventory.replace(&[seen(A, RUNNING)]);
+        let started = lifecycle_of(sys::VIR_DOMAIN_EVENT_STARTED, 0);
+        let steps = [
+            (0, REBOOT, false),
+            (1, io_error(""), true),
+            (60, REBOOT, true),
+            (61, REBOOT, false),
+            (62, io_error(""), true),
+            (63, started, false),
+        ];
+        for (second, event, expected) in steps {
+            let at = UtcTime::from_unix_micros(second * 1_000_000);
+            let sample = inventory.happened(A, "instance-a", event, at).unwrap();
+            assert_eq!(
+                sample.metadata.contains_key("io_errors"),
+                expected,
+                "{second}"
+            );
         }
     }
 

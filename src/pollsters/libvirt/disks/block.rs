@@ -46,7 +46,11 @@ impl BlockDevices {
                 }
             }
             ["", "dev", "rbd", pool, _, ..] => return vec![Backing::Rbd(pool.to_owned())],
-            ["", "dev", "disk", "by-id", link] => alias(link),
+            // The link of an encrypted volume spells the device's path with `+` for `/`.
+            ["", "dev", "disk", "by-id", link] => match link.strip_prefix("os-brick+") {
+                Some(device) => return self.by_path(&format!("/{}", device.replace('+', "/"))),
+                None => alias(link),
+            },
             ["", "dev", "mapper", name] => alias(&format!("dm-name-{name}")),
             ["", "dev", group, volume] => {
                 let [group, volume] = [group, volume].map(|name| name.replace('-', "--"));

@@ -4,6 +4,8 @@
 //! is `unknown`, never `local`.
 
 mod block;
+mod nova_config;
+mod nova_storage;
 mod rbd;
 
 use std::cell::OnceCell;
@@ -12,6 +14,8 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use self::block::BlockDevices;
+pub(super) use self::nova_config::NovaConfig;
+pub(super) use self::nova_storage::HostStorage;
 use super::domain::{DiskSource, Domain};
 use crate::pollsters::mounts::Mount;
 
@@ -35,6 +39,10 @@ enum Backing {
 impl Backing {
     fn unknown(what: &str) -> Vec<Self> {
         vec![Backing::Unknown(what.to_owned())]
+    }
+
+    fn is_local(&self) -> bool {
+        matches!(self, Backing::Local(_))
     }
 
     fn text(&self) -> String {
@@ -84,6 +92,30 @@ fn servers(disk: &DiskSource) -> Vec<String> {
     }
 }
 
+/// What is known about one instance's disks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct DiskReport {
+    pub(super) disks: Vec<String>,
+    pub(super) rbd_monitors: Vec<String>,
+    /// Where the disks are that a new host must find, or else rebuilds.
+    pub(super) nova_storage: Vec<String>,
+    /// The same for those that Nova created, which show where it keeps disks on this host.
+    pub(super) host_storage: Vec<String>,
+}
+
+/// The distinct entries, sorted and limited to [`LIST_BYTES_MAX`].
+fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
+    let mut bytes = 0;
+    let texts = BTreeSet::from_iter(entries).into_iter().map(|text| {
+        bytes += text.len() + 2;
+        match bytes <= LIST_BYTES_MAX {
+            true => text,
+            false => "unknown:truncated".to_owned(),
+        }
+    });
+    texts.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
 /// Resolves disks against one snapshot of the mount table.
 pub(super) struct Resolver {
     mounts: OnceCell<Vec<Mount>>,
@@ -98,23 +130,35 @@ impl Resolver {
         }
     }
 
-    /// The distinct backings of these disks, sorted.
-    pub(super) fn describe(&self, disks: &[DiskSource]) -> Vec<String> {
-        let backings: BTreeSet<Backing> = disks.iter().flat_map(|it| self.resolve(it)).collect();
-        let mut bytes = 0;
-        let texts = backings.iter().map(Backing::text).map(|text| {
-            bytes += text.len() + 2;
-            match bytes <= LIST_BYTES_MAX {
-                true => text,
-                false => "unknown:truncated".to_owned(),
-            }
+    /// What an instance's disks are stored on.
+    pub(super) fn report(&self, domain: &Domain) -> DiskReport {
+        let stores = |disks: &mut dyn Iterator<Item = &DiskSource>| {
+            bounded(disks.flat_map(|disk| self.nova_storage(disk, &domain.uuid)))
+        };
+        let is_named_by_nova = |disk: &&DiskSource| disk.location().contains(&domain.uuid);
+        DiskReport {
+            disks: self.describe(&domain.disk_sources),
+            rbd_monitors: self.rbd_monitors(&domain.disk_sources),
+            nova_storage: stores(&mut domain.nova_disks.iter()),
+            host_storage: stores(&mut domain.nova_disks.iter().filter(is_named_by_nova)),
+        }
+    }
+
+    /// The distinct backings of these disks, sorted, without that of a local swap disk.
+    fn describe(&self, disks: &[DiskSource]) -> Vec<String> {
+        let backings = disks.iter().flat_map(|disk| {
+            let backings = self.resolve(disk).into_iter();
+            backings.filter(|backing| !(disk.is_swap() && backing.is_local()))
         });
-        texts.collect::<BTreeSet<_>>().into_iter().collect()
+        bounded(backings.map(|backing| backing.text()))
     }
 
     fn resolve(&self, disk: &DiskSource) -> Vec<Backing> {
         match disk {
-            DiskSource::File(path) => self.file(Path::new(path), LINKS_MAX),
+            DiskSource::File(path) => match self.locate(Path::new(path), LINKS_MAX) {
+                Some(path) => self.file_system(&path),
+                None => Backing::unknown("file"),
+            },
             DiskSource::Block(path) => self.devices.by_path(path),
             DiskSource::Network {
                 protocol,
@@ -129,20 +173,20 @@ impl Resolver {
         }
     }
 
-    /// A file is local only if it exists here and every step of its path is local. libvirt may run in a container,
-    /// where the same path means something else.
-    fn file(&self, path: &Path, links_left: usize) -> Vec<Backing> {
-        let is_local = |all: &[Backing]| all.iter().all(|it| matches!(it, Backing::Local(_)));
+    /// The path after following the links on local disks. None if it seems local but does not exist: libvirt may run in
+    /// a container, where the same path means something else.
+    fn locate(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
+        let is_local = |path: &Path| self.file_system(path).iter().all(Backing::is_local);
         let mut walked = PathBuf::new();
         let mut components = path.components();
         while let Some(component) = components.next() {
             if component == Component::ParentDir {
                 // The part already walked has no links.
                 let parent = walked.parent().unwrap_or(&walked);
-                return self.file(&parent.join(components), links_left);
+                return self.locate(&parent.join(components), links_left);
             }
             walked.push(component);
-            if !is_local(&self.file_system(&walked)) {
+            if !is_local(&walked) {
                 break;
             }
             let Ok(found) = fs::symlink_metadata(&walked) else {
@@ -154,24 +198,25 @@ impl Resolver {
                     break;
                 };
                 walked.pop();
-                return self.file(&walked.join(target).join(components), left);
+                return self.locate(&walked.join(target).join(components), left);
             }
-            if found.is_file() && !walked.starts_with(NOVA_MOUNTS) {
-                return self.file_system(&walked);
+            if walked == path && !walked.starts_with(NOVA_MOUNTS) {
+                return Some(walked);
             }
         }
-        match self.file_system(path) {
-            backings if is_local(&backings) => Backing::unknown("file"),
-            backings => backings,
-        }
+        (!is_local(path)).then(|| path.to_owned())
     }
 
-    fn file_system(&self, path: &Path) -> Vec<Backing> {
+    fn mount(&self, path: &Path) -> Option<&Mount> {
         let mounts = self.mounts.get_or_init(|| {
             let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
             Mount::all(&String::from_utf8_lossy(&table))
         });
-        let Some(mount) = Mount::among(path, mounts) else {
+        Mount::among(path, mounts)
+    }
+
+    fn file_system(&self, path: &Path) -> Vec<Backing> {
+        let Some(mount) = self.mount(path) else {
             return Backing::unknown("file");
         };
         match mount.kind.as_str() {

@@ -15,7 +15,7 @@ const UNKNOWN: &str = "unknown";
 
 impl Resolver {
     /// One entry for each distinct list of monitors, sorted. A disk that the kernel has mapped names none.
-    pub(in crate::pollsters::libvirt) fn rbd_monitors(&self, disks: &[DiskSource]) -> Vec<String> {
+    pub(super) fn rbd_monitors(&self, disks: &[DiskSource]) -> Vec<String> {
         let is_rbd = |disk: &&DiskSource| {
             let mut backings = self.resolve(disk).into_iter();
             backings.any(|backing| matches!(backing, Backing::Rbd(_)))

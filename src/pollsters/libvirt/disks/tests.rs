@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use super::super::domain;
 use super::*;
 
+const UUID: &str = "00000000-0000-4000-8000-000000000001";
 const PCI: &str = "pci0000:00/0000:00:1f.2";
 
 /// A host whose files are in a temporary directory.
@@ -88,23 +89,37 @@ impl Host {
         symlink(self.root.join(target), self.create(path)).unwrap();
     }
 
-    /// The list for a domain with these `<disk>` elements.
-    fn describe(&self, disks: &str) -> Vec<String> {
+    fn resolver(&self) -> Resolver {
         let root = self.root.display();
         let table = format!(
             "1 0 8:1 / / rw - ext4 /dev/root rw\n\
              2 1 0:44 / {root}/nfs rw - nfs4 10.0.0.1:/nova rw\n\
              3 1 0:45 / {root}/cephfs rw - ceph admin@fsid.fs=/ rw,secret=s3cret\n\
-             4 1 8:16 / {root}/san rw - xfs /dev/sdb rw\n"
+             4 1 8:16 / {root}/san rw - xfs /dev/sdb rw\n\
+             5 1 0:46 /nova {root}/bound rw - ceph 10.0.0.2:6789,10.0.0.1:6789:/cloud rw\n\
+             6 1 0:47 / {root}/gluster rw - fuse.glusterfs store:nova rw\n\
+             7 1 0:48 / {root}/own rw - nfs4 localhost:/nova rw\n"
         );
-        let resolver = Resolver {
+        Resolver {
             mounts: Mount::all(&table).into(),
             devices: BlockDevices::new(self.root.join("sys")),
-        };
-        let xml =
-            format!("<domain><uuid>u</uuid><name>n</name><devices>{disks}</devices></domain>");
-        resolver.describe(&domain::parse(&xml).unwrap().disk_sources)
+        }
     }
+
+    fn report(&self, disks: &str) -> DiskReport {
+        self.resolver().report(&with_devices(disks))
+    }
+
+    /// The list for a domain with these `<disk>` elements.
+    fn describe(&self, disks: &str) -> Vec<String> {
+        self.report(disks).disks
+    }
+}
+
+fn with_devices(devices: &str) -> Domain {
+    let xml =
+        format!("<domain><uuid>{UUID}</uuid><name>n</name><devices>{devices}</devices></domain>");
+    domain::parse(&xml).unwrap()
 }
 
 #[test]
@@ -146,6 +161,8 @@ fn block_devices_are_traced_to_their_disks_or_targets() {
         ("mapper/mpatha", iscsi),
         ("disk/by-id/dm-uuid-mpath-3600a", iscsi),
         ("disk/by-id/scsi-3600a", iscsi),
+        ("disk/by-id/os-brick+dev+sdb", iscsi),
+        ("disk/by-id/os-brick+dev+mapper+mpatha", iscsi),
         (
             "disk/by-path/ip-10.0.0.1:3260-iscsi-iqn.2010-10.org:v1-lun-1",
             iscsi,
@@ -196,4 +213,80 @@ fn a_truncated_list_says_so() {
     let (last, kept) = list.split_last().unwrap();
     assert_eq!(last, "unknown:truncated");
     assert!(kept.len() > 10 && kept.concat().len() <= LIST_BYTES_MAX);
+}
+
+#[test]
+fn only_shared_directories_and_pools_are_storage_that_another_host_can_have() {
+    let host = Host::new();
+    host.write(&format!("local/{UUID}/disk"), "");
+    let root = host.root.display();
+    let file =
+        |path: &str| format!("<disk type='file'><source file='{root}/{path}/{UUID}/disk'/></disk>");
+    let block = |path: &str| format!("<disk type='block'><source dev='/dev/{path}'/></disk>");
+    for (disk, expected) in [
+        (file("local"), "local:sda"),
+        (file("san"), "local:iscsi:iqn.2010-10.org:v1"),
+        (block("mapper/mpatha"), "local:iscsi:iqn.2010-10.org:v1"),
+        (block("rbd2"), "local:rbd:mapped"),
+        (file("nfs"), "nfs:10.0.0.1:/nova"),
+        (file("nfs/node-1"), "nfs:10.0.0.1:/nova/node-1"),
+        (file("own"), "local:nfs:localhost:/nova"),
+        (file("cephfs/instances"), "cephfs:fsid.fs:/instances"),
+        (
+            file("bound"),
+            "cephfs:10.0.0.1:6789,10.0.0.2:6789:/cloud/nova",
+        ),
+        (file("gluster"), "glusterfs:store:/nova"),
+        (file("only-in-a-container"), "unknown:file"),
+    ] {
+        assert_eq!(host.report(&disk).nova_storage, [expected], "{disk}");
+    }
+}
+
+#[test]
+fn volumes_and_swap_need_no_storage_of_nova() {
+    let host = Host::new();
+    host.write("local/disk.swap", "");
+    let root = host.root.display();
+    let devices = format!(
+        "<disk type='block'><source dev='/dev/sdc'/><serial>{UUID}</serial></disk>
+         <disk type='file'><source file='{root}/local/disk.swap'/></disk>"
+    );
+    let report = host.report(&devices);
+    assert_eq!(
+        (report.disks, report.nova_storage),
+        (vec!["unknown:fc".to_owned()], vec![])
+    );
+    let flags = |it: Domain| (it.volumes, it.has_encrypted_volume, it.has_tpm);
+    assert_eq!(flags(with_devices(&devices)), (1, false, false));
+    let encrypted = devices.replace("<serial>", "<encryption format='luks'/><serial>") + "<tpm/>";
+    assert_eq!(flags(with_devices(&encrypted)), (1, true, true));
+}
+
+#[test]
+fn a_host_without_guests_knows_its_storage_from_novas_configuration() {
+    let host = Host::new();
+    let (root, excerpt) = (host.root.display(), host.root.join("excerpt"));
+    let storage = |of_guests: &[String]| {
+        let config = NovaConfig::read_from(&host.root.join("etc"), Some(&excerpt));
+        host.resolver().host_storage(of_guests.iter(), config)
+    };
+    assert_eq!(storage(&[]), HostStorage::default());
+    host.write("excerpt", "[libvirt]\nimages_type=lvm");
+    assert_eq!(storage(&[]).stores, ["local:lvm"]);
+    host.write(
+        "etc/nova.conf",
+        &format!("[DEFAULT]\nstate_path = {root}/nfs"),
+    );
+    assert_eq!(storage(&[]).stores, ["nfs:10.0.0.1:/nova/instances"]);
+
+    host.write(
+        "ceph.conf",
+        &format!("[global]\n\tmon host = a\n\tfsid = {UUID}"),
+    );
+    let rbd = format!("[libvirt]\nimages_type = rbd\nimages_rbd_ceph_conf = {root}/ceph.conf");
+    host.write("etc/nova.conf.d/ceph.conf", &rbd);
+    let (stores, ceph_fsid) = (vec!["rbd:rbd".to_owned()], Some(UUID.to_owned()));
+    assert_eq!(storage(&[]), HostStorage { stores, ceph_fsid });
+    assert_eq!(storage(&["rbd:vms".to_owned()]).stores, ["rbd:vms"]);
 }
