@@ -129,7 +129,7 @@ install -D -m 644 -t "$root%{unitdir}/ceilometer-polling-ha.service.d" observer/
 install -d "$root%{_sysconfdir}/ceilometer/decider"
 install -D -m 644 compute-ha-decider.sysusers "$root/usr/lib/sysusers.d/compute-ha-decider.conf"
 install -D -m 644 -t "$root%{unitdir}/ceilometer-collector-ha.service.d" decider/10-decider.conf
-install -D -m 644 -t "$root%{_datadir}/doc/compute-ha-decider/examples" fence_devices.yaml nova-policy.yaml placement-policy.yaml
+install -D -m 644 -t "$root%{_datadir}/doc/compute-ha-decider/examples" fence_devices.yaml access-rules.json *-policy.yaml
 install -D -m 644 -t "$root%{_mandir}/man5" manuals/*.5
 install -D -m 644 -t "$root%{_mandir}/man8" manuals/*.8
 gzip -9nr "$root%{_mandir}"

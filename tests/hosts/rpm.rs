@@ -67,7 +67,12 @@ fn packages_have_the_expected_files_and_dependencies() {
         DECIDER,
         "/etc/ceilometer/decider drwxr-x--- root:compute-ha-decider
          /usr/lib/systemd/system/compute-ha-decider.service -rw-r--r-- root:root
+         /usr/share/doc/compute-ha-decider/examples/access-rules.json -rw-r--r-- root:root d
+         /usr/share/doc/compute-ha-decider/examples/barbican-policy.yaml -rw-r--r-- root:root d
+         /usr/share/doc/compute-ha-decider/examples/cinder-policy.yaml -rw-r--r-- root:root d
          /usr/share/doc/compute-ha-decider/examples/fence_devices.yaml -rw-r--r-- root:root d
+         /usr/share/doc/compute-ha-decider/examples/glance-policy.yaml -rw-r--r-- root:root d
+         /usr/share/doc/compute-ha-decider/examples/neutron-policy.yaml -rw-r--r-- root:root d
          /usr/share/doc/compute-ha-decider/examples/nova-policy.yaml -rw-r--r-- root:root d
          /usr/share/doc/compute-ha-decider/examples/placement-policy.yaml -rw-r--r-- root:root d",
     );
