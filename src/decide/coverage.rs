@@ -200,9 +200,12 @@ impl Job {
         let cloud = nova.cloud().await.map_err(|failure| failure.message)?;
         let names = Vec::from_iter(self.facts.hosts.keys().cloned());
         let observers = self.database.storage_observers(&names, &self.topology);
+        let (storage_observers, guests) = (observers.await?, self.database.all_guests().await?);
+        let samples = coverage::samples(&cloud, &guests, &self.policy);
         Ok(Input {
-            storage_observers: observers.await?,
-            guests: self.database.all_guests().await?,
+            preflight: nova.detached().preflight(&samples).await,
+            storage_observers,
+            guests,
             policy: self.policy.clone(),
             state: self.state.clone(),
             facts: self.facts.clone(),

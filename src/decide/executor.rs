@@ -1,5 +1,6 @@
 //! Runs the core's actions against Nova, the fence devices and the database. It makes no choices and never retries.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::guard::Permit;
@@ -9,6 +10,7 @@ use crate::decider::{
 };
 use crate::fence::Fencer;
 use crate::log::Chain;
+use crate::model::{HostNames, Resolved, UtcTime};
 use crate::openstack::Nova;
 use crate::storage::{Database, StoreError};
 
@@ -88,15 +90,16 @@ impl Executor {
             Action::ForceDown { service, is_down } => {
                 self.nova()?.force_down(service, *is_down).await.map(done)
             }
-            Action::Evacuate { instance } => self.nova()?.evacuate(instance).await.map(done),
+            Action::Evacuate { instance, target } => self
+                .nova()?
+                .evacuate(instance, target.as_deref())
+                .await
+                .map(done),
+            Action::Stop { instance } => self.nova()?.stop(instance).await.map(done),
             Action::Start { instance } => self.nova()?.start(instance).await.map(done),
             Action::Reboot { instance } => self.nova()?.reboot(instance).await.map(done),
-            Action::CheckRights {
-                nova_host,
-                instance,
-            } => {
-                let rights = self.nova()?.check_rights(nova_host, instance.as_deref());
-                rights.await.map(Outcome::Rights)
+            Action::CheckRights { samples } => {
+                Ok(Outcome::Preflight(self.nova()?.preflight(samples).await))
             }
             Action::ListCrashes => self
                 .query(self.database.crashes())
@@ -120,8 +123,37 @@ impl Executor {
         };
         let servers = nova.iter().flat_map(|inventory| &inventory.servers);
         let ids = Vec::from_iter(servers.map(|server| server.id.clone()));
+        // Before the guests, which are then at least as new as these polls.
+        let rows = nova.iter().flat_map(|inventory| &inventory.migrations);
+        let rows = rows.filter(|row| traced.contains(&row.instance));
+        let polled_at = self
+            .polled_at(rows.flat_map(|row| &row.destination).collect())
+            .await?;
         let guests = self.query(self.database.guests(host, &ids)).await?;
-        Ok(Survey { nova, guests })
+        Ok(Survey {
+            nova,
+            guests,
+            polled_at,
+        })
+    }
+
+    /// When the agents of these Nova hosts last listed all their guests.
+    async fn polled_at(
+        &self,
+        hosts: BTreeSet<&String>,
+    ) -> Result<BTreeMap<String, UtcTime>, Failure> {
+        if hosts.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let agents = HostNames::from_iter(self.agents.iter().map(String::as_str));
+        let agent_of = |host: &String| match agents.resolve(host) {
+            Resolved::Host(agent) => Some(agent.to_owned()),
+            Resolved::Ambiguous(_) | Resolved::Unknown => None,
+        };
+        let names = Vec::from_iter(hosts.iter().filter_map(|host| agent_of(host)));
+        let polls = self.query(self.database.complete_polls(&names)).await?;
+        let entry = |host: &String| Some((host.clone(), *polls.get(&agent_of(host)?)?));
+        Ok(hosts.into_iter().filter_map(entry).collect())
     }
 
     async fn query<T>(

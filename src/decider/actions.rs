@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::cloud::{Crash, Guest, Inventory, Service};
 use super::codes::codes;
+use super::preflight::{Preflight, Samples};
+use crate::model::UtcTime;
 
 /// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -56,11 +58,10 @@ pub enum Action {
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](super::CRASH_AGE_MAX) and are still down:
     /// [`Outcome::Crashes`].
     ListCrashes,
-    /// Sends requests that Nova authorizes and then rejects, and fails if one is forbidden: [`Outcome::Rights`].
+    /// Tests rights on these instances without changing anything, and lists the server groups:
+    /// [`Outcome::Preflight`].
     CheckRights {
-        nova_host: String,
-        /// An active instance on that host, without which the rights to instances cannot be checked.
-        instance: Option<String>,
+        samples: Samples,
     },
     /// Switches off every device of a level.
     PowerOff {
@@ -92,8 +93,14 @@ pub enum Action {
         service: String,
         is_down: bool,
     },
-    /// Evacuates an instance without a target. The executor must never resend it.
+    /// Evacuates an instance. The executor must never resend it.
     Evacuate {
+        instance: String,
+        /// The only host that the scheduler may choose, by its name in Nova.
+        target: Option<String>,
+    },
+    /// Stops an instance that an evacuation has started.
+    Stop {
         instance: String,
     },
     /// Starts a stopped instance.
@@ -131,6 +138,7 @@ impl Action {
             | Action::ForceDown { .. }
             | Action::Evacuate { .. }
             | Action::Start { .. }
+            | Action::Stop { .. }
             | Action::Reboot { .. } => true,
         }
     }
@@ -154,6 +162,7 @@ impl Action {
             Action::ForceDown { .. } => ActionKind::ForceDown,
             Action::Evacuate { .. } => ActionKind::Evacuate,
             Action::Start { .. } => ActionKind::Start,
+            Action::Stop { .. } => ActionKind::Stop,
             Action::Reboot { .. } => ActionKind::Reboot,
             Action::ListCrashes => ActionKind::ListCrashes,
             Action::CheckRights { .. } => ActionKind::CheckRights,
@@ -189,8 +198,7 @@ pub enum Outcome {
     /// Whether a notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
-    /// What was found to be allowed, as verbs.
-    Rights(Vec<String>),
+    Preflight(Preflight),
 }
 
 /// Why an action failed.
@@ -230,15 +238,16 @@ codes! {
         ReadBlocklist = "read_blocklist",
         Blocklist = "blocklist",
         Unblocklist = "unblocklist",
+        Stop = "stop",
     }
 
     /// What a failed action may have changed.
     FailureKind {
         /// The request was never sent.
         NotSent = "not_sent",
-        /// The server definitely refused it (4xx).
+        /// The server definitely refused it (4xx or 503).
         Refused = "refused",
-        /// It may have taken effect: a timeout, a reset or a 5xx.
+        /// It may have taken effect: a timeout, a reset or another 5xx.
         Unknown = "unknown",
     }
 
@@ -256,6 +265,8 @@ pub struct Survey {
     pub nova: Option<Inventory>,
     /// The guests that the host's agent last reported, and every other agent's reports of the instances in `nova`.
     pub guests: Vec<Guest>,
+    /// For the destinations of the traced instances' migrations, when a complete and current list of their guests arrived.
+    pub polled_at: BTreeMap<String, UtcTime>,
 }
 
 /// The result of checking one fence level.

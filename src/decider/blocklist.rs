@@ -186,6 +186,8 @@ mod tests {
                 disks: Some(vec!["rbd:vms".to_owned()]),
                 rbd_monitors: lists.iter().map(|list| (*list).to_owned()).collect(),
                 starts_on_boot: false,
+                nova_storage: None,
+                devices: crate::decider::GuestDevices::default(),
             };
             let obstacle = unfenced_disk(Some(&guest), &monitors.into());
             assert_eq!(obstacle.is_none(), is_released, "{lists:?}");

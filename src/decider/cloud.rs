@@ -24,6 +24,11 @@ pub struct Service {
     pub is_up: bool,
     /// By Nova's clock; only compared with its earlier values.
     pub updated_at: Option<UtcTime>,
+    #[serde(default)]
+    pub zone: Option<String>,
+    /// The cloud has Ironic, whose services look like those of hypervisors.
+    #[serde(default)]
+    pub may_be_ironic: bool,
 }
 
 /// Keys services by the name of their host's agent. One that matches no agent, or not exactly one, keeps its own name.
@@ -74,6 +79,17 @@ pub struct Server {
     pub metadata: BTreeMap<String, String>,
     /// For a traced instance, when its newest `evacuate` action started, by Nova's clock.
     pub evacuation_started_at: Option<UtcTime>,
+    /// For a traced instance, the error with which that action ended, and where it is logged.
+    pub evacuation_error: Option<String>,
+    /// The message of its fault, while it is in error.
+    pub fault: Option<String>,
+    pub project: String,
+    /// None if it boots from a volume.
+    pub image: Option<String>,
+    pub volumes: Vec<String>,
+    pub has_ports: bool,
+    /// Whether its flavor asks for a vTPM; None if Nova hides the extra specs.
+    pub has_vtpm: Option<bool>,
 }
 
 /// A row of `os-migrations`.
@@ -109,6 +125,20 @@ pub struct Guest {
     /// Whether libvirt starts it when the host boots.
     #[serde(default)]
     pub starts_on_boot: bool,
+    /// Where its disks are that are neither volumes nor swap; None if the agent is too old to report that.
+    #[serde(default)]
+    pub nova_storage: Option<Vec<String>>,
+    #[serde(default)]
+    pub devices: GuestDevices,
+}
+
+/// The devices of a domain that matter to an evacuation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GuestDevices {
+    /// How many disks look like Cinder volumes.
+    pub volumes: usize,
+    pub has_encrypted_volume: bool,
+    pub has_tpm: bool,
 }
 
 /// A guest that libvirt reports as crashed.
@@ -124,7 +154,7 @@ codes! {
     /// A domain's state.
     GuestState {
         Running = "running",
-        /// Paused by an I/O error, or its latest event is one.
+        /// Paused by an I/O error, or running and had one within the last minute.
         IoError = "io_error",
         /// Paused for another reason, including an incoming migration, or in an unrecognised state.
         Paused = "paused",

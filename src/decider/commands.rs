@@ -25,7 +25,7 @@ pub enum Order {
         host: String,
     },
     /// Allows fencing in all these incidents, or in none if one ID is wrong. In an incident whose host is already
-    /// fenced, it retries the evacuations that Nova refused or could not place.
+    /// fenced, it retries the evacuations that wait for an operator.
     Approve {
         incidents: Vec<u64>,
         until: UtcTime,
@@ -37,6 +37,9 @@ pub enum Order {
     /// Powers an evacuated host on and returns it to service.
     Recover {
         incident: u64,
+        /// Even if disks were replaced or could not be compared, whose originals the host then deletes.
+        #[serde(default)]
+        accepts_disks: bool,
     },
     /// Closes an incident without changing the host or Nova.
     Abandon {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::case::{Case, IncidentView, NovaView};
 use super::census::Census;
-use super::eligibility::Tenancy;
-use super::facts::{Decider, Facts, Heartbeat, Host, Storage};
+use super::eligibility::{Surroundings, Tenancy};
+use super::facts::{Decider, Facts, Heartbeat, Host, Hosting, Storage};
 use super::policy::Policy;
 use super::records::Incident;
 use super::state::State;
@@ -56,8 +56,14 @@ impl Context<'_> {
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
         let history = state.services.by_host.get(name);
         let survey = history.zip(watch.survey());
+        let (preflight, targets) = (watch.preflight(), &state.services.targets);
+        let around = Surroundings {
+            preflight: preflight.as_deref(),
+            targets,
+            hosting: Some(&host.hosting),
+        };
         let tenancy =
-            survey.and_then(|(history, survey)| Tenancy::new(name, &history.service.host, survey));
+            survey.and_then(|(it, survey)| Tenancy::new(name, &it.service.host, survey, around));
         let survey_error = watch
             .survey
             .as_ref()
@@ -87,7 +93,7 @@ impl Context<'_> {
                     .or(survey_error.map(ToString::to_string)),
                 history: history.cloned(),
                 other_report: state.services.other_report(name),
-                targets: state.services.targets(name),
+                targets: targets.count(&host.hosting, history.map(|it| &it.service)),
             },
             power: power.and_then(|reading| reading.result.clone().ok()),
             answered_at: watch.answered_at,
@@ -156,5 +162,6 @@ fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
         lost_storage: Vec::new(),
         gateways: Vec::new(),
         probes: Vec::new(),
+        hosting: Hosting::default(),
     }
 }

@@ -8,10 +8,11 @@
 use std::time::Duration;
 
 use super::actions::Action;
-use super::cloud::{Crash, GuestState};
+use super::cloud::{Crash, GuestState, Server};
 use super::eligibility::{Exclusion, Tenancy};
 use super::instances::blocker;
 use super::policy::Mode;
+use super::preflight::Right;
 use super::records::{HostRecord, PastCrash};
 use super::report::EventKind;
 use super::timer::seconds;
@@ -48,6 +49,11 @@ pub(super) fn handle(turn: &mut Turn<'_>, crashes: &[Crash]) {
         .retain(|past| timer.is_within(past.at, RATE_PERIOD));
     for crash in crashes.iter().filter(|crash| Some(crash.at) <= asked_at) {
         let id = &crash.instance;
+        let server = tenancy.server(id);
+        if server.is_some_and(|it| !it.volumes.is_empty()) && !are_rights_tested(turn, crash) {
+            turn.check_rights(false);
+            continue;
+        }
         let label = tenancy
             .server(id)
             .map_or(id.clone(), |server| format!("{} ({id})", server.name));
@@ -82,6 +88,23 @@ pub(super) fn handle(turn: &mut Turn<'_>, crashes: &[Crash]) {
     }
 }
 
+fn are_rights_tested(turn: &Turn<'_>, crash: &Crash) -> bool {
+    let checked = turn.watch.rights.as_ref();
+    checked.is_some_and(|it| it.sent_at >= crash.at && it.result.is_ok())
+}
+
+/// During a reboot, Nova deletes the mapping of every volume that Cinder hides from the requester.
+fn missing_right(turn: &Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
+    let rights = tenancy.rights(server, &turn.case.policy);
+    let mut rights = rights.filter(|right| matches!(right, Right::Volumes | Right::Keys));
+    rights.find_map(
+        |right| match tenancy.preflight.and_then(|it| it.rights.get(&right)) {
+            Some(access) => access.problem(right),
+            None => Some(format!("the right to {} was not tested", right.verb())),
+        },
+    )
+}
+
 fn obstacle(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'_>) -> Option<String> {
     let Some(server) = tenancy.server(id) else {
         return Some("Nova does not have it on this host".to_owned());
@@ -95,7 +118,7 @@ fn obstacle(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'_>) -> Option<String> {
         .own_guest(id)
         .is_some_and(|guest| guest.is_current && guest.state == GuestState::Stopped);
     if tenancy.exclusion(server, &turn.case.policy) == Some(Exclusion::OptedOut) {
-        Some("its metadata excludes it".to_owned())
+        Some(server.why_opted_out().to_owned())
     } else if server.vm_state != "active" || server.task_state.is_some() {
         let state = server.task_state.as_ref().unwrap_or(&server.vm_state);
         Some(format!("it is {state} in Nova"))
@@ -106,6 +129,6 @@ fn obstacle(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'_>) -> Option<String> {
             "it was already restarted {restarts} times within an hour"
         ))
     } else {
-        blocker(server, tenancy)
+        blocker(server, tenancy, 0).or_else(|| missing_right(turn, server, tenancy))
     }
 }

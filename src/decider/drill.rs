@@ -16,6 +16,7 @@ use super::explanation::{Gate, GateReport, Opener};
 use super::failed::disable_service;
 use super::instance_needs::name_list;
 use super::policy::Mode;
+use super::preflight::Right;
 use super::records::{Drill, Incident, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::seconds;
@@ -94,31 +95,15 @@ fn gather(turn: &mut Turn<'_>) -> bool {
         turn.read(Action::CheckDevices, Pace::URGENT);
     }
     turn.poll_services(Pace::URGENT);
-    let Some(service) = turn.service() else {
+    if turn.service().is_none() {
         return has_devices;
-    };
+    }
     if turn.watch.survey.is_none() {
         turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
     } else if turn.watch.rights.is_none() {
-        let (nova_host, instance) = (service.host.clone(), active_instance(turn));
-        turn.read(
-            Action::CheckRights {
-                nova_host,
-                instance,
-            },
-            Pace::URGENT,
-        );
+        turn.check_rights(true);
     }
     has_devices && turn.watch.rights.is_some()
-}
-
-fn active_instance(turn: &Turn<'_>) -> Option<String> {
-    let tenancy = turn.tenancy(&turn.case.name, turn.watch.survey()?)?;
-    let is_active = |server: &&Server| server.vm_state == "active" && server.task_state.is_none();
-    tenancy
-        .residents()
-        .find(is_active)
-        .map(|server| server.id.clone())
 }
 
 fn checks(
@@ -196,8 +181,23 @@ fn rights(turn: &Turn<'_>) -> Checked {
         .rights
         .as_ref()
         .ok_or("Nova lists no service for this host")?;
-    let allowed = rights.result.as_ref().map_err(ToString::to_string)?;
-    Ok(format!("allowed to {}", allowed.join(", ")))
+    let tested = &rights.result.as_ref().map_err(ToString::to_string)?.rights;
+    if let Some(problem) = tested.iter().find_map(|(right, it)| it.problem(*right)) {
+        return Err(problem);
+    }
+    let verbs = |is_tested| {
+        let rights = Right::ALL
+            .into_iter()
+            .filter(|it| tested.contains_key(it) == is_tested);
+        Vec::from_iter(rights.map(Right::verb)).join(", ")
+    };
+    Ok(match verbs(false).as_str() {
+        "" => format!("allowed to {}", verbs(true)),
+        others => format!(
+            "allowed to {}; not tested, since no instance here needs it: {others}",
+            verbs(true)
+        ),
+    })
 }
 
 fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) -> Checked {

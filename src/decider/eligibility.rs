@@ -2,16 +2,20 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::actions::Survey;
 use super::cloud::{Guest, GuestState, Migration, Server};
+use super::disks;
 use super::explanation::Prospect;
+use super::facts::Hosting;
 use super::policy::Policy;
+use super::preflight::{self, Access, Preflight, Right, Samples};
 use super::storage_loss::LostDisks;
-use crate::model::storage_probe::is_shared;
+use super::targets::{Candidates, Fit, Targets};
+use crate::model::UtcTime;
 
 /// The metadata keys that include or exclude an instance: Masakari's and InstanceHA's.
 const ENABLED_KEYS: [&str; 2] = ["HA_Enabled", "evacuable"];
@@ -20,17 +24,6 @@ const NEVER_STOP_KEY: &str = "ha_never_stop";
 
 /// The states from which Nova evacuates; it answers 409 for all others.
 const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
-
-/// The migration statuses after which nothing more happens. Any other one, recognised or not, is open.
-const ENDED_STATUSES: [&str; 7] = [
-    "done",
-    "completed",
-    "error",
-    "failed",
-    "cancelled",
-    "confirmed",
-    "reverted",
-];
 
 /// What fencing a host would gain and cost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +40,12 @@ pub struct Stakes {
     /// The guests that I/O errors have hit. They count as affected whatever their disks are.
     #[serde(default)]
     pub io_errors: usize,
+    /// The instances that only a missing or unverified right keeps from being recoverable.
+    #[serde(default)]
+    pub without_rights: usize,
+    /// A recoverable instance needs a right that has not been tested yet.
+    #[serde(default)]
+    pub is_unchecked: bool,
 }
 
 /// Why an instance is not evacuated.
@@ -65,6 +64,38 @@ pub(super) enum Obstacle {
     UnreportedDisks,
     #[error("its disk {0} is not known to be on shared storage")]
     Disk(String),
+    #[error("no other host that is up and enabled is known to have its storage, {0}")]
+    NoStorage(String),
+    #[error("Nova does not evacuate an instance with a vTPM")]
+    Vtpm,
+    #[error("its server group {0} has the policy affinity, so the scheduler accepts no other host")]
+    Affinity(String),
+    #[error("{}", .1.problem(*.0).unwrap_or_default())]
+    Right(Right, Access),
+}
+
+impl Obstacle {
+    /// What an operator can do once the host is fenced.
+    pub(super) fn remedy(&self) -> &'static str {
+        match self {
+            Obstacle::State(_) => "set its state to error to have it evacuated",
+            Obstacle::UnreportedDisks | Obstacle::Disk(_) => {
+                "repair the host, since evacuating it by hand may lose a disk"
+            }
+            Obstacle::NoStorage(_) => "enable such a host, or repair this one",
+            Obstacle::Vtpm => "repair the host",
+            Obstacle::Affinity(_) => "delete the group to have it evacuated",
+            Obstacle::Right(..) => "it is evacuated once that is fixed",
+        }
+    }
+}
+
+/// What the evacuations from a host depend on besides its survey.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Surroundings<'a> {
+    pub(super) preflight: Option<&'a Preflight>,
+    pub(super) targets: &'a Targets,
+    pub(super) hosting: Option<&'a Hosting>,
 }
 
 /// A survey, read from the point of view of the surveyed host.
@@ -76,11 +107,22 @@ pub(super) struct Tenancy<'a> {
     pub(super) servers: &'a [Server],
     pub(super) migrations: &'a [Migration],
     pub(super) guests: &'a [Guest],
+    pub(super) polled_at: &'a BTreeMap<String, UtcTime>,
+    /// None until the rights have been tested.
+    pub(super) preflight: Option<&'a Preflight>,
+    pub(super) targets: &'a Targets,
+    /// None if the host has no agent.
+    pub(super) hosting: Option<&'a Hosting>,
 }
 
 impl<'a> Tenancy<'a> {
     /// None if Nova was not asked.
-    pub(super) fn new(host: &'a str, nova_host: &'a str, survey: &'a Survey) -> Option<Self> {
+    pub(super) fn new(
+        host: &'a str,
+        nova_host: &'a str,
+        survey: &'a Survey,
+        around: Surroundings<'a>,
+    ) -> Option<Self> {
         let nova = survey.nova.as_ref()?;
         Some(Tenancy {
             host,
@@ -88,6 +130,10 @@ impl<'a> Tenancy<'a> {
             servers: &nova.servers,
             migrations: &nova.migrations,
             guests: &survey.guests,
+            polled_at: &survey.polled_at,
+            preflight: around.preflight,
+            targets: around.targets,
+            hosting: around.hosting,
         })
     }
 
@@ -99,7 +145,7 @@ impl<'a> Tenancy<'a> {
         self.is_host(server.host.as_deref())
     }
 
-    fn is_host(self, name: Option<&str>) -> bool {
+    pub(super) fn is_host(self, name: Option<&str>) -> bool {
         name.is_some_and(|name| name.eq_ignore_ascii_case(self.nova_host))
     }
 
@@ -129,51 +175,69 @@ impl<'a> Tenancy<'a> {
         })
     }
 
-    /// The evacuations away from the host.
-    pub(super) fn evacuations(self) -> impl Iterator<Item = &'a Migration> {
-        let rows = self.migrations.iter();
-        rows.filter(move |row| row.kind == "evacuation" && self.is_host(row.source.as_deref()))
+    pub(super) fn candidates(self) -> Candidates<'a> {
+        Candidates {
+            targets: self.targets,
+            nova_host: self.nova_host,
+            hosting: self.hosting,
+        }
     }
 
-    pub(super) fn open_migration(self, id: &str) -> Option<&'a Migration> {
-        self.migrations
-            .iter()
-            .find(|row| row.instance == id && row.is_open())
+    /// The rights that the evacuation of an instance needs.
+    pub(super) fn rights(
+        self,
+        server: &Server,
+        policy: &Policy,
+    ) -> impl Iterator<Item = Right> + use<> {
+        preflight::needed(server, self.own_guest(&server.id), policy)
     }
 
-    /// The instance's latest migration, if it is an evacuation that is still open or has left it in error.
-    pub(super) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
-        let rows = self
-            .migrations
-            .iter()
-            .filter(|row| row.instance == server.id);
-        rows.max_by_key(|row| row.id).filter(|row| {
-            let has_failed = row.status == "failed" && server.vm_state == "error";
-            row.kind == "evacuation" && (row.is_open() || has_failed)
-        })
+    /// Whether all those rights have been tested, with whatever result.
+    pub(super) fn is_checked(self, server: &Server, policy: &Policy) -> bool {
+        let mut rights = self
+            .rights(server, policy)
+            .filter(|it| it.is_always_tested());
+        (self.preflight).is_some_and(|it| rights.all(|right| it.rights.contains_key(&right)))
     }
 
-    pub(super) fn last_migration(self) -> u64 {
-        self.migrations.iter().map(|row| row.id).max().unwrap_or(0)
+    pub(super) fn samples(self, policy: &Policy, is_thorough: bool) -> Samples {
+        let residents = self.residents().map(|it| (it, self.own_guest(&it.id)));
+        preflight::samples(residents, policy, is_thorough)
     }
 
     pub(super) fn exclusion(self, server: &Server, policy: &Policy) -> Option<Exclusion> {
-        if !server.is_included(policy) {
-            return Some(Exclusion::OptedOut);
+        match server.is_included(policy) {
+            true => self.obstacle(server, policy).map(Exclusion::Ineligible),
+            false => Some(Exclusion::OptedOut),
         }
-        let disks = self
-            .own_guest(&server.id)
-            .and_then(|guest| guest.disks.as_ref());
-        let reason = match disks.map(|disks| disks.iter().find(|disk| !is_shared(disk))) {
-            _ if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) => {
-                Obstacle::State(server.vm_state.clone())
+    }
+
+    /// The causes that last longest come first.
+    fn obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
+        let guest = self.own_guest(&server.id);
+        if server.has_vtpm == Some(true) || guest.is_some_and(|guest| guest.devices.has_tpm) {
+            return Some(Obstacle::Vtpm);
+        }
+        if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) {
+            return Some(Obstacle::State(server.vm_state.clone()));
+        }
+        let disk = disks::obstacle(server, guest).filter(|_| !policy.evacuate_local_disks);
+        disk.or_else(|| self.missing_storage(guest?)).or_else(|| {
+            let preflight = self.preflight?;
+            if let Some(group) = preflight.group(&server.id).filter(|it| it.is_affine) {
+                return Some(Obstacle::Affinity(group.id.clone()));
             }
-            _ if policy.evacuate_local_disks => return None,
-            None => Obstacle::UnreportedDisks,
-            Some(Some(disk)) => Obstacle::Disk(disk.clone()),
-            Some(None) => return None,
-        };
-        Some(Exclusion::Ineligible(reason))
+            let mut rights = self.rights(server, policy);
+            rights.find_map(|it| Some(Obstacle::Right(it, preflight.objection(it)?.clone())))
+        })
+    }
+
+    fn missing_storage(self, guest: &'a Guest) -> Option<Obstacle> {
+        let candidates = self.candidates();
+        let is_missing =
+            candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).next().is_none();
+        let stores = || Vec::from_iter(guest.shared_stores().cloned()).join(", ");
+        is_missing.then(|| Obstacle::NoStorage(stores()))
     }
 
     pub(super) fn has_nfs_disk(self, id: &str) -> bool {
@@ -189,12 +253,18 @@ impl<'a> Tenancy<'a> {
             .filter(|guest| guest.state != GuestState::Stopped);
         let mut stakes = Stakes {
             instances: self.residents().count().max(active.count()),
-            recoverable: self
-                .residents()
-                .filter(|server| is_recoverable(server))
-                .count(),
             ..Stakes::default()
         };
+        for server in self.residents() {
+            match self.exclusion(server, policy) {
+                None => {
+                    stakes.recoverable += 1;
+                    stakes.is_unchecked |= !self.is_checked(server, policy);
+                }
+                Some(Exclusion::Ineligible(Obstacle::Right(..))) => stakes.without_rights += 1,
+                Some(_) => {}
+            }
+        }
         for guest in self.own_guests() {
             if guest.state == GuestState::IoError {
                 stakes.io_errors += 1;
@@ -221,7 +291,7 @@ impl<'a> Tenancy<'a> {
             exclusion: self
                 .exclusion(server, policy)
                 .map(|exclusion| match exclusion {
-                    Exclusion::OptedOut => "its metadata excludes it".to_owned(),
+                    Exclusion::OptedOut => server.why_opted_out().to_owned(),
                     Exclusion::Ineligible(reason) => reason.to_string(),
                 }),
         };
@@ -244,12 +314,6 @@ impl<'a> Tenancy<'a> {
 impl Guest {
     fn disks(&self) -> impl Iterator<Item = &String> {
         self.disks.iter().flatten()
-    }
-}
-
-impl Migration {
-    pub(super) fn is_open(&self) -> bool {
-        !ENDED_STATUSES.contains(&self.status.as_str())
     }
 }
 
@@ -278,7 +342,21 @@ impl Server {
     /// An exclusion under one key wins over an inclusion under another.
     fn is_included(&self, policy: &Policy) -> bool {
         let values = ENABLED_KEYS.iter().flat_map(|key| self.values(key));
-        values.filter_map(boolean).min().unwrap_or(!policy.opt_in)
+        let by_default = !policy.opt_in && !self.is_amphora();
+        values.filter_map(boolean).min().unwrap_or(by_default)
+    }
+
+    /// Octavia replaces a failed load balancer instance itself, and an evacuated one would come back without its keys.
+    pub(super) fn is_amphora(&self) -> bool {
+        let id = self.name.strip_prefix("amphora-");
+        id.is_some_and(|id| id.split('-').map(str::len).eq([8, 4, 4, 4, 12]))
+    }
+
+    pub(super) fn why_opted_out(&self) -> &'static str {
+        match self.is_amphora() {
+            true => "it is an amphora, which Octavia replaces",
+            false => "its metadata excludes it",
+        }
     }
 
     /// Any value but a recognised "false" protects the guest.

@@ -2,28 +2,30 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::actions::Action;
 use super::cloud::GuestState;
 use super::eligibility::Tenancy;
-use super::instances::{Change, blocker};
+use super::instances::Change;
 use super::records::{FencedBy, Incident, Instance, InstanceState as State, Phase};
 use super::report::EventKind;
-use super::timer::{backoff, seconds, service_retry};
+use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
-use super::{fencing, instance_needs, storage_fence};
+use super::{dispatch, fencing, instance_needs, moved};
 
-/// The wait before a refused request is repeated grows by this much each time.
-const REFUSAL_PAUSE: Duration = seconds(10);
+/// An evacuation that has taken this long is searched for an error that its migration does not show.
+const TRACE_AFTER: Duration = seconds(3);
 
 /// How long the fencing level may fail to report before the fence is repeated, which tries the other levels.
 const UNCONFIRMED_MAX: Duration = seconds(90);
 
 /// How long evacuations in progress are polled every second while nothing changes.
 const CLOSE_WATCH: Duration = seconds(120);
+
+/// How often recovered guests are checked once all are settled.
+const REVIEW_INTERVAL: Duration = seconds(15);
 
 const UNLISTED: &str = "the agent reported this guest, but Nova does not list it";
 
@@ -37,9 +39,9 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     {
         plan(turn, incident, tenancy);
         follow(turn, incident, tenancy);
-        start_moved(turn, incident, tenancy);
+        moved::restore_power(turn, incident, tenancy);
         if is_forced_down {
-            request(turn, incident, tenancy);
+            dispatch::request(turn, incident, tenancy);
         }
         if is_complete(turn, incident, tenancy) {
             return turn.enter(incident, Phase::Evacuated, &summary(incident));
@@ -49,20 +51,47 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     instance_needs::list(turn, incident);
 }
 
+/// In the `evacuated` phase, returns to `evacuating` if a recovered guest turns out to have I/O errors.
+pub(super) fn review(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let timer = turn.timer;
+    if !incident
+        .instances
+        .values()
+        .any(|one| one.is_under_review(timer))
+    {
+        return;
+    }
+    survey(turn, incident, Pace::Routine(REVIEW_INTERVAL));
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    if let Some(tenancy) = survey.as_ref().and_then(|it| turn.tenancy(&name, it)) {
+        let instances = incident.instances.iter_mut();
+        for (id, one) in instances.filter(|(_, one)| one.is_under_review(timer)) {
+            let change = tenancy.server(id).and_then(|it| one.check_io(it, tenancy));
+            apply(turn, (id, one), change);
+        }
+    }
+    if !incident.instances.values().all(Instance::is_settled) {
+        turn.enter(incident, Phase::Evacuating, "a guest has I/O errors");
+    }
+}
+
 fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let instances = || incident.instances.values();
     let quiet_for = turn.timer.age(incident.changed_at());
     let is_planned = instances().any(|one| one.state == State::Planned && one.detail.is_empty());
-    let interval = match instances().any(Instance::is_in_flight) && quiet_for < CLOSE_WATCH {
-        true => seconds(1),
-        false => backoff(if is_planned {
-            Duration::ZERO
-        } else {
-            quiet_for
-        }),
-    };
+    let is_retrying = instances().any(|one| one.state == State::Failed && one.awaits_retry);
+    let interval =
+        match (is_retrying || instances().any(Instance::is_in_flight)) && quiet_for < CLOSE_WATCH {
+            true => seconds(1),
+            false => backoff(if is_planned {
+                Duration::ZERO
+            } else {
+                quiet_for
+            }),
+        };
     turn.poll_services(Pace::Routine(backoff(quiet_for)));
     survey(turn, incident, Pace::Urgent(interval));
+    turn.poll_rights();
     let Some(level) = fencing::watched_level(turn, incident) else {
         return;
     };
@@ -95,27 +124,28 @@ pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
         .filter(|guest| guest.host == incident.host)
         .map(|guest| &guest.instance);
     let untracked = guests.filter(|id| !incident.instances.contains_key(*id));
-    let with = |wanted: fn(&Instance) -> bool| {
-        let instances = incident.instances.iter();
-        instances
-            .filter(move |(_, one)| wanted(one))
-            .map(|(id, _)| id)
-    };
-    let further = BTreeSet::from_iter(with(|one| !one.is_settled()).chain(untracked));
-    let traced = with(|one| one.state == State::Requested).cloned().collect();
+    let is_watched = |one: &Instance| !one.is_settled() || one.is_under_review(turn.timer);
+    let watched = || incident.instances.iter().filter(|(_, one)| is_watched(one));
+    let further = BTreeSet::from_iter(watched().map(|(id, _)| id).chain(untracked));
+    let traced = watched().filter(|(_, one)| match one.state {
+        State::Moving => turn.timer.age(one.since) >= TRACE_AFTER,
+        state => matches!(state, State::Requested | State::Failed),
+    });
+    let traced = traced.map(|(id, _)| id.clone()).collect();
     turn.poll_survey(pace, further.into_iter().cloned().collect(), traced);
 }
 
 /// Applies the answers to evacuation requests.
 pub(super) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
-    for (id, instance) in &mut incident.instances {
-        let action = Action::Evacuate {
-            instance: id.clone(),
-        };
-        if let Some(result) = turn.ended(&action).map(|ended| ended.result.clone()) {
+    let is_evacuation = |action: &&Action| matches!(action, Action::Evacuate { .. });
+    for action in Vec::from_iter(turn.watch.attempts.keys().filter(is_evacuation).cloned()) {
+        let result = turn.ended(&action).map(|ended| ended.result.clone());
+        if let (Action::Evacuate { instance: id, .. }, Some(result)) = (&action, result) {
             turn.watch.attempts.remove(&action);
-            let change = instance.answered(result);
-            apply(turn, (id, instance), change);
+            if let Some(instance) = incident.instances.get_mut(id) {
+                let change = instance.answered(result);
+                apply(turn, (id, instance), change);
+            }
         }
     }
 }
@@ -124,12 +154,15 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let now = turn.timer.now;
     let floor = *incident
         .migration_floor
-        .get_or_insert(tenancy.last_migration());
+        .get_or_insert(tenancy.last_evacuation());
     for server in tenancy.residents() {
         let floor = tenancy
             .unresolved_evacuation(server)
             .map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
-        let planned = || Instance::new(&server.name, server.priority(), floor, now);
+        let planned = || Instance {
+            was_stopped: server.vm_state == "stopped" && !incident.running.contains(&server.id),
+            ..Instance::new(&server.name, server.priority(), floor, now)
+        };
         incident
             .instances
             .entry(server.id.clone())
@@ -165,19 +198,23 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             None => Some((State::Deleted, String::new())),
         };
         apply(turn, (id, instance), change);
-        if instance.is_retry_due(has_new_target, turn.timer) {
-            apply(turn, (id, instance), Some((State::Planned, String::new())));
+        if instance.is_retry_due((id, tenancy), has_new_target, turn.timer) {
+            let change = instance.retry(id, tenancy);
+            apply(turn, (id, instance), change);
         }
     }
 }
 
-/// Changes an instance's state and journals it.
+/// Changes an instance's state, or adds what has become known about it, and journals that.
 pub(super) fn apply(
     turn: &mut Turn<'_>,
     (id, instance): (&str, &mut Instance),
     change: Option<Change>,
 ) {
-    let Some((state, detail)) = change.filter(|(state, _)| *state != instance.state) else {
+    let is_new = |(state, detail): &Change| {
+        *state != instance.state || !detail.is_empty() && *detail != instance.detail
+    };
+    let Some((state, detail)) = change.filter(is_new) else {
         return;
     };
     let change = match (state, detail.as_str()) {
@@ -189,87 +226,10 @@ pub(super) fn apply(
         EventKind::Instance,
         format!("{} ({id}) {change}", instance.name),
     );
-    (instance.state, instance.since, instance.detail) = (state, turn.timer.now, detail);
-}
-
-fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
-    let limit = usize::try_from(turn.case.policy.parallel_evacuations).unwrap_or(usize::MAX);
-    let in_flight = incident.instances.values().filter(|one| one.is_in_flight());
-    let holds = match incident.is_storage_fenced() {
-        true => storage_fence::holds(turn, incident),
-        false => fencing::holds(turn, incident),
-    };
-    let mut free = match holds {
-        true => limit.saturating_sub(in_flight.count()),
-        false => 0,
-    };
-    let are_locks_held = are_locks_held(turn, incident);
-    let blocklist = incident.blocklist.as_ref();
-    let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
-    let mut planned = Vec::from_iter(incident.instances.iter_mut());
-    planned.retain(|(_, one)| one.state == State::Planned);
-    planned.sort_by_key(|(_, one)| Reverse(one.priority));
-    for (id, instance) in planned {
-        let Some(server) = tenancy.server(id) else {
-            continue;
-        };
-        let label = format!("{} ({id})", instance.name);
-        let no_target =
-            || (turn.case.nova.targets == 0).then(|| "no other host is up and enabled".to_owned());
-        let blocker = blocklist
-            .and_then(|blocklist| storage_fence::withholds(blocklist, tenancy, id))
-            .or_else(|| blocker(server, tenancy))
-            .or_else(no_target)
-            .unwrap_or_default();
-        if !blocker.is_empty() && blocker != instance.detail {
-            turn.log(
-                EventKind::Instance,
-                format!("{label} is blocked: {blocker}"),
-            );
-        }
-        instance.detail = blocker;
-        let is_ready = instance.detail.is_empty()
-            && free > 0
-            && turn.timer.age(instance.since) >= REFUSAL_PAUSE * instance.refusals
-            && !(are_locks_held && tenancy.has_nfs_disk(id));
-        let action = Action::Evacuate {
-            instance: id.clone(),
-        };
-        if is_ready && turn.act_for(Some(incident.id), action, format!("evacuating {label}")) {
-            free -= 1;
-            (instance.state, instance.since) = (State::Requested, turn.timer.now);
-            instance.migration_floor = instance.migration_floor.max(tenancy.last_migration());
-            instance.needs_start |= server.vm_state == "stopped" && incident.running.contains(id);
-        }
+    if state != instance.state {
+        (instance.state, instance.since) = (state, turn.timer.now);
     }
-}
-
-fn start_moved(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) {
-    for (id, instance) in &incident.instances {
-        let is_idle = tenancy
-            .server(id)
-            .is_some_and(|one| one.task_state.is_none());
-        if instance.state == State::Moved && instance.needs_start && is_idle {
-            let action = Action::Start {
-                instance: id.clone(),
-            };
-            let retry = service_retry(turn.timer.age(instance.since));
-            turn.ensure(
-                incident,
-                action,
-                retry,
-                format!("starting {} ({id})", instance.name),
-            );
-        }
-    }
-}
-
-fn are_locks_held(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let fenced_for = incident
-        .fence
-        .as_ref()
-        .map(|fence| turn.timer.held(fence.at));
-    fenced_for < Some(turn.case.policy.nfs_lease)
+    instance.detail = detail;
 }
 
 /// Whether two successive surveys show nothing left to do.

@@ -85,6 +85,19 @@ pub struct Host {
     pub gateways: Vec<Gateway>,
     /// One entry for each other host that probes this one, or has done so.
     pub probes: Vec<Probe>,
+    #[serde(default)]
+    pub hosting: Hosting,
+}
+
+/// What decides which instances a host can receive.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Hosting {
+    /// Its host tag `cell`. Nova's API does not show cells.
+    pub cell: Option<String>,
+    /// Where Nova keeps the disks that are not volumes; empty if that is unknown.
+    pub nova_storage: Vec<String>,
+    /// The ID of the Ceph cluster, if they are RBD images.
+    pub ceph_fsid: Option<String>,
 }
 
 /// Whether a host's readings arrive.

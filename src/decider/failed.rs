@@ -17,6 +17,9 @@ use super::turn::{Pace, Turn};
 /// How long the first reads of an incident may take before closed gates are reported.
 const HOLD_AFTER: Duration = seconds(5);
 
+/// How long after an incident has opened an unavailable OpenStack needs an operator.
+const OPENSTACK_WAIT: Duration = seconds(30);
+
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.finding.verdict.is_failure() {
         (incident.verdict, incident.returned_at) = (turn.finding.verdict, None);
@@ -125,6 +128,13 @@ fn cause<'a>(gate: &'a GateReport, case: &Case) -> &'a str {
     match gate.gate {
         Gate::MassFailure => "too many hosts have failed",
         Gate::Flapping => "the host was fenced twice in 24 h",
+        Gate::Benefit
+            if case
+                .stakes
+                .is_some_and(|it| it.recoverable == 0 && it.without_rights > 0) =>
+        {
+            "the decider lacks rights that the instances need"
+        }
         Gate::Benefit if case.stakes.is_some_and(|stakes| stakes.recoverable == 0) => {
             "no instance can be evacuated"
         }
@@ -143,6 +153,8 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
         return;
     }
     let (id, host) = (incident.id, &incident.host);
+    let is_openstack_down =
+        turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= OPENSTACK_WAIT;
     let mut approvable = Vec::new();
     for gate in assessment.closed_gates() {
         match (gate.gate, gate.opened_by) {
@@ -157,6 +169,12 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
                 turn.need(NeedCode::Identity, message);
             }
             (Gate::SelfCheck, Some(Opener::Operator)) => turn.refer_own_host(),
+            (Gate::SelfCheck, _) if is_openstack_down => {
+                let message = format!(
+                    "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
+                );
+                turn.need(NeedCode::NovaRefuses, message);
+            }
             (Gate::Operator, Some(Opener::Operator)) => turn.report_suspension(),
             _ => {}
         }

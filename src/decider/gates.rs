@@ -116,11 +116,10 @@ fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
     if !case.decider.has_nova {
         return without_nova();
     }
-    let age = case.nova.listing.map(|listing| timer.age(listing.at));
-    match (&case.nova.error, age) {
-        (None, Some(age)) if age <= LISTING_AGE_MAX => Ok(format!(
+    match (&case.nova.error, case.nova.listing) {
+        (None, Some(listing)) if listing.is_recent(timer, LISTING_AGE_MAX) => Ok(format!(
             "lease held, evidence current, Nova answered {} s ago",
-            age.as_secs()
+            timer.age(listing.at).as_secs()
         )),
         (error, _) => {
             let error = error.as_deref().unwrap_or("no answer yet");
@@ -187,7 +186,7 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
             closed(
                 Opener::Operator,
                 detail,
-                "the same host name in the agent and in Nova",
+                "the same host name in the agent and in Nova, and a working database in its cell",
             )
         }
     }
@@ -271,11 +270,19 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
             "an answer from Nova",
         );
     };
+    // A host that is off loses nothing by the fence, and each request waits for the test anyway.
+    if stakes.is_unchecked && verdict != Verdict::FailedPoweredOff {
+        let detail = "the rights that its instances need have not been tested";
+        return closed(Opener::Waiting, detail, "an answer from Nova");
+    }
     let (recoverable, targets) = (stakes.recoverable, case.nova.targets);
-    let detail = format!(
+    let mut detail = format!(
         "{recoverable} of {} instances can be evacuated; target hosts: {targets}",
         stakes.instances
     );
+    if stakes.without_rights > 0 {
+        detail += &format!("; without proven rights: {}", stakes.without_rights);
+    }
     if recoverable == 0 || targets == 0 {
         return needs_approval(case, detail);
     }

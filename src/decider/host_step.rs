@@ -9,6 +9,7 @@ use super::actions::Request;
 use super::case::Case;
 use super::commands::{Command, Order, Response};
 use super::context::Context;
+use super::eligibility::Surroundings;
 use super::explanation::{HostReport, Preview};
 use super::records::{Incident, Phase, Verdict, Write};
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
@@ -17,8 +18,8 @@ use super::timer::seconds;
 use super::turn::{Pace, Turn};
 use super::{crashes, drill, incident, observing, orders, verdict};
 
-/// How long `explain` waits for the host's instances to be listed.
-const EXPLAIN_WAIT: Duration = seconds(3);
+/// How long `explain` waits for the host's instances to be listed, and their rights to be tested.
+const EXPLAIN_WAIT: Duration = seconds(6);
 
 /// What the hosts of a step produce.
 pub(super) struct Output {
@@ -38,6 +39,7 @@ pub(super) fn run(
     let mut incident = before.clone();
     let crashes = Vec::from_iter(state.new_crashes().filter(|one| one.host == name).cloned());
     let (watch, case) = context.prepare(state, name, incident.as_ref());
+    let (preflight, hosting) = (watch.preflight(), case.host.hosting.clone());
     let mut turn = Turn {
         finding: verdict::find(&case),
         case,
@@ -45,6 +47,12 @@ pub(super) fn run(
         watch,
         facts: context.facts,
         services: &state.services,
+        surroundings: Surroundings {
+            preflight: preflight.as_deref(),
+            targets: &state.services.targets,
+            hosting: Some(&hosting),
+        },
+        other_incidents: &state.stored.incidents,
         requests: &mut state.requests,
         actions: &mut output.actions,
         events: Vec::new(),
@@ -213,12 +221,16 @@ fn explain(
 ) {
     let since = turn.watch.explaining_since.take().unwrap_or(turn.timer.now);
     for command in commands.iter().filter(|command| is_explain(command)) {
-        if turn.watch.survey.is_none()
+        let is_unchecked = turn.case.stakes.is_some_and(|stakes| stakes.is_unchecked);
+        if (turn.watch.survey.is_none() || is_unchecked)
             && turn.service().is_some()
             && turn.timer.age(since) < EXPLAIN_WAIT
         {
             turn.watch.explaining_since = Some(since);
-            turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
+            match is_unchecked {
+                true => turn.poll_rights(),
+                false => turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new()),
+            }
             continue;
         }
         let report = HostReport {

@@ -164,6 +164,8 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
         );
     } else if is_due && turn.may_act() && turn.case.host.excuse.is_none() {
         turn.enter(incident, Phase::Recovering, "automatic recovery is due");
+    } else {
+        evacuating::review(turn, incident);
     }
 }
 

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::records::{Incident, Instance, InstanceState as State, NeedCode};
-use super::timer::seconds;
+use super::timer::{between, seconds};
 use super::turn::Turn;
 
 /// An instance that has been blocked for this long needs an operator.
 const BLOCKED_MAX: Duration = seconds(120);
 
-/// So does one that has been moving for this long.
-const MOVING_MAX: Duration = seconds(600);
+/// So does a failed one for whose retry the target's agent has given no evidence in this time: three of its polls.
+const RETRY_WAIT_MAX: Duration = seconds(90);
 
 /// So does one that has not been seen running this long after it moved.
 const NOT_RUNNING_MAX: Duration = seconds(300);
@@ -23,14 +23,23 @@ const NAMES_MAX: usize = 5;
 
 pub(super) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     let instances = || incident.instances.values();
-    let held = |since| turn.timer.held(since);
-    let is_stalled = turn.may_act()
+    // A restart begins all waits again, which must not withdraw a call for an operator.
+    let has_needs = !incident.needs.is_empty();
+    let held = |since| match has_needs {
+        true => between(since, turn.timer.now),
+        false => turn.timer.held(since),
+    };
+    let was_blocked = incident
+        .needs
+        .iter()
+        .any(|it| it.code == NeedCode::InstanceBlocked);
+    let is_stalled = (turn.may_act() || was_blocked)
         && !instances().any(Instance::is_in_flight)
         && held(incident.changed_at()) >= BLOCKED_MAX;
-    let mut names: BTreeMap<NeedCode, Vec<&str>> = BTreeMap::new();
+    let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
     for instance in instances() {
         if let Some(code) = code(instance, held(instance.since), is_stalled) {
-            names.entry(code).or_default().push(&instance.name);
+            groups.entry(code).or_default().push(instance);
         }
     }
     let is_unlisted = turn
@@ -42,11 +51,13 @@ pub(super) fn list(turn: &mut Turn<'_>, incident: &Incident) {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.need(NeedCode::NovaRefuses, message);
     }
-    for (code, names) in names {
-        turn.need(
-            code,
-            format!("{}: {}", name_list(&names), advice(code, incident)),
-        );
+    for (code, group) in groups {
+        let names = Vec::from_iter(group.iter().map(|one| one.name.as_str()));
+        let mut message = format!("{}: {}", name_list(&names), advice(code, incident));
+        if let Some(first) = group.iter().find(|one| !one.detail.is_empty()) {
+            message += &format!(" ({}: {})", first.name, first.detail);
+        }
+        turn.need(code, message);
     }
 }
 
@@ -55,12 +66,17 @@ fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCod
     Some(match instance.state {
         State::Planned if instance.is_withheld() => NeedCode::FenceFailed,
         State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
-        State::Moving if held >= MOVING_MAX => NeedCode::InstanceBlocked,
-        State::Moved if held >= NOT_RUNNING_MAX => NeedCode::NotRunning,
+        State::Moving if instance.is_stuck(held) => NeedCode::InstanceBlocked,
+        State::Moved if held >= NOT_RUNNING_MAX || instance.io_error_at.is_some() => {
+            NeedCode::NotRunning
+        }
         State::NoCapacity => NeedCode::NoCapacity,
         State::Refused => NeedCode::NovaRefuses,
         State::Unanswered => NeedCode::EvacuationUnanswered,
-        State::Failed => NeedCode::EvacuationFailed,
+        State::Failed if !instance.awaits_retry || held >= RETRY_WAIT_MAX => {
+            NeedCode::EvacuationFailed
+        }
+        State::DiskReplaced if !instance.are_disks_accepted => NeedCode::DiskReplaced,
         State::Ineligible => NeedCode::InstancesLeft,
         _ => return None,
     })
@@ -69,16 +85,36 @@ fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCod
 fn advice(code: NeedCode, incident: &Incident) -> String {
     let id = incident.id;
     match code {
-            NeedCode::FenceFailed => format!("not released by the storage fence; power the host off, then run `compute-ha confirm-off {id}`"),
-            NeedCode::InstancesLeft if incident.is_storage_fenced() => format!("not evacuated; repair the host and run `compute-ha recover {id}` (the host may be running, so do not evacuate by hand)"),
-            NeedCode::InstanceBlocked => format!("the evacuation is not progressing; see `compute-ha incidents {id}`"),
-            NeedCode::NotRunning => "moved, but not seen running without I/O errors; check the guest and the target's agent".to_owned(),
-            NeedCode::NoCapacity => format!("Nova found no host; free capacity, then run `compute-ha approve {id}`"),
-            NeedCode::NovaRefuses => format!("Nova refused the evacuation; fix the cause, then run `compute-ha approve {id}`"),
-            NeedCode::EvacuationUnanswered => "the request got no answer and is never resent; check Nova, then evacuate by hand".to_owned(),
-            NeedCode::EvacuationFailed => "the migration failed, so a copy may run on the target; check there, then evacuate by hand".to_owned(),
-            _ => format!("not evacuated; repair the host and run `compute-ha recover {id}` (evacuating by hand loses local disks)"),
+        NeedCode::FenceFailed => format!(
+            "not released by the storage fence; power the host off, then run `compute-ha confirm-off {id}`"
+        ),
+        NeedCode::InstancesLeft if incident.is_storage_fenced() => format!(
+            "not evacuated; repair the host and run `compute-ha recover {id}` (the host may be running, so do not evacuate by hand)"
+        ),
+        NeedCode::InstanceBlocked => {
+            format!("the evacuation is not progressing; see `compute-ha incidents {id}`")
         }
+        NeedCode::NotRunning => {
+            "moved, but not seen running without I/O errors; check the guest and the target's agent"
+                .to_owned()
+        }
+        NeedCode::NoCapacity => {
+            format!("Nova found no host; free capacity, then run `compute-ha approve {id}`")
+        }
+        NeedCode::NovaRefuses => format!(
+            "Nova refused the evacuation; fix the cause, then run `compute-ha approve {id}`"
+        ),
+        NeedCode::EvacuationUnanswered => format!(
+            "the request got no answer; check that Nova has no backlog, then run `compute-ha approve {id}`"
+        ),
+        NeedCode::EvacuationFailed => format!(
+            "the evacuation failed; fix the cause, check that no copy runs on the target, then run `compute-ha approve {id}`"
+        ),
+        NeedCode::DiskReplaced => format!(
+            "evacuated without its disk; save the original, then run `compute-ha recover {id} --accept-disks`"
+        ),
+        _ => format!("not evacuated; `compute-ha incidents {id}` shows why and what to do"),
+    }
 }
 
 pub(super) fn name_list(names: &[&str]) -> String {

@@ -1,37 +1,44 @@
 //! Follows one instance of a fenced host through Nova's records.
 //!
 //! ```text
-//! planned → requested → moving → moved → recovered
-//!    ↑          │          ├→ failed
-//!    ├──────────┤          └→ no_capacity → planned
-//!    │          ├→ refused
+//! planned → requested → moving → moved ↔ recovered
+//!    ↑          │          │       └→ disk_replaced
+//!    ├──────────┤          ├→ failed → planned
+//!    │          ├→ refused └→ no_capacity → planned
 //!    │          └→ unanswered
 //!    └↔ ineligible, opted_out
 //! ```
 //!
-//! Only a definite refusal or a migration in `error` leads back to `planned`. An evacuation by someone else is
-//! followed from any state.
+//! A request is repeated without an operator only if it has certainly ended and left no copy. An evacuation by someone
+//! else is followed from any state.
 //!
 //! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::actions::{Failure, FailureKind};
-use super::cloud::{GuestState, Migration, Server};
+use super::cloud::{Migration, Server};
 use super::eligibility::{Exclusion, Tenancy};
 use super::policy::Policy;
 use super::records::{Instance, InstanceState as State};
+use super::targets::Fit;
 use super::timer::{Timer, between, seconds};
-use crate::model::{UtcTime, is_same_host};
+use crate::model::UtcTime;
 
-/// How often a refused or unsent request is repeated.
+/// How often a refused, unsent or failed request is repeated.
 const RETRIES_MAX: u32 = 3;
 
 /// How long Nova's records are searched for a request that got no answer.
 const TRACE_TIMEOUT: Duration = seconds(120);
 
-/// How long the target's agent must have seen the guest running.
-const RUNNING_PERIOD: Duration = seconds(30);
+/// The wait before a failed evacuation is repeated grows by this much each time.
+const FAILURE_PAUSE: Duration = seconds(10);
+
+/// An evacuation that has no target after this long is stuck. It is twice Nova's timeout for the scheduler.
+const SCHEDULING_MAX: Duration = seconds(120);
+
+/// So is any other after this long.
+const MOVING_MAX: Duration = seconds(600);
 
 /// Freed capacity on an existing host is not visible in the service list, so an evacuation that ended in `error` is
 /// also retried at this interval.
@@ -56,15 +63,25 @@ impl Instance {
             migration_floor,
             needs_start: false,
             destination: None,
+            target: None,
+            group: None,
+            failures: 0,
+            awaits_retry: false,
+            given_up: 0,
+            was_stopped: false,
+            needs_stop: false,
+            io_error_at: None,
+            are_disks_accepted: false,
         }
     }
 
     /// Whether nothing remains to be done for it.
     pub(super) fn is_settled(&self) -> bool {
-        matches!(
-            self.state,
-            State::Recovered | State::OptedOut | State::Deleted
-        )
+        match self.state {
+            State::Recovered | State::OptedOut | State::Deleted => true,
+            State::DiskReplaced => self.are_disks_accepted,
+            _ => false,
+        }
     }
 
     pub(super) fn is_in_flight(&self) -> bool {
@@ -92,10 +109,57 @@ impl Instance {
         }
     }
 
-    /// Whether an evacuation that found no host should be tried again.
-    pub(super) fn is_retry_due(&self, has_new_target: bool, timer: Timer) -> bool {
-        let is_time = self.errors < ERRORS_MAX && timer.age(self.since) >= CAPACITY_RETRY;
-        self.state == State::NoCapacity && (has_new_target || is_time)
+    pub(super) fn is_stuck(&self, age: Duration) -> bool {
+        let limit = if self.target.is_some() {
+            MOVING_MAX
+        } else {
+            SCHEDULING_MAX
+        };
+        self.state == State::Moving && age >= limit
+    }
+
+    /// Whether `approve` repeats its evacuation.
+    pub fn is_retryable(&self, now: UtcTime) -> bool {
+        use State::{Failed, NoCapacity, Refused, Unanswered};
+        matches!(self.state, NoCapacity | Refused | Unanswered | Failed)
+            || self.is_stuck(between(self.since, now))
+    }
+
+    /// Whether its evacuation is repeated now without an operator.
+    pub(super) fn is_retry_due(
+        &self,
+        (id, tenancy): (&str, Tenancy<'_>),
+        has_new_target: bool,
+        timer: Timer,
+    ) -> bool {
+        let age = timer.age(self.since);
+        match self.state {
+            State::NoCapacity => {
+                let is_time = age >= CAPACITY_RETRY || self.has_untried_target(id, tenancy);
+                has_new_target || is_time && self.errors < ERRORS_MAX
+            }
+            State::Failed => {
+                self.awaits_retry
+                    && age >= FAILURE_PAUSE * self.failures
+                    && tenancy.has_no_copy(id, self.since)
+            }
+            _ => false,
+        }
+    }
+
+    /// Where the decider names the target, the scheduler has considered only that one.
+    fn has_untried_target(&self, id: &str, tenancy: Tenancy<'_>) -> bool {
+        let (candidates, tried) = (tenancy.candidates(), self.errors as usize);
+        tenancy.own_guest(id).is_some_and(|guest| {
+            candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).nth(tried).is_some()
+        })
+    }
+
+    /// Gives up its evacuations so far, so that they do not block the next.
+    pub(super) fn retry(&mut self, id: &str, tenancy: Tenancy<'_>) -> Option<Change> {
+        self.given_up = tenancy.last_evacuation_of(id);
+        (self.migration_floor, self.awaits_retry) = (self.given_up, false);
+        Some((State::Planned, String::new()))
     }
 
     /// Applies a survey that includes the instance.
@@ -106,32 +170,73 @@ impl Instance {
         timer: Timer,
     ) -> Option<Change> {
         match self.state {
-            State::Recovered | State::Deleted => return None,
-            State::Moved => {
-                self.needs_start &= server.vm_state == "stopped";
-                return is_recovered(server, tenancy, timer).filter(|_| !self.needs_start);
+            State::Recovered if self.is_under_review(timer) => {
+                return self.check_io(server, tenancy);
             }
+            State::Recovered | State::Deleted => return None,
+            _ if server.vm_state == "soft-delete" => return Some((State::Deleted, String::new())),
+            State::DiskReplaced => return None,
+            State::Moved => return self.follow_on_target((server, tenancy), policy, timer),
             _ => {}
         }
-        let rows = tenancy.evacuations();
-        let rows = rows.filter(|row| row.instance == server.id && row.id > self.migration_floor);
+        self.needs_stop |= self.was_stopped && server.vm_state == "error";
+        if let Some(group) = tenancy.preflight.and_then(|it| it.group(&server.id)) {
+            self.group = Some(group.id.clone());
+        }
+        let rows = tenancy.evacuations_of(&server.id);
+        let rows = rows.filter(|row| row.id > self.migration_floor);
         let newest = rows.max_by_key(|row| row.id);
-        if has_moved(server, newest, tenancy) {
+        if tenancy.has_moved(server, newest) {
             self.destination.clone_from(&server.host);
             let host = server.host.as_deref().unwrap_or_default();
             return Some((State::Moved, format!("on {host}")));
         }
-        match newest.map(|row| (row.id, row.status.as_str())) {
-            Some((id, "failed")) => Some((State::Failed, format!("migration {id} failed"))),
-            Some((id, "error")) if self.is_in_flight() || self.state == State::Unanswered => {
-                self.errors += 1;
-                Some((State::NoCapacity, format!("migration {id} ended in error")))
-            }
-            Some((_, "error")) | None => {
-                self.follow_without_migration(server, tenancy, policy, timer)
-            }
-            Some(_) => Some((State::Moving, String::new())),
+        let is_attempted = !matches!(
+            self.state,
+            State::Planned | State::Ineligible | State::OptedOut | State::Refused
+        );
+        match newest.filter(|row| is_attempted || row.status != "error") {
+            Some(row) => Some(self.follow_migration(row, server, tenancy)),
+            None => self.follow_without_migration(server, tenancy, policy, timer),
         }
+    }
+
+    fn follow_migration(
+        &mut self,
+        row: &Migration,
+        server: &Server,
+        tenancy: Tenancy<'_>,
+    ) -> Change {
+        if row.destination.is_some() {
+            self.target.clone_from(&row.destination);
+        }
+        let cause = server.evacuation_error.as_ref().or(server.fault.as_ref());
+        let cause = cause.map_or(String::new(), |cause| format!(": {cause}"));
+        let id = row.id;
+        if row.status == "error" {
+            self.errors += u32::from(self.state != State::NoCapacity);
+            return (
+                State::NoCapacity,
+                format!("migration {id} ended in error{cause}"),
+            );
+        }
+        let has_ended =
+            row.status == "failed" || row.is_unclaimed() && server.evacuation_error.is_some();
+        let detail = match &row.destination {
+            Some(host) if has_ended => format!("migration {id} to {host} failed{cause}"),
+            None if has_ended => format!("migration {id} failed{cause}"),
+            _ if row.is_open() && server.is_idle_in_error() => {
+                format!(
+                    "migration {id} is {}, but the instance is in error{cause}",
+                    row.status
+                )
+            }
+            _ => return (State::Moving, String::new()),
+        };
+        self.failures += u32::from(self.state != State::Failed);
+        let has_copy = tenancy.copies(&server.id).next().is_some();
+        self.awaits_retry = has_ended && self.failures <= RETRIES_MAX && !has_copy;
+        (State::Failed, detail)
     }
 
     fn follow_without_migration(
@@ -157,7 +262,7 @@ impl Instance {
                 match tenancy.exclusion(server, policy) {
                     Some(Exclusion::OptedOut) => Some((State::OptedOut, String::new())),
                     Some(Exclusion::Ineligible(reason)) => {
-                        Some((State::Ineligible, reason.to_string()))
+                        Some((State::Ineligible, format!("{reason}; {}", reason.remedy())))
                     }
                     None => Some((State::Planned, String::new())),
                 }
@@ -167,84 +272,24 @@ impl Instance {
     }
 }
 
-/// Nova updates the migration, the host and the task in any order, so all three must agree.
-fn has_moved(server: &Server, newest: Option<&Migration>, tenancy: Tenancy<'_>) -> bool {
-    let is_confirmed = match newest {
-        Some(row) => {
-            ["done", "completed"].contains(&row.status.as_str()) && row.destination == server.host
-        }
-        // Someone moved it by other means.
-        None => tenancy.open_migration(&server.id).is_none(),
-    };
-    is_confirmed && server.task_state.is_none() && server.host.is_some() && !tenancy.is_here(server)
-}
-
-fn is_recovered(server: &Server, tenancy: Tenancy<'_>, timer: Timer) -> Option<Change> {
-    let host = server.host.as_deref()?;
-    if server.vm_state == "stopped" {
-        return Some((State::Recovered, format!("stopped on {host}")));
-    }
-    let mut copies = tenancy
-        .copies(&server.id)
-        .filter(|guest| is_same_host(&guest.host, host));
-    let is_running = copies.any(|guest| {
-        guest.state == GuestState::Running && timer.held(guest.since) >= RUNNING_PERIOD
-    });
-    is_running.then(|| (State::Recovered, format!("running on {host}")))
-}
-
-/// What in Nova or on another host forbids a request now.
-pub(super) fn blocker(server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
+/// What in Nova or on another host forbids a request now. Evacuations up to the ID `given_up` do not.
+pub(super) fn blocker(server: &Server, tenancy: Tenancy<'_>, given_up: u64) -> Option<String> {
+    let is_given_up = |row: &&Migration| row.is_evacuation() && row.id <= given_up;
+    // Nova leaves the task state of an evacuation that it has left open.
+    let is_task_given_up = tenancy.open_migrations(server).any(|row| is_given_up(&row));
     if let Some(copy) = tenancy.copies(&server.id).next() {
         Some(format!("{} reports it as {}", copy.host, copy.state))
-    } else if let Some(row) = tenancy.open_migration(&server.id) {
+    } else if let Some(row) = tenancy
+        .open_migrations(server)
+        .find(|row| !is_given_up(row))
+    {
         Some(format!("migration {} is {}", row.id, row.status))
-    } else if server.is_rebuilding() || server.is_deleting() {
+    } else if server.is_rebuilding() && !is_task_given_up || server.is_deleting() {
         server
             .task_state
             .as_ref()
             .map(|task| format!("its task state is {task}"))
     } else {
         (!tenancy.is_here(server)).then(|| "Nova no longer has it on this host".to_owned())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_instance_has_moved_only_when_migration_host_and_task_agree() {
-        for (status, host, task, expected) in [
-            ("done", "target", None, true),
-            ("completed", "target", None, true),
-            ("pre-migrating", "target", None, false),
-            ("done", "source", None, false),
-            ("done", "third", None, false),
-            ("done", "target", Some("rebuild_spawning"), false),
-        ] {
-            let server = Server {
-                host: Some(host.to_owned()),
-                task_state: task.map(str::to_owned),
-                ..Server::default()
-            };
-            let row = Migration {
-                id: 1,
-                instance: server.id.clone(),
-                kind: "evacuation".to_owned(),
-                status: status.to_owned(),
-                source: Some("source".to_owned()),
-                destination: Some("target".to_owned()),
-            };
-            let tenancy = Tenancy {
-                host: "source",
-                nova_host: "source",
-                servers: &[],
-                migrations: std::slice::from_ref(&row),
-                guests: &[],
-            };
-            let actual = has_moved(&server, Some(&row), tenancy);
-            assert_eq!(actual, expected, "{status} {host} {task:?}");
-        }
     }
 }

@@ -11,6 +11,7 @@
 //! | `context`, `case` | everything that is known about the host |
 //! | `census`, `storage_loss` | which storage it has lost, and who still reaches that |
 //! | `verdict`, `grace`, `gates` | whether it has failed, and whether it may be fenced |
+//! | `eligibility`, `preflight`, `disks`, `targets` | what an evacuation needs: a state, rights, and a host with the disks |
 //! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, and `recovering` |
 //! | `storage_fence`, `blocklist`, `unblocking` | the fallback to a Ceph blocklist |
 //! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
@@ -27,6 +28,8 @@ mod commands;
 mod context;
 pub mod coverage;
 mod crashes;
+mod disks;
+mod dispatch;
 mod drill;
 mod eligibility;
 mod evacuating;
@@ -41,9 +44,12 @@ mod identity;
 mod incident;
 mod instance_needs;
 mod instances;
+mod migrations;
+mod moved;
 mod observing;
 mod orders;
 mod policy;
+mod preflight;
 mod records;
 mod recovering;
 mod report;
@@ -54,6 +60,7 @@ mod state;
 mod step;
 mod storage_fence;
 mod storage_loss;
+mod targets;
 mod timer;
 mod turn;
 mod unblocking;
@@ -71,6 +78,7 @@ pub use self::eligibility::Stakes;
 pub use self::explanation::*;
 pub use self::facts::*;
 pub use self::policy::{Mode, Policy};
+pub use self::preflight::{Access, Group, Preflight, Right, Sample, Samples};
 pub use self::records::*;
 pub use self::report::*;
 pub use self::services::{History, Listing, ServiceReport};
@@ -79,6 +87,9 @@ pub use self::step::{Decision, step};
 
 /// How far back [`Action::ListCrashes`] looks.
 pub const CRASH_AGE_MAX: Duration = Duration::from_secs(120);
+
+/// How much longer a listing takes while the database of one cell hangs: Nova waits 60 s for it.
+pub const CELL_WAIT: Duration = Duration::from_secs(60);
 
 /// How long one [`Action::AwaitKdump`] listens.
 pub const KDUMP_WAIT: Duration = Duration::from_secs(60);

@@ -100,6 +100,9 @@ pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
     if incident.is_some() || turn.watch.running.is_none() {
         turn.poll_survey(pace, Vec::new(), Vec::new());
     }
+    if incident.is_some() {
+        turn.poll_rights();
+    }
     if is_silent {
         let level = turn.case.levels().next().cloned();
         if let Some(level) = level {
@@ -140,7 +143,7 @@ fn remember_guests(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     if let Some(incident) = incident {
         incident
             .migration_floor
-            .get_or_insert(tenancy.last_migration());
+            .get_or_insert(tenancy.last_evacuation());
         incident.running.clone_from(&running);
     }
     turn.watch.running = Some(running);

@@ -5,7 +5,7 @@
 use super::commands::{Command, Order};
 use super::facts::Facts;
 use super::policy::{Mode, Policy};
-use super::records::{Approval, Ending, FencedBy, Incident, InstanceState, Phase, Stored};
+use super::records::{Approval, Ending, FencedBy, Incident, Phase, Stored};
 use super::turn::Turn;
 use super::{evacuating, fencing, recovering};
 use crate::model::{HostNames, Resolved, UtcTime};
@@ -41,10 +41,13 @@ pub(super) fn hosts(
             return Err("the approval has already expired".to_owned());
         }
         Order::Approve { incidents, .. } => {
-            return incidents.iter().map(|id| approvable(active(id)?)).collect();
+            return incidents
+                .iter()
+                .map(|id| approvable(active(id)?, now))
+                .collect();
         }
         Order::Explain { host } | Order::ConfirmIdentity { host } => compute_host(facts, host)?,
-        Order::ConfirmOff { incident } | Order::Recover { incident } => {
+        Order::ConfirmOff { incident } | Order::Recover { incident, .. } => {
             active(incident)?.host.clone()
         }
         Order::Drill(drill) => compute_host(facts, &drill.host)?,
@@ -66,11 +69,8 @@ fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
     }
 }
 
-fn approvable(incident: &Incident) -> Result<String, String> {
-    let can_retry = incident
-        .instances
-        .values()
-        .any(|one| is_retryable(one.state));
+fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
+    let can_retry = incident.instances.values().any(|one| one.is_retryable(now));
     match incident.phase == Phase::Failed || can_retry && incident.phase == Phase::Evacuating {
         true => Ok(incident.host.clone()),
         false => Err(format!(
@@ -78,10 +78,6 @@ fn approvable(incident: &Incident) -> Result<String, String> {
             incident.id, incident.phase
         )),
     }
-}
-
-fn is_retryable(state: InstanceState) -> bool {
-    matches!(state, InstanceState::NoCapacity | InstanceState::Refused)
 }
 
 /// Applies a command other than `Explain` and `Drill` to the turn's host, and describes the result.
@@ -93,11 +89,11 @@ pub(super) fn apply(
     let incident = incident.filter(|incident| incident.closed.is_none());
     match (&command.order, incident) {
         (Order::ConfirmIdentity { .. }, _) => confirm_identity(turn, &command.by),
-        (Order::Approve { until, .. }, Some(incident)) => {
-            Ok(approve(turn, incident, command, *until))
-        }
+        (Order::Approve { until, .. }, Some(incident)) => approve(turn, incident, command, *until),
         (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
-        (Order::Recover { .. }, Some(incident)) => recover(turn, incident, &command.by),
+        (Order::Recover { accepts_disks, .. }, Some(incident)) => {
+            recover(turn, incident, &command.by, *accepts_disks)
+        }
         (Order::Abandon { .. }, Some(incident)) => Ok(abandon(turn, incident, &command.by)),
         _ => Err("the incident has just been closed".to_owned()),
     }
@@ -108,7 +104,7 @@ fn approve(
     incident: &mut Incident,
     command: &Command,
     until: UtcTime,
-) -> String {
+) -> Result<String, String> {
     let (id, host) = (incident.id, &incident.host);
     if incident.phase == Phase::Failed {
         let (by, reason) = (command.by.clone(), command.reason.clone());
@@ -118,24 +114,33 @@ fn approve(
             at: turn.timer.now,
             until,
         });
-        return format!(
+        return Ok(format!(
             "incident {id}: fencing {host} is approved until {} UTC",
             until.to_second_text()
-        );
+        ));
     }
-    for (id, instance) in incident
-        .instances
-        .iter_mut()
-        .filter(|(_, one)| is_retryable(one.state))
-    {
-        (instance.refusals, instance.errors) = (0, 0);
-        evacuating::apply(
-            turn,
-            (id, instance),
-            Some((InstanceState::Planned, String::new())),
-        );
+    let (now, survey) = (turn.timer.now, turn.watch.survey().cloned());
+    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(host, it));
+    let tenancy =
+        tenancy.ok_or("Nova has not listed the host's instances; check it, and try again")?;
+    let mut instances = Vec::from_iter(incident.instances.iter_mut());
+    instances.retain(|(_, one)| one.is_retryable(now));
+    for (id, instance) in &instances {
+        if let Some(copy) = tenancy.copies(id).next() {
+            return Err(format!(
+                "{} reports {} as {}; destroy that copy first",
+                copy.host, instance.name, copy.state
+            ));
+        }
     }
-    format!("incident {id}: the evacuations from {host} will be retried")
+    for (id, instance) in instances {
+        (instance.refusals, instance.errors, instance.failures) = (0, 0, 0);
+        let change = instance.retry(id, tenancy);
+        evacuating::apply(turn, (id, instance), change);
+    }
+    Ok(format!(
+        "incident {id}: the evacuations from {host} will be retried"
+    ))
 }
 
 fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
@@ -156,7 +161,12 @@ fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result
     ))
 }
 
-fn recover(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
+fn recover(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    by: &str,
+    accepts_disks: bool,
+) -> Result<String, String> {
     let (id, host) = (incident.id, incident.host.clone());
     if !matches!(incident.phase, Phase::Evacuating | Phase::Evacuated) {
         return Err(match incident.phase {
@@ -167,16 +177,21 @@ fn recover(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<Str
             _ => format!("{host} is already being returned to service"),
         });
     }
+    let mut accepted = incident.clone();
+    for instance in accepted.instances.values_mut() {
+        instance.are_disks_accepted |= accepts_disks && instance.may_have_left_a_disk();
+    }
     // The next phase checks again with a fresh survey.
     let tenancy = turn
         .watch
         .survey()
         .and_then(|survey| turn.tenancy(&host, survey));
     if let Some(blocker) =
-        tenancy.and_then(|tenancy| recovering::power_on_blocker(incident, tenancy))
+        tenancy.and_then(|tenancy| recovering::power_on_blocker(&accepted, tenancy))
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }
+    *incident = accepted;
     turn.enter(incident, Phase::Recovering, &format!("ordered by {by}"));
     let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
     let how = if has_device {

@@ -262,6 +262,33 @@ pub struct Instance {
     pub needs_start: bool,
     /// Its new host's name in Nova.
     pub destination: Option<String>,
+    /// The host that its latest evacuation was aimed at.
+    #[serde(default)]
+    pub target: Option<String>,
+    /// The ID of its server group.
+    #[serde(default)]
+    pub group: Option<String>,
+    /// Evacuations that failed.
+    #[serde(default)]
+    pub failures: u32,
+    /// Its failed evacuation is repeated once the target's agent has shown that no copy runs.
+    #[serde(default)]
+    pub awaits_retry: bool,
+    /// Its evacuations up to this migration ID were given up, even if Nova still lists them as open.
+    #[serde(default)]
+    pub given_up: u64,
+    /// Its owner had stopped it.
+    #[serde(default)]
+    pub was_stopped: bool,
+    /// It was stopped and then in error, from which an evacuation starts it.
+    #[serde(default)]
+    pub needs_stop: bool,
+    /// When the run began in which it last had I/O errors on its new host.
+    #[serde(default)]
+    pub io_error_at: Option<UtcTime>,
+    /// Its new host has its original disks, or an operator has accepted what it has.
+    #[serde(default)]
+    pub are_disks_accepted: bool,
 }
 
 codes! {
@@ -321,15 +348,17 @@ codes! {
         NoCapacity = "no_capacity",
         /// Nova refused every request.
         Refused = "refused",
-        /// The request got no answer and left no trace. Never resent.
+        /// The request got no answer and left no trace. Resent only on request.
         Unanswered = "unanswered",
-        /// Its migration failed, so a copy may run on the target. Never retried.
+        /// Its evacuation failed, so a copy may run on the target.
         Failed = "failed",
         /// It cannot be evacuated, for example because of a local disk.
         Ineligible = "ineligible",
         /// Its metadata excludes it.
         OptedOut = "opted_out",
         Deleted = "deleted",
+        /// On its new host, but with another disk than before.
+        DiskReplaced = "disk_replaced",
     }
 
     /// The reasons for which an incident needs an operator. The guide has a runbook for each.
@@ -347,6 +376,7 @@ codes! {
         NotRunning = "not_running",
         RecoveryStalled = "recovery_stalled",
         Suspended = "suspended",
+        DiskReplaced = "disk_replaced",
     }
 }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::actions::Action;
-use super::cloud::{GuestState, Service};
+use super::cloud::{GuestState, Migration, Service};
 use super::eligibility::Tenancy;
 use super::facts::Storage;
 use super::instance_needs::name_list;
@@ -29,7 +29,7 @@ const START_TIMEOUT: Duration = seconds(15 * 60);
 /// Why the host must stay off: a starting nova-compute destroys the guests that it thinks it has lost.
 pub(super) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Option<String> {
     let instances = || incident.instances.values();
-    if let Some(row) = tenancy.evacuations().find(|row| row.is_open()) {
+    if let Some(row) = open_evacuation(tenancy) {
         return Some(format!(
             "migration {} of {} is {}",
             row.id, row.instance, row.status
@@ -41,23 +41,40 @@ pub(super) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Opt
             instance.name
         ));
     }
-    if let Some(instance) = instances().find(|one| one.state == InstanceState::Failed) {
-        return Some(format!("the evacuation of {} failed", instance.name));
+    if let Some(instance) = instances().find(|one| one.may_have_left_a_disk()) {
+        return Some(format!(
+            "{} is not known to have kept its disks, and the host would delete the originals; see --accept-disks",
+            instance.name
+        ));
     }
     let floor = incident.migration_floor.unwrap_or(0);
-    let failed = tenancy
-        .evacuations()
-        .filter(|row| row.status == "failed" && row.id > floor);
-    let mut failed = failed.filter(|row| {
-        let is_superseded = tenancy
-            .evacuations()
-            .any(|other| other.instance == row.instance && other.id > row.id);
-        let state = incident.instances.get(&row.instance).map(|one| one.state);
-        !is_superseded && state != Some(InstanceState::Deleted)
-    });
-    failed
-        .next()
-        .map(|row| format!("migration {} of {} failed", row.id, row.instance))
+    let may_have_copy = |row: &&Migration| {
+        let id = &row.instance;
+        match incident.instances.get(id) {
+            _ if row.status != "failed" || row.id < tenancy.last_evacuation_of(id) => false,
+            Some(one) if one.state == InstanceState::Failed => !tenancy.has_no_copy(id, one.since),
+            Some(one) if one.state == InstanceState::Deleted => false,
+            // A later evacuation may have been recorded in an earlier migration.
+            Some(one) if one.state == InstanceState::Recovered && row.id <= one.given_up => false,
+            _ => row.id > floor,
+        }
+    };
+    tenancy.evacuations().find(may_have_copy).map(|row| {
+        format!(
+            "migration {} of {} failed, and a copy may run",
+            row.id, row.instance
+        )
+    })
+}
+
+/// An evacuation that Nova left `accepted` does not count once its instance is elsewhere.
+fn open_evacuation(tenancy: Tenancy<'_>) -> Option<&Migration> {
+    tenancy.evacuations().find(|row| {
+        let is_here = tenancy
+            .server(&row.instance)
+            .is_some_and(|it| tenancy.is_here(it));
+        row.is_open() && (is_here || !row.is_unclaimed())
+    })
 }
 
 /// Powers the host on and keeps it on probation.
@@ -87,9 +104,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         if turn.case.host.is_alive() && turn.timer.held(since) >= turn.case.policy.recovery_probation);
     let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
     let is_cleaned = tenancy.map(|tenancy| {
-        !tenancy
-            .evacuations()
-            .any(|row| row.status == "done" || row.is_open())
+        open_evacuation(tenancy).is_none() && !tenancy.evacuations().any(|row| row.status == "done")
     });
     let is_overdue = turn.timer.held(incident.phase_since) >= BOOT_TIMEOUT;
     let are_over = tenancy.is_some_and(|tenancy| power_on_blocker(incident, tenancy).is_none());
@@ -185,7 +200,15 @@ pub(super) fn release(turn: &mut Turn<'_>, incident: &mut Incident) {
     start_guests(turn, incident);
     let unready_at = turn.watch.unready_at;
     let waited = unready_at.map_or(waited, |at| waited.min(turn.timer.held(at)));
-    let is_waiting = !incident.running.is_empty() && waited < START_TIMEOUT;
+    // Nova refuses to start an instance that a failed evacuation has left in error.
+    let is_in_error = |id: &String| {
+        let state = incident.instances.get(id).map(|one| one.state);
+        matches!(
+            state,
+            Some(InstanceState::Failed | InstanceState::NoCapacity)
+        )
+    };
+    let is_waiting = !incident.running.iter().all(is_in_error) && waited < START_TIMEOUT;
     if !is_waiting && turn.may_act() && !turn.requests.has_effect(&incident.host) {
         finish(turn, incident);
     }
@@ -244,7 +267,7 @@ fn start_guests(turn: &mut Turn<'_>, incident: &mut Incident) {
         match server {
             None => drop(incident.running.remove(&id)),
             Some(server) if server.vm_state == "stopped" && server.task_state.is_none() => {
-                if is_host_ready && instances::blocker(server, tenancy).is_none() {
+                if is_host_ready && instances::blocker(server, tenancy, 0).is_none() {
                     turn.change(incident, action, format!("starting {} ({id})", server.name));
                 }
             }
@@ -282,7 +305,7 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     if !incident.running.is_empty() {
         let ids = Vec::from_iter(incident.running.iter().map(String::as_str));
-        message += &format!("; not started: {}", name_list(&ids));
+        message += &format!("; not started, so hard-reboot them: {}", name_list(&ids));
     }
     turn.close(incident, ending, message);
 }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::time::Duration;
 
-use super::KDUMP_WAIT;
 use super::actions::{Action, Failure, FailureKind, Outcome, Reply, Request};
 use super::policy::Policy;
 use super::timer::{Timer, seconds};
+use super::{CELL_WAIT, KDUMP_WAIT};
 use crate::model::UtcTime;
 
 /// How long after the executor's own timeout a reply is given up.
@@ -130,6 +130,8 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
         | Action::Unblocklist { .. }
         | Action::PowerOff { .. }
         | Action::PowerOn { .. } => policy.fence_timeout,
+        Action::ListServices => policy.api_timeout + CELL_WAIT,
+        Action::Survey { .. } => policy.api_timeout + 2 * CELL_WAIT,
         _ => policy.api_timeout,
     }
 }

@@ -3,12 +3,15 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::cloud::Service;
+use super::facts::Host;
 use super::requests::Finished;
-
+use super::targets::Targets;
+use super::timer::{Timer, between};
 use crate::model::UtcTime;
 
 /// The prefix of the reason with which nova-compute disables itself when it loses libvirt.
@@ -26,7 +29,7 @@ pub(super) struct Services {
     pub(super) changed: u64,
     /// The two services whose reports were seen last.
     reporters: Vec<(String, ServiceReport)>,
-    targets: usize,
+    pub(super) targets: Targets,
 }
 
 /// When a listing was made.
@@ -55,9 +58,20 @@ pub struct ServiceReport {
     pub seen_at: UtcTime,
 }
 
+impl Listing {
+    /// A slow listing counts until the next one can have arrived, or a hung cell would stop every failover.
+    pub(super) fn is_recent(self, timer: Timer, age_max: Duration) -> bool {
+        timer.age(self.at) <= age_max.max(2 * between(self.sent_at, self.at))
+    }
+}
+
 impl Services {
     /// Updates the histories in place, because copying a large listing would take most of a step.
-    pub(super) fn record(&mut self, finished: Finished<&BTreeMap<String, Service>>) {
+    pub(super) fn record(
+        &mut self,
+        finished: Finished<&BTreeMap<String, Service>>,
+        hosts: &BTreeMap<String, Host>,
+    ) {
         let Finished {
             id,
             sent_at,
@@ -78,6 +92,7 @@ impl Services {
         for (history, service) in self.by_host.values_mut().zip(services.values()) {
             history.update(service, previous, at);
         }
+        self.targets = Targets::new(services.iter(), hosts);
         self.summarize();
     }
 
@@ -92,19 +107,12 @@ impl Services {
         let second = latest(first.map(|(host, _)| host));
         let reporters = first.into_iter().chain(second);
         self.reporters = Vec::from_iter(reporters.map(|(host, report)| (host.clone(), report)));
-        self.targets = all().filter(|(_, one)| one.service.is_target()).count();
     }
 
     /// The latest report of any other host's service.
     pub(super) fn other_report(&self, host: &str) -> Option<ServiceReport> {
         let other = self.reporters.iter().find(|(name, _)| name != host);
         other.map(|(_, report)| *report)
-    }
-
-    /// How many other hosts could receive instances.
-    pub(super) fn targets(&self, host: &str) -> usize {
-        let own = self.by_host.get(host);
-        self.targets - usize::from(own.is_some_and(|own| own.service.is_target()))
     }
 
     /// Whether the latest listing was requested after our latest change had ended.

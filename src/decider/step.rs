@@ -138,12 +138,13 @@ fn receive(
     }
     match request.action {
         Action::ListServices => {
-            return state
-                .services
-                .record(finished.narrow(|outcome| match outcome {
+            return state.services.record(
+                finished.narrow(|outcome| match outcome {
                     Outcome::Services(services) => Some(services),
                     _ => None,
-                }));
+                }),
+                &facts.hosts,
+            );
         }
         Action::ListCrashes => {
             let crashes = match finished.result {

@@ -2,16 +2,17 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use super::actions::{Action, Power, Request, Survey};
 use super::case::Case;
 use super::cloud::Service;
-use super::eligibility::Tenancy;
+use super::eligibility::{Surroundings, Tenancy};
 use super::facts::Facts;
 use super::policy::Mode;
+use super::preflight::Access;
 use super::records::{Closure, Ending, Incident, Need, NeedCode, Phase};
 use super::report::EventKind;
 use super::requests::{Finished, Requests};
@@ -32,6 +33,10 @@ pub(super) const POWER_AGE_MAX: Duration = seconds(5);
 
 /// How recent an answer from Nova must be to support an effect.
 const NOVA_AGE_MAX: Duration = seconds(10);
+
+/// How often rights are tested again that were all granted, and others. A result supports effects for twice the former.
+const GRANTED_INTERVAL: Duration = seconds(30);
+const DENIED_INTERVAL: Duration = seconds(10);
 
 /// How often to read something that an effect is waiting for.
 const URGENT_INTERVAL: Duration = seconds(2);
@@ -64,6 +69,9 @@ pub(super) struct Turn<'a> {
     /// The whole fleet, in which a storage fence looks for shared addresses.
     pub(super) facts: &'a Facts,
     pub(super) services: &'a Services,
+    pub(super) surroundings: Surroundings<'a>,
+    /// The open incidents of all other hosts.
+    pub(super) other_incidents: &'a BTreeMap<String, Incident>,
     pub(super) requests: &'a mut Requests,
     pub(super) actions: &'a mut Vec<Request>,
     pub(super) events: Vec<(EventKind, String)>,
@@ -246,7 +254,40 @@ impl<'a> Turn<'a> {
     where
         'a: 's,
     {
-        Tenancy::new(name, &self.service()?.host, survey)
+        Tenancy::new(name, &self.service()?.host, survey, self.surroundings)
+    }
+
+    /// Keeps the test of the rights that the host's instances need up to date.
+    pub(super) fn poll_rights(&mut self) {
+        let mut rights = self
+            .surroundings
+            .preflight
+            .iter()
+            .flat_map(|it| it.rights.values());
+        let interval = match self.case.stakes.is_some_and(|stakes| stakes.is_unchecked) {
+            true => URGENT_INTERVAL,
+            false if rights.all(|access| *access == Access::Granted) => GRANTED_INTERVAL,
+            false => DENIED_INTERVAL,
+        };
+        if self.is_due(self.watch.rights.as_ref(), Pace::Routine(interval)) {
+            self.check_rights(false);
+        }
+    }
+
+    /// Tests those rights, if there are instances. A drill tests further ones, and an empty host too.
+    pub(super) fn check_rights(&mut self, is_drill: bool) {
+        let survey = self.watch.survey();
+        let tenancy = survey.and_then(|survey| self.tenancy(&self.case.name, survey));
+        let samples = tenancy.map(|tenancy| tenancy.samples(&self.case.policy, is_drill));
+        let samples = samples.unwrap_or_default();
+        if is_drill || !samples.is_empty() {
+            self.read(Action::CheckRights { samples }, Pace::URGENT);
+        }
+    }
+
+    pub(super) fn are_rights_recent(&self) -> bool {
+        let checked = self.watch.rights.as_ref();
+        checked.is_some_and(|it| self.timer.age(it.at) <= 2 * GRANTED_INTERVAL)
     }
 
     pub(super) fn poll_services(&mut self, pace: Pace) {
@@ -260,7 +301,7 @@ impl<'a> Turn<'a> {
 
     /// The host's service, if the listing is recent and shows all our changes.
     pub(super) fn fresh_service(&self) -> Option<&'a Service> {
-        let is_recent = self.timer.age(self.services.listing?.at) <= NOVA_AGE_MAX;
+        let is_recent = self.services.listing?.is_recent(self.timer, NOVA_AGE_MAX);
         self.service()
             .filter(|_| is_recent && self.services.shows_our_changes())
     }

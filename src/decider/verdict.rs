@@ -12,6 +12,7 @@ use super::census::LOST_ROUNDS;
 use super::facts::{Excuse, Heartbeat, Storage};
 use super::records::Verdict;
 use super::timer::{between, seconds};
+use crate::model::UtcTime;
 use crate::model::storage_probe::backend;
 
 /// How long a service or path must be lost before the witnesses count. Hosts notice a hung server seconds apart.
@@ -64,11 +65,11 @@ fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
     Some((Verdict::NotEvaluated, reason))
 }
 
-/// The number of failed rounds of a host that reports, if they are enough.
-fn lost_rounds(case: &Case) -> Option<u32> {
+/// Since when a host that reports has lost its storage, if enough polls have failed.
+fn lost_since(case: &Case) -> Option<UtcTime> {
     match case.host.storage {
-        Storage::Lost { rounds, .. } if case.host.is_alive() => {
-            suspicion(case, rounds).is_none().then_some(rounds)
+        Storage::Lost { since, rounds, .. } if case.host.is_alive() => {
+            suspicion(case, rounds).is_none().then_some(since)
         }
         _ => None,
     }
@@ -77,7 +78,7 @@ fn lost_rounds(case: &Case) -> Option<u32> {
 /// Why failed rounds do not count as a loss, if they do not.
 fn suspicion(case: &Case, rounds: u32) -> Option<String> {
     if rounds < LOST_ROUNDS {
-        return Some(format!("storage lost for {rounds} of {LOST_ROUNDS} rounds"));
+        return Some(format!("storage lost in {rounds} of {LOST_ROUNDS} polls"));
     }
     if let Some(service) = case.host.ping_veto() {
         return Some(format!("pings are lost, but {} responds", service.address));
@@ -90,7 +91,8 @@ fn suspicion(case: &Case, rounds: u32) -> Option<String> {
 }
 
 /// Describes the loss, with the failed services or path and the guests that confirm it.
-fn loss(case: &Case, rounds: u32) -> String {
+fn loss(case: &Case, since: UtcTime) -> String {
+    let seconds = between(since, case.at).as_secs();
     let mut details = Vec::new();
     if !case.host.lost_storage.is_empty() {
         let names = case.host.lost_gateways().map(|one| one.address.as_str());
@@ -103,22 +105,22 @@ fn loss(case: &Case, rounds: u32) -> String {
         .filter(|count| *count > 0);
     details.extend(paused.map(|count| format!("guests with I/O errors: {count}")));
     match details.is_empty() {
-        true => format!("storage lost for {rounds} rounds"),
-        false => format!("storage lost for {rounds} rounds ({})", details.join(", ")),
+        true => format!("storage lost for {seconds} s"),
+        false => format!("storage lost for {seconds} s ({})", details.join(", ")),
     }
 }
 
 fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
-    let (rounds, witnesses) = (lost_rounds(case)?, &case.peers.witnesses);
+    let (since, witnesses) = (lost_since(case)?, &case.peers.witnesses);
     (witnesses.len() >= case.peers.witnesses_required.max(1)).then(|| {
         let names = Vec::from_iter(witnesses.iter().map(|one| one.host.as_str())).join(" and ");
-        let evidence = format!("{}, but reachable from {names}", loss(case, rounds));
+        let evidence = format!("{}, but reachable from {names}", loss(case, since));
         (Verdict::FailedStorage, evidence)
     })
 }
 
 fn shared_storage_outage(case: &Case) -> Option<(Verdict, String)> {
-    let loss = loss(case, lost_rounds(case)?);
+    let loss = loss(case, lost_since(case)?);
     let (found, required) = (case.peers.witnesses.len(), case.peers.witnesses_required);
     let evidence = format!("{loss}; {found} of {required} required witnesses reach it");
     Some((Verdict::SharedStorageOutage, evidence))

@@ -4,9 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::actions::{Action, CephCluster, Outcome, Power, Survey};
 use super::explanation::Gate;
+use super::preflight::Preflight;
 use super::records::Verdict;
 use super::requests::Finished;
 use super::storage_loss::Losses;
@@ -52,7 +54,7 @@ pub(super) struct Watch {
     pub(super) unready_at: Option<UtcTime>,
     /// Since when the checks of a drill have been running.
     pub(super) drill_since: Option<UtcTime>,
-    pub(super) rights: Option<Finished<Vec<String>>>,
+    pub(super) rights: Option<Finished<Arc<Preflight>>>,
 }
 
 /// An effect that was sent.
@@ -142,7 +144,7 @@ impl Watch {
             }
             Action::CheckRights { .. } => {
                 self.rights = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::Rights(rights) => Some(rights),
+                    Outcome::Preflight(preflight) => Some(Arc::new(preflight)),
                     _ => None,
                 }));
             }
@@ -156,6 +158,10 @@ impl Watch {
 
     pub(super) fn verdict(&self) -> Option<Verdict> {
         self.verdict.map(|(verdict, _)| verdict)
+    }
+
+    pub(super) fn preflight(&self) -> Option<Arc<Preflight>> {
+        self.rights.as_ref()?.result.clone().ok()
     }
 
     /// The latest survey, if it succeeded.

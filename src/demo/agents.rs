@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::cloud::{Cloud, Host, Instance, stable_uuid};
+use super::cloud::{Cloud, Host, Instance, SHARED_DISK, stable_uuid};
 use crate::model::{GatewayStatus, Metadata, Meter, Sample, Value, Volume, metadata, meters};
 
 /// How often agents poll.
@@ -88,6 +88,7 @@ fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
             ("project", "demo".into()),
             ("reason", reason.into()),
             ("disks", Value::List(vec![instance.disk.into()])),
+            ("nova_storage", Value::List(vec![instance.disk.into()])),
         ]);
         let (meter, id) = (meters::INSTANCE_STATE, instance.id.as_str());
         Sample::new(meter, Volume::Int(state), id, cloud.now, about)
@@ -95,7 +96,10 @@ fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let mut samples = Vec::from_iter(cloud.instances_on(host).map(sample));
     let count = i64::try_from(samples.len()).unwrap_or(i64::MAX);
     let meter = meters::INSTANCE_ROUND;
-    samples.push(Sample::of_host(meter, count, &host.name, cloud.now));
+    let mut round = Sample::of_host(meter, count, &host.name, cloud.now);
+    let storage = Value::List(vec![SHARED_DISK.into()]);
+    round.metadata.insert("nova_storage".to_owned(), storage);
+    samples.push(round);
     samples
 }
 

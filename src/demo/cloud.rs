@@ -8,6 +8,9 @@ use sha2::{Digest, Sha256};
 
 use crate::model::{UtcTime, uuid};
 
+/// Where Nova keeps disks on every host.
+pub(super) const SHARED_DISK: &str = "rbd:vms";
+
 /// Nova's default `report_interval`.
 const REPORT_SECONDS: f64 = 10.0;
 
@@ -104,7 +107,7 @@ impl Instance {
             host: host.to_owned(),
             vm_state: "active",
             metadata: BTreeMap::new(),
-            disk: "rbd:vms",
+            disk: SHARED_DISK,
         }
     }
 }

@@ -53,6 +53,10 @@ pub async fn serve(cloud: SharedCloud) -> io::Result<String> {
         .route("/v2.1/os-services", get(services))
         .route("/v2.1/os-services/{id}", put(update_service))
         .route("/v2.1/os-migrations", get(migrations))
+        .route(
+            "/v2.1/os-server-groups",
+            get(async || Json(json!({"server_groups": []}))),
+        )
         .route("/v2.1/servers/detail", get(servers))
         .route("/v2.1/servers/{id}", get(server))
         .route("/v2.1/servers/{id}/action", post(act))
@@ -127,6 +131,9 @@ async fn migrations(State(cloud): State<SharedCloud>, Query(filters): Filters) -
         let involves =
             |host: &String| *host == row.source || Some(host) == row.destination.as_ref();
         filters.get("host").is_none_or(involves)
+            && filters
+                .get("instance_uuid")
+                .is_none_or(|it| *it == row.instance)
             && filters.get("status").is_none_or(|it| it == row.status)
     };
     let rows = (1..).zip(&cloud.migrations).filter(matches);
@@ -178,6 +185,9 @@ async fn act(
 ) -> Result<StatusCode, Refusal> {
     let (action, mut cloud) = (parse::<Value>(&body)?, cloud.lock());
     match (action.get("evacuate"), action.get("os-start")) {
+        (Some(evacuation), _) if evacuation.get("force").is_some() => Err(Refusal::BadRequest(
+            "Can't force to a non-provided destination".to_owned(),
+        )),
         (Some(evacuation), _) => {
             let target = evacuation.get("host").and_then(Value::as_str);
             cloud.evacuate(&id, target).map(|()| StatusCode::OK)

@@ -56,6 +56,11 @@ pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, C
     }
 }
 
+pub(super) fn service_types(token: &Value) -> BTreeSet<String> {
+    let services = list(token.pointer("/token/catalog"));
+    services.map(|it| text(it, "type").to_owned()).collect()
+}
+
 fn list(value: Option<&Value>) -> std::slice::Iter<'_, Value> {
     let items = value.and_then(Value::as_array);
     items.map(|items| items.iter()).unwrap_or_default()

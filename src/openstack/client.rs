@@ -1,5 +1,6 @@
 //! Calls one OpenStack service with a Keystone token, which it obtains and renews.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,8 @@ use super::error::Error;
 use super::http::{Api, parse_url, to_json, with_version};
 use super::tls::TlsFiles;
 use crate::clock;
+
+const MICROVERSION_HEADER: &str = "openstack-api-version";
 
 /// How to reach a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +34,8 @@ pub(crate) struct Call<'a> {
     pub(crate) path: &'a [&'a str],
     pub(crate) query: &'a [(&'a str, &'a str)],
     pub(crate) body: Option<&'a Value>,
+    /// Replaces the client's.
+    pub(crate) microversion: Option<&'static str>,
 }
 
 /// A client that concurrent tasks can share.
@@ -49,6 +54,7 @@ struct Session {
     service: Api,
     token: HeaderValue,
     project: Option<Project>,
+    service_types: BTreeSet<String>,
     started_at: Instant,
     usable_for: Duration,
 }
@@ -60,6 +66,7 @@ impl<'a> Call<'a> {
             path,
             query,
             body: None,
+            microversion: None,
         }
     }
 
@@ -69,6 +76,16 @@ impl<'a> Call<'a> {
             path,
             query: &[],
             body: Some(body),
+            microversion: None,
+        }
+    }
+
+    #[cfg(feature = "decider")]
+    pub(super) fn at(self, microversion: &'static str) -> Self {
+        let microversion = Some(microversion);
+        Call {
+            microversion,
+            ..self
         }
     }
 }
@@ -87,7 +104,7 @@ impl Client {
     /// Requests a microversion, such as `compute 2.59`.
     pub(super) fn with_microversion(mut self, version: &'static str) -> Self {
         let version = HeaderValue::from_static(version);
-        self.headers.insert("openstack-api-version", version);
+        self.headers.insert(MICROVERSION_HEADER, version);
         self
     }
 
@@ -100,13 +117,13 @@ impl Client {
         }
     }
 
-    /// A client with the same credentials, interface and region for a service whose URLs have no version.
+    /// A client with the same credentials, interface and region for another service. The version may be empty.
     #[cfg(feature = "decider")]
-    pub(super) fn for_service(&self, service: &'static str) -> Self {
+    pub(super) fn for_service(&self, service: &'static str, version: &'static str) -> Self {
         let mut settings = self.settings.clone();
         settings.endpoint = Endpoint {
             service,
-            version: "",
+            version,
             url: None,
             url_option: "another region_name",
             ..settings.endpoint
@@ -151,6 +168,12 @@ impl Client {
         Ok(self.session(deadline).await?.project.clone())
     }
 
+    /// The service types in the token's catalog.
+    #[cfg(feature = "decider")]
+    pub(super) async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
+        Ok(self.session(deadline).await?.service_types.clone())
+    }
+
     /// Requests Keystone's version document. Services cache tokens, so their responses do not show that it is up.
     pub(super) async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
         let keystone = &self.session(deadline).await?.keystone;
@@ -167,6 +190,9 @@ impl Client {
     ) -> Result<Vec<u8>, Error> {
         let mut headers = self.headers.clone();
         headers.insert("x-auth-token", session.token.clone());
+        if let Some(version) = call.microversion {
+            headers.insert(MICROVERSION_HEADER, HeaderValue::from_static(version));
+        }
         let (api, method) = (&session.service, call.method.clone());
         let url = api.url(call.path, call.query);
         let result = api
@@ -216,8 +242,7 @@ impl Client {
         let connect_timeout = self.timeout / 3;
         let root = with_version(parse_url(auth_url, "auth_url")?, "v3");
         let keystone = Api::open(root, tls, connect_timeout).await?;
-        let query = endpoint.url.as_ref().map(|_| ("nocatalog", ""));
-        let url = keystone.url(&["auth", "tokens"], query.as_slice());
+        let url = keystone.url(&["auth", "tokens"], &[]);
         let body = credentials.request();
         let sending = keystone.send(Method::POST, url, HeaderMap::new(), Some(&body), deadline);
         let mut response = sending.await.map_err(login_error)?;
@@ -238,6 +263,7 @@ impl Client {
             service: Api::open(root, tls, connect_timeout).await?,
             token,
             project: auth::project(&response.body),
+            service_types: catalog::service_types(&response.body),
             started_at,
             usable_for: auth::usable_for(&response.body),
         })

@@ -51,13 +51,20 @@ impl Error {
     }
 }
 
-/// Nova wraps its message in an object named after the error. Other bodies are quoted as JSON.
+/// Nova wraps its message in an object named after the error, and Barbican calls it `description`. Other bodies are quoted as JSON.
 fn quote(body: &Value) -> String {
     let mut values = body.as_object().into_iter().flat_map(|it| it.values());
-    let text = match values.find_map(|value| value.get("message")?.as_str()) {
+    let message = values.find_map(|value| value.get("message")?.as_str());
+    let text = match message.or_else(|| body.get("description")?.as_str()) {
         Some(message) => message.to_owned(),
         None if body.is_null() => return String::new(),
         None => body.to_string(),
     };
-    harmless(&format!(": {text:.QUOTED_CHARS_MAX$}"))
+    format!(": {}", one_line(&text))
+}
+
+/// The start of a service's message, which may have several lines.
+pub(super) fn one_line(text: &str) -> String {
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    harmless(&format!("{words:.QUOTED_CHARS_MAX$}"))
 }

@@ -1,7 +1,9 @@
-//! Lists the whole cloud for the coverage report, with no request per host or instance.
+//! Lists the whole cloud for the coverage report, with no request per host or ordinary instance.
+
+use std::collections::BTreeSet;
 
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::client::Call;
@@ -17,6 +19,9 @@ const PAGE_SIZES: [&str; 2] = ["1000", "100"];
 
 /// The most pages of instances. A longer listing fails.
 const PAGES_MAX: usize = 2000;
+
+/// For how many instances with an open migration the later ones are read. Any further one counts as migrating.
+const HISTORIES_MAX: usize = 100;
 
 /// The statuses of an open migration. Nova filters by one at a time, and its whole history would be long.
 const OPEN_STATUSES: [&str; 10] = [
@@ -35,38 +40,22 @@ const OPEN_STATUSES: [&str; 10] = [
 /// Most of a page is not needed, and skipping it is several times faster than building a `Value`.
 #[derive(Deserialize)]
 struct Page {
-    servers: Vec<ServerFields<Flavor>>,
+    servers: Vec<ServerFields>,
     #[serde(default)]
     servers_links: Value,
 }
 
-/// Empty if the instance has lost its flavor.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Flavor {
-    vcpus: u64,
-    ram: u64,
-    extra_specs: Option<ExtraSpecs>,
-}
-
-#[derive(Deserialize)]
-struct ExtraSpecs {
-    #[serde(rename = "hw:tpm_version")]
-    tpm_version: Option<IgnoredAny>,
-}
-
 impl Nova {
-    /// Lists all services, instances and unresolved migrations, and the free capacity. Each request has the timeout.
+    /// Lists all services, instances and open migrations, and the free capacity. Each request has the timeout.
     ///
     /// It logs in separately, so that it shares nothing with a failover. Placement's errors only lose the capacity.
     pub async fn cloud(&self) -> Result<Cloud, Failure> {
-        let nova = Nova {
-            client: self.client.detached(),
-        };
+        let nova = self.detached();
         Ok(Cloud {
             services: nova.services().await?,
+            catalog: nova.client.service_types(nova.client.deadline()).await?,
             workloads: nova.workloads().await?,
-            migrations: nova.unresolved_migrations().await?,
+            migrations: nova.open_migrations().await?,
             free: placement::free(&self.client).await.map_err(|it| it.message),
         })
     }
@@ -78,7 +67,7 @@ impl Nova {
             let mut query = vec![("all_tenants", "1"), ("limit", limit)];
             query.extend(marker.as_deref().map(|marker| ("marker", marker)));
             let call = Call::get(&["servers", "detail"], &query);
-            let page: Page = match self.client.call_raw(&call, self.client.deadline()).await {
+            let page: Page = match self.client.call_raw(&call, self.listing_deadline()).await {
                 Ok(body) => parse("page", &body)?,
                 Err(error) if limit != smaller && may_be_too_large(&error) => {
                     limit = smaller;
@@ -98,14 +87,16 @@ impl Nova {
         Err(RecordError::Malformed("listing", why).into())
     }
 
-    async fn unresolved_migrations(&self) -> Result<Vec<Migration>, Failure> {
-        let open = OPEN_STATUSES.map(|status| vec![("status", status)]);
-        let failed = vec![("status", "failed"), ("migration_type", "evacuation")];
+    async fn open_migrations(&self) -> Result<Vec<Migration>, Failure> {
         let mut all = Vec::new();
-        for query in open.into_iter().chain([failed]) {
-            let (path, deadline) = (["os-migrations"], self.client.deadline());
-            let rows = self.list(&path, &query, "migrations", records::migration, deadline);
-            all.extend(rows.await?);
+        for status in OPEN_STATUSES {
+            all.extend(self.migrations(("status", status)).await?);
+        }
+        let instances = BTreeSet::from_iter(all.iter().map(|row| row.instance.clone()));
+        for instance in instances.iter().take(HISTORIES_MAX) {
+            let rows = self.migrations(("instance_uuid", instance)).await?;
+            all.retain(|row| row.instance != *instance);
+            all.extend(rows);
         }
         Ok(all)
     }
@@ -122,14 +113,14 @@ fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, Reco
         .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
 }
 
-fn workload(fields: ServerFields<Flavor>) -> Result<Workload, RecordError> {
+fn workload(fields: ServerFields) -> Result<Workload, RecordError> {
     let flavor = &fields.flavor;
     Ok(Workload {
         size: Resources {
             cpus: flavor.vcpus,
             memory_mb: flavor.ram,
         },
-        has_vtpm: (flavor.extra_specs.as_ref()).map(|specs| specs.tpm_version.is_some()),
+        is_bare_metal: flavor.is_bare_metal(),
         has_launched: fields.launched_at.is_some(),
         server: fields.into_server()?,
     })

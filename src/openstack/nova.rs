@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -12,13 +13,16 @@ use super::client::{Call, Client};
 use super::clouds::{self, CloudsError};
 use super::error::Error;
 use super::records::{self, RecordError};
-use super::rights;
-use crate::decider::{Failure, FailureKind, Inventory, Migration, Server, Service};
+use crate::clock;
+use crate::decider::{CELL_WAIT, Failure, FailureKind, Inventory, Migration, Server, Service};
 use crate::log::Chain;
 use crate::status::text::harmless;
 
 /// Queens, the first release that pages migrations. From 2.95 on, an evacuated instance would stay stopped.
 const MICROVERSION: &str = "compute 2.59";
+
+/// Victoria, the first release that shows the message of a failed step of an action.
+const EVENT_DETAILS_MICROVERSION: &str = "compute 2.84";
 
 /// Instances per page. Each can carry 64 kB of user data and as much metadata.
 const SERVERS_PER_PAGE: &str = "100";
@@ -33,8 +37,12 @@ const CONCURRENT_REQUESTS_MAX: usize = 4;
 const REASON_CHARS_MAX: usize = 255;
 
 /// The compute API of one cloud. Each method ends within the timeout, including any login.
+///
+/// Only after a listing has timed out, listings get [`CELL_WAIT`] more, in case Nova is waiting for a hung cell.
 pub struct Nova {
     pub(super) client: Client,
+    /// Whether the latest listing of services used up the timeout.
+    is_slow: AtomicBool,
 }
 
 impl Nova {
@@ -49,44 +57,83 @@ impl Nova {
         let client = Client::new(clouds::load(path, cloud)?, timeout);
         Ok(Nova {
             client: client.with_microversion(MICROVERSION),
+            is_slow: AtomicBool::new(false),
         })
+    }
+
+    /// The same with a login of its own.
+    pub fn detached(&self) -> Nova {
+        Nova {
+            client: self.client.detached(),
+            is_slow: AtomicBool::new(self.is_slow.load(Ordering::Relaxed)),
+        }
+    }
+
+    /// When a listing that asks every cell has to end.
+    pub(super) fn listing_deadline(&self) -> Instant {
+        self.client.deadline() + self.cell_wait()
+    }
+
+    fn cell_wait(&self) -> Duration {
+        CELL_WAIT * u32::from(self.is_slow.load(Ordering::Relaxed))
     }
 
     /// Checks that Keystone responds, and lists the `nova-compute` services.
     pub async fn services(&self) -> Result<Vec<Service>, Failure> {
         let deadline = self.client.deadline();
         self.client.check_keystone(deadline).await?;
+        let has_ironic = self
+            .client
+            .service_types(deadline)
+            .await?
+            .contains("baremetal");
         let (path, query) = (["os-services"], [("binary", "nova-compute")]);
-        self.list(&path, &query, "services", records::service, deadline)
-            .await
+        let extended = deadline + self.cell_wait();
+        let listed = self
+            .list(&path, &query, "services", records::service, extended)
+            .await;
+        self.is_slow
+            .store(clock::now() >= deadline, Ordering::Relaxed);
+        let mut services = listed?;
+        for service in &mut services {
+            service.may_be_ironic = has_ironic;
+        }
+        Ok(services)
     }
 
     /// Reads the host's instances and migrations, the further `instances` wherever they are, and the newest
     /// evacuation of each `traced` instance.
     ///
-    /// Migrations are read last, so they are never older than the instances.
+    /// An instance that seems to have no task despite an open migration is read again, so that it is not older than
+    /// that migration. All others are. Actions are read last.
     pub async fn inventory(
         &self,
         host: &str,
         instances: &[String],
         traced: &[String],
     ) -> Result<Inventory, Failure> {
-        let deadline = self.client.deadline();
+        let deadline = self.listing_deadline() + self.cell_wait();
         let listed = self.servers_on(host, deadline).await?;
         let mut servers = BTreeMap::from_iter(listed.into_iter().map(|it| (it.id.clone(), it)));
 
         let mut further = BTreeSet::from_iter(instances.iter().chain(traced));
         further.retain(|id| is_uuid(id) && !servers.contains_key(*id));
-        let reads = Vec::from_iter(further.into_iter().map(|id| self.server(id, deadline)));
-        let found = concurrently(reads).await?.into_iter().flatten();
-        servers.extend(found.map(|server| (server.id.clone(), server)));
+        servers.extend(self.servers(further, deadline).await?);
+
+        let (path, query) = (["os-migrations"], [("host", host)]);
+        let migrations = self.list(&path, &query, "migrations", records::migration, deadline);
+        let migrations = migrations.await?;
+        let open = migrations.iter().filter(|row| row.is_open());
+        let mut idle = BTreeSet::from_iter(open.map(|row| &row.instance));
+        idle.retain(|id| servers.get(*id).is_some_and(|it| it.task_state.is_none()));
+        servers.extend(self.servers(idle, deadline).await?);
 
         let to_trace = servers.values_mut().filter(|it| traced.contains(&it.id));
         concurrently(Vec::from_iter(to_trace.map(|it| self.trace(it, deadline)))).await?;
 
         Ok(Inventory {
             servers: servers.into_values().collect(),
-            migrations: self.migrations_of(host, deadline).await?,
+            migrations,
         })
     }
 
@@ -111,9 +158,15 @@ impl Nova {
         self.update_service(service, &change).await
     }
 
-    /// Requests an evacuation to a host of the scheduler's choice.
-    pub async fn evacuate(&self, instance: &str) -> Result<(), Failure> {
-        self.act(instance, &json!({"evacuate": {}})).await
+    /// Requests an evacuation to a host of the scheduler's choice, or to `target` if the scheduler accepts it.
+    pub async fn evacuate(&self, instance: &str, target: Option<&str>) -> Result<(), Failure> {
+        let options = target.map_or(json!({}), |host| json!({"host": host}));
+        self.act(instance, &json!({"evacuate": options})).await
+    }
+
+    /// Stops an instance.
+    pub async fn stop(&self, instance: &str) -> Result<(), Failure> {
+        self.act(instance, &json!({"os-stop": null})).await
     }
 
     /// Starts a stopped instance.
@@ -125,15 +178,6 @@ impl Nova {
     pub async fn reboot(&self, instance: &str) -> Result<(), Failure> {
         self.act(instance, &json!({"reboot": {"type": "HARD"}}))
             .await
-    }
-
-    /// Checks the rights to change services and, given an instance that is active on `host`, to evacuate and start.
-    pub async fn check_rights(
-        &self,
-        host: &str,
-        instance: Option<&str>,
-    ) -> Result<Vec<String>, Failure> {
-        rights::check(&self.client, host, instance.map(checked).transpose()?).await
     }
 
     async fn update_service(&self, service: &str, change: &Value) -> Result<(), Failure> {
@@ -161,18 +205,30 @@ impl Nova {
             .await
     }
 
-    async fn migrations_of(
-        &self,
-        host: &str,
-        deadline: Instant,
-    ) -> Result<Vec<Migration>, Failure> {
-        let (path, query) = (["os-migrations"], [("host", host)]);
-        self.list(&path, &query, "migrations", records::migration, deadline)
+    /// The migrations of all hosts that match a filter.
+    pub(super) async fn migrations(&self, filter: (&str, &str)) -> Result<Vec<Migration>, Failure> {
+        let (path, deadline) = (["os-migrations"], self.listing_deadline());
+        self.list(&path, &[filter], "migrations", records::migration, deadline)
             .await
     }
 
+    /// Those that have not been deleted, by ID.
+    async fn servers(
+        &self,
+        ids: BTreeSet<&String>,
+        deadline: Instant,
+    ) -> Result<Vec<(String, Server)>, Failure> {
+        let reads = Vec::from_iter(ids.into_iter().map(|id| self.server(id, deadline)));
+        let found = concurrently(reads).await?.into_iter().flatten();
+        Ok(found.map(|server| (server.id.clone(), server)).collect())
+    }
+
     /// None if the instance was deleted.
-    async fn server(&self, id: &str, deadline: Instant) -> Result<Option<Server>, Failure> {
+    pub(super) async fn server(
+        &self,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<Option<Server>, Failure> {
         let path = ["servers", id];
         match self.client.call(&Call::get(&path, &[]), deadline).await {
             Ok(body) => Ok(Some(records::server(body.get("server").unwrap_or(&body))?)),
@@ -183,9 +239,22 @@ impl Nova {
 
     async fn trace(&self, server: &mut Server, deadline: Instant) -> Result<(), Failure> {
         let path = ["servers", &server.id, "os-instance-actions"];
-        let convert = records::evacuation_start;
-        let starts = self.list(&path, &[], "instanceActions", convert, deadline);
-        server.evacuation_started_at = starts.await?.into_iter().flatten().max();
+        let actions = self.list(&path, &[], "instanceActions", records::evacuation, deadline);
+        let actions = match actions.await {
+            // The coverage report names the missing right. It must not hide the instances.
+            Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
+            actions => actions?,
+        };
+        let newest = actions.into_iter().flatten().max_by_key(|it| it.started_at);
+        server.evacuation_started_at = newest.as_ref().map(|it| it.started_at);
+        if let Some(request) = newest.and_then(|it| it.failed_request) {
+            let path = ["servers", &server.id, "os-instance-actions", &request];
+            let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
+            // An older Nova or a narrower policy loses only the message.
+            let details = self.client.call(&call, deadline).await.unwrap_or_default();
+            let error = records::action_error(&details, &request, server.fault.as_deref());
+            server.evacuation_error = Some(error);
+        }
         Ok(())
     }
 
@@ -223,7 +292,7 @@ async fn concurrently<T>(
 }
 
 /// Whether Nova itself, and not a proxy, answered that the instance does not exist.
-fn is_not_found(error: &Error) -> bool {
+pub(super) fn is_not_found(error: &Error) -> bool {
     matches!(error, Error::Status { status: StatusCode::NOT_FOUND, body, .. } if body.get("itemNotFound").is_some())
 }
 
@@ -248,6 +317,11 @@ impl From<Error> for Failure {
             | Error::Login(_)
             | Error::Connect { .. } => FailureKind::NotSent,
             Error::Status { status, .. } if status.is_client_error() => FailureKind::Refused,
+            // A load balancer without a backend, or Nova without Keystone.
+            Error::Status {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                ..
+            } => FailureKind::Refused,
             Error::Status { .. } | Error::NoResponse { .. } => FailureKind::Unknown,
         };
         let mut message = harmless(&Chain(&error).to_string());

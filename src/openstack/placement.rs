@@ -44,7 +44,7 @@ struct Usage {
 /// The free resources by provider name, read with the credentials of Nova's client.
 pub(super) async fn free(nova: &Client) -> Result<BTreeMap<String, Resources>, Failure> {
     let client = nova
-        .for_service("placement")
+        .for_service("placement", "")
         .with_microversion(MICROVERSION);
     let providers: Providers = get(&client, "resource_providers", &[]).await?;
     // Inventories and usages take a request per provider. This answer has both, for all with any memory left.

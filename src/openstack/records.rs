@@ -11,7 +11,8 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
-use crate::decider::{Migration, Server, Service};
+use super::error::one_line;
+use crate::decider::{Group, Migration, Server, Service};
 use crate::model::UtcTime;
 
 /// Why a 2xx response cannot be used.
@@ -33,6 +34,7 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
         disabled_reason: Option<String>,
         forced_down: bool,
         updated_at: Option<String>,
+        zone: Option<String>,
     }
     let fields: Fields = parse("service", value)?;
     Ok(Service {
@@ -43,12 +45,14 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
         is_forced_down: fields.forced_down,
         is_up: fields.state == "up",
         updated_at: fields.updated_at.as_deref().map(time).transpose()?,
+        zone: fields.zone,
+        may_be_ironic: false,
     })
 }
 
-/// An instance as Nova lists it. Its flavor is skipped unless a type is given for it.
+/// An instance as Nova lists it.
 #[derive(Deserialize)]
-pub(super) struct ServerFields<Flavor = Option<IgnoredAny>> {
+pub(super) struct ServerFields {
     id: String,
     name: Option<String>,
     /// None if Nova hides it.
@@ -61,10 +65,63 @@ pub(super) struct ServerFields<Flavor = Option<IgnoredAny>> {
     #[serde(rename = "OS-SRV-USG:launched_at")]
     pub(super) launched_at: Option<IgnoredAny>,
     metadata: BTreeMap<String, Option<String>>,
+    #[serde(default)]
     pub(super) flavor: Flavor,
+    #[serde(default)]
+    tenant_id: String,
+    image: Option<Image>,
+    #[serde(rename = "os-extended-volumes:volumes_attached", default)]
+    volumes: Vec<Reference>,
+    /// By network.
+    #[serde(default)]
+    addresses: BTreeMap<String, IgnoredAny>,
+    fault: Option<Fault>,
 }
 
-impl<Flavor> ServerFields<Flavor> {
+/// Empty if the instance has lost its flavor.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Flavor {
+    pub(super) vcpus: u64,
+    pub(super) ram: u64,
+    extra_specs: Option<ExtraSpecs>,
+}
+
+#[derive(Deserialize)]
+struct ExtraSpecs {
+    #[serde(rename = "hw:tpm_version")]
+    tpm_version: Option<IgnoredAny>,
+    #[serde(rename = "resources:MEMORY_MB")]
+    memory: Option<Value>,
+}
+
+/// An empty string for an instance that boots from a volume.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Image {
+    Given(Reference),
+    None(IgnoredAny),
+}
+
+#[derive(Deserialize)]
+struct Reference {
+    id: String,
+}
+
+#[derive(Deserialize)]
+struct Fault {
+    message: Option<String>,
+}
+
+impl Flavor {
+    /// Ironic's flavors ask for a whole node instead of memory.
+    pub(super) fn is_bare_metal(&self) -> bool {
+        let memory = self.extra_specs.as_ref().and_then(|it| it.memory.as_ref());
+        memory.is_some_and(|amount| amount == "0")
+    }
+}
+
+impl ServerFields {
     pub(super) fn into_server(self) -> Result<Server, RecordError> {
         let host = self.host.ok_or(RecordError::MissingRight(
             "hides the hosts of instances",
@@ -79,6 +136,16 @@ impl<Flavor> ServerFields<Flavor> {
             task_state: self.task_state,
             metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
             evacuation_started_at: None,
+            evacuation_error: None,
+            fault: self.fault.and_then(|it| it.message).map(|it| one_line(&it)),
+            project: self.tenant_id,
+            image: match self.image {
+                Some(Image::Given(image)) => Some(image.id),
+                Some(Image::None(_)) | None => None,
+            },
+            volumes: self.volumes.into_iter().map(|it| it.id).collect(),
+            has_ports: !self.addresses.is_empty(),
+            has_vtpm: self.flavor.extra_specs.map(|it| it.tpm_version.is_some()),
         })
     }
 }
@@ -132,16 +199,73 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
     })
 }
 
-/// When an instance action started, if it is an evacuation.
-pub(super) fn evacuation_start(value: &Value) -> Result<Option<UtcTime>, RecordError> {
+/// An `evacuate` action of an instance.
+pub(super) struct Evacuation {
+    pub(super) started_at: UtcTime,
+    /// The ID of its request, if one of its steps has failed.
+    pub(super) failed_request: Option<String>,
+}
+
+/// None for another action.
+pub(super) fn evacuation(value: &Value) -> Result<Option<Evacuation>, RecordError> {
     #[derive(Deserialize)]
     struct Fields {
         action: Option<String>,
         start_time: String,
+        request_id: Option<String>,
+        /// `Error`, or null.
+        message: Option<String>,
     }
     let fields: Fields = parse("instance action", value)?;
-    let is_evacuation = fields.action.as_deref() == Some("evacuate");
-    is_evacuation.then(|| time(&fields.start_time)).transpose()
+    if fields.action.as_deref() != Some("evacuate") {
+        return Ok(None);
+    }
+    Ok(Some(Evacuation {
+        started_at: time(&fields.start_time)?,
+        failed_request: fields.message.and(fields.request_id),
+    }))
+}
+
+/// Describes a failed action by its details, which may be null, and names the log that has more.
+pub(super) fn action_error(details: &Value, request: &str, fault: Option<&str>) -> String {
+    let events = details.pointer("/instanceAction/events");
+    let events = events.and_then(Value::as_array).into_iter().flatten();
+    let failed = events.filter(|event| event.get("result").is_some_and(|it| it == "Error"));
+    let event = failed.min_by_key(|event| event.get("finish_time").and_then(Value::as_str));
+    let field = |key: &str| event?.get(key)?.as_str().filter(|it| !it.is_empty());
+    let service = match field("event") {
+        Some(name) if name.starts_with("compute_") => "nova-compute",
+        Some(_) => "nova-conductor",
+        None => "Nova",
+    };
+    let host = field("host").map_or(String::new(), |host| format!(" on {host}"));
+    let message = field("details").or(fault).unwrap_or("no message");
+    let place = format!("see {request} in the log of {service}{host}");
+    format!(
+        "{}; {}",
+        one_line(message).trim_end_matches('.'),
+        one_line(&place)
+    )
+}
+
+/// A server group, once for each member.
+pub(super) fn memberships(value: &Value) -> Result<Vec<(String, Group)>, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        id: String,
+        policies: Vec<String>,
+        members: Vec<String>,
+    }
+    let fields: Fields = parse("server group", value)?;
+    let group = Group {
+        id: fields.id,
+        is_affine: fields.policies.iter().any(|it| it == "affinity"),
+    };
+    Ok(fields
+        .members
+        .into_iter()
+        .map(|it| (it, group.clone()))
+        .collect())
 }
 
 /// The items of one page.

@@ -25,7 +25,7 @@ pub(crate) struct DependentInstance {
     pub(crate) host: String,
     /// Its disks on the failed storage, as `KIND:SOURCE`. Empty if only `io_error` shows that it is affected.
     pub(crate) disks: Vec<String>,
-    /// It is paused by an I/O error.
+    /// It has I/O errors.
     pub(crate) io_error: bool,
 }
 

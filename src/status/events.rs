@@ -35,6 +35,8 @@ struct HostEvent<'a> {
     until: Option<UtcTime>,
     kind: EventKind,
     host: &'a str,
+    /// What on the host it happened to.
+    resource: &'a str,
     subject: String,
 }
 
@@ -158,6 +160,7 @@ fn happened<'v>(
                             .map_or(at, |seen| seen.min(at)),
                         until: None,
                         kind: EventKind::HostUnheard,
+                        resource: host,
                         host,
                         subject: String::new(),
                     }
@@ -391,6 +394,7 @@ fn singles(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
             until,
             kind,
             host: &row.observer,
+            resource: &row.resource_id,
             subject,
         };
         if let Some((before, until)) = row.before {
@@ -493,7 +497,7 @@ fn event(language: Language, alike: &[HostEvent<'_>]) -> Option<Event> {
         key,
         hosts = who,
         subject = translated,
-        count = alike.len(),
+        count = BTreeSet::from_iter(alike.iter().map(|it| (it.host, it.resource))).len(),
         duration = duration
     );
     Some(Event {
@@ -814,6 +818,7 @@ mod tests {
         let changes = [
             state("1", 3.0, Some((1.0, 299.0))),
             state("2", 3.0, Some((1.0, 299.0))),
+            state("2", 3.0, Some((1.0, 299.5))),
             state("3", 1.0, None),
         ];
         assert_eq!(

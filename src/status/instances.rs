@@ -8,7 +8,7 @@ use super::view::{
     CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
     Trouble,
 };
-use crate::model::{Place, StateRow, instance_state_name, meters};
+use crate::model::{Place, StateRow, Value, instance_state_name, meters};
 
 /// Every instance that a host ever told of, and whether it is there.
 pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
@@ -113,6 +113,9 @@ pub(super) fn state_name(volume: f64) -> Option<&'static str> {
 pub(super) fn trouble_of(row: &StateRow) -> Option<Trouble> {
     match (state_name(row.volume)?, reason_of(row).unwrap_or_default()) {
         ("paused", "ioerror") => Some(Trouble::IoError),
+        ("running", _) if row.metadata.get("io_errors") == Some(&Value::Bool(true)) => {
+            Some(Trouble::IoError)
+        }
         ("paused", "watchdog") => Some(Trouble::Watchdog),
         ("crashed", _) | ("running" | "paused" | "shutoff", "crashed") => Some(Trouble::Crashed),
         ("shutoff", "failed") => Some(Trouble::Failed),

@@ -384,7 +384,7 @@ fn instance_words(instance: &InstanceView, is_stale: bool) -> String {
     format!("{named}{stale}: {words}")
 }
 
-/// `web (UUID): rbd:vms, paused by an I/O error`.
+/// `web (UUID): rbd:vms, I/O errors`.
 fn affected_words(instance: &DependentInstance) -> String {
     let paused = instance.io_error.then(|| Trouble::IoError.words());
     let causes = Vec::from_iter(instance.disks.iter().map(String::as_str).chain(paused));

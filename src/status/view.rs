@@ -339,7 +339,7 @@ pub struct InstanceView {
 pub enum Trouble {
     /// Another host has it too, and it isn't migrating.
     TwoHosts,
-    /// Paused because a disk of it failed or is full.
+    /// A disk of it failed or is full. It is paused, or keeps running with failed requests.
     IoError,
     /// Its guest crashed.
     Crashed,
@@ -353,7 +353,7 @@ impl Trouble {
     /// What happened, for people.
     pub fn words(self) -> &'static str {
         match self {
-            Trouble::IoError => "paused by an I/O error",
+            Trouble::IoError => "I/O errors",
             Trouble::Crashed => "crashed",
             Trouble::Failed => "QEMU exited or failed to start",
             Trouble::Watchdog => "paused by its watchdog",

@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::decider::coverage::Protection::{NeedsApproval, Protected, Unprotected};
+use ceilometer_ha::decider::coverage::Protection::{
+    NeedsApproval, Protected, Unprotected, Unverified,
+};
 use ceilometer_ha::decider::coverage::{
     Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, Workload, assess,
+    samples,
 };
 use ceilometer_ha::decider::{
-    Decider, DeviceProblem, Devices, Excuse, Facts, Guest, GuestState, Heartbeat, Host, HostRecord,
-    Lease, Migration, Mode, PastFence, Policy, Probe, ProbeResult, Server, Service, State, Storage,
-    Stored, Verification,
+    Access, Decider, DeviceProblem, Devices, Excuse, Facts, Group, Guest, GuestDevices, GuestState,
+    Heartbeat, Host, HostRecord, Hosting, Lease, Migration, Mode, PastFence, Policy, Preflight,
+    Probe, ProbeResult, Right, Server, Service, State, Storage, Stored, Verification,
 };
 use ceilometer_ha::model::UtcTime;
 use serde_json::json;
@@ -61,6 +64,10 @@ fn healthy_host(_: &str) -> Host {
         lost_storage: Vec::new(),
         gateways: Vec::new(),
         probes: OBSERVERS.map(probe).into(),
+        hosting: Hosting {
+            nova_storage: vec!["rbd:vms".to_owned()],
+            ..Hosting::default()
+        },
     }
 }
 
@@ -73,6 +80,8 @@ fn service(host: &str) -> Service {
         is_forced_down: false,
         is_up: true,
         updated_at: None,
+        zone: None,
+        may_be_ironic: false,
     }
 }
 
@@ -83,10 +92,11 @@ fn workload(host: &str, id: String) -> Workload {
             id,
             host: Some(format!("{host}.cloud")),
             vm_state: "active".to_owned(),
+            has_vtpm: Some(false),
             ..Server::default()
         },
         size: SIZE,
-        has_vtpm: Some(false),
+        is_bare_metal: false,
         has_launched: true,
     }
 }
@@ -101,6 +111,8 @@ fn guest(host: &str, instance: String) -> Guest {
         disks: Some(vec!["rbd:vms".to_owned()]),
         rbd_monitors: Vec::new(),
         starts_on_boot: false,
+        nova_storage: Some(vec!["rbd:vms".to_owned()]),
+        devices: GuestDevices::default(),
     }
 }
 
@@ -162,10 +174,15 @@ impl Site {
             cloud: Cloud {
                 services: HOSTS.map(service).into(),
                 workloads: per_instance(workload),
+                catalog: BTreeSet::new(),
                 migrations: Vec::new(),
                 free: Ok(per_host(|_| SIZE)),
             },
             guests: per_instance(guest),
+            preflight: Preflight {
+                rights: BTreeMap::new(),
+                groups: Ok(BTreeMap::new()),
+            },
             storage_observers: per_host(|_| ["ctl-2".to_owned()].into()),
         };
         let stored = Stored {
@@ -192,8 +209,38 @@ impl Site {
     }
 
     fn disk(&mut self, disk: &str) {
-        let disks = self.input.guests[0].disks.as_mut().unwrap();
-        disks.push(disk.to_owned());
+        let guest = &mut self.input.guests[0];
+        for disks in [&mut guest.disks, &mut guest.nova_storage] {
+            disks.as_mut().unwrap().push(disk.to_owned());
+        }
+    }
+
+    /// Attaches a volume that the agent finds on this storage.
+    fn volume(&mut self, disk: &str) {
+        self.server().volumes.push("v".to_owned());
+        let guest = &mut self.input.guests[0];
+        guest.disks.as_mut().unwrap().push(disk.to_owned());
+        guest.devices.volumes += 1;
+    }
+
+    fn deny(&mut self, right: Right) {
+        let denied = Access::Denied("403".to_owned());
+        self.input.preflight.rights.insert(right, denied);
+    }
+
+    fn store(&mut self, hosts: &[&str], stores: &[&str]) {
+        for name in hosts {
+            self.host(name).hosting.nova_storage =
+                stores.iter().map(|it| (*it).to_owned()).collect();
+        }
+    }
+
+    fn join_group(&mut self, is_affine: bool) {
+        let group = Group {
+            id: "g".to_owned(),
+            is_affine,
+        };
+        self.input.preflight.groups = Ok([("a1".to_owned(), group)].into());
     }
 
     fn probe_storage(&mut self, names: &[&str]) {
@@ -250,7 +297,15 @@ fn report(plant: impl FnOnce(&mut Site)) -> Coverage {
     let mut site = Site::healthy();
     plant(&mut site);
     site.input.state = State::restore(site.stored);
-    assess(&site.input)
+    let input = &mut site.input;
+    for right in samples(&input.cloud, &input.guests, &input.policy).into_keys() {
+        input
+            .preflight
+            .rights
+            .entry(right)
+            .or_insert(Access::Granted);
+    }
+    assess(input)
 }
 
 fn row<'a>(coverage: &'a Coverage, host: &str) -> &'a HostRow {
@@ -342,14 +397,52 @@ const GAPS: &[(Protection, &str, Plant)] = &[
     (Unprotected, ":instance_state", |site| site.server().vm_state = "paused".into()),
     (Protected, ":", |site| site.server().vm_state = "stopped".into()),
     (Unprotected, ":instance_state", |site| { site.server().vm_state = "error".into(); site.input.cloud.workloads[0].has_launched = false; }),
-    (Unprotected, ":vtpm", |site| site.input.cloud.workloads[0].has_vtpm = Some(true)),
+    (Unprotected, ":vtpm", |site| site.input.cloud.workloads[0].server.has_vtpm = Some(true)),
     (Unprotected, ":instance_blocked", |site| site.input.guests.push(guest("b", "a1".into()))),
     (Unprotected, ":instance_blocked", |site| site.input.cloud.migrations.push(migration("live-migration", "running", "a.cloud"))),
     (Protected, ":", |site| site.input.cloud.migrations.push(migration("live-migration", "running", "c.cloud"))),
-    (Unprotected, ":instance_blocked", |site| {
-        site.server().vm_state = "error".into();
-        site.input.cloud.migrations.push(migration("evacuation", "failed", "a.cloud"));
+    (Protected, ":", |site| {
+        let later = Migration { id: 8, ..migration("resize", "confirmed", "a.cloud") };
+        site.input.cloud.migrations.extend([migration("live-migration", "running", "a.cloud"), later]);
     }),
+    (Unprotected, ":vtpm", |site| site.input.guests[0].devices.has_tpm = true),
+    (Unprotected, ":opted_out", |site| site.server().name = "amphora-00000000-0000-4000-8000-000000000000".into()),
+    (Unprotected, ":affinity", |site| site.join_group(true)),
+    (Protected, ":", |site| site.join_group(false)),
+    (Unverified, ":groups_unverified", |site| site.input.preflight.groups = Err("403".into())),
+
+    (Protected, ":", |site| site.volume("unknown:fc")),
+    (Unprotected, ":unknown_disk", |site| { site.volume("unknown:fc"); site.server().volumes.clear(); }),
+    (Unprotected, ":local_disk", |site| site.disk("local:iscsi:iqn.2026-01.test:a")),
+    (Unverified, ":targets_unverified", |site| { site.input.guests[0].nova_storage = None; site.server().image = Some("i".into()); }),
+    (Unprotected, ":unknown_disk", |site| { site.disk("iscsi:iqn.2026-01.test:a"); site.input.guests[0].nova_storage = None; }),
+    (Unverified, ":targets_unverified", |site| site.store(&["b"], &[])),
+    (Protected, ":targets_differ", |site| site.store(&["b"], &["local:sda"])),
+    (Unprotected, ":no_storage_target", |site| { site.store(&["b", "c"], &["rbd:other"]); site.store(&["d"], &[]); }),
+    (Unprotected, ":no_storage_target", |site| for name in HOSTS { site.host(name).hosting.ceph_fsid = Some(name.into()); }),
+    (Protected, ":", |site| { site.store(&["b", "c", "d"], &["local:sda"]); site.input.guests[0].nova_storage = Some(Vec::new()); }),
+    (Protected, ":", |site| { site.disk("cephfs:a:/nova"); site.store(&HOSTS, &["cephfs:a:/nova", "rbd:vms"]); }),
+    (Unprotected, "no_target_host:", |site| site.host("a").hosting.cell = Some("edge".into())),
+
+    (Unprotected, ":missing_right", |site| site.deny(Right::Evacuate)),
+    (Unprotected, ":missing_right", |site| { site.server().has_ports = true; site.deny(Right::Ports); }),
+    (Unprotected, ":missing_right", |site| { site.volume("rbd:volumes"); site.deny(Right::Volumes); }),
+    (Protected, ":", |site| { site.server().image = Some("i".into()); for it in [Right::Ports, Right::Volumes, Right::Images, Right::Keys] { site.deny(it); } }),
+    (Unprotected, ":missing_right", |site| {
+        site.volume("rbd:volumes");
+        site.input.guests[0].devices.has_encrypted_volume = true;
+        site.deny(Right::Keys);
+    }),
+    (Unprotected, ":missing_right", |site| {
+        site.disk("local:vdb");
+        (site.server().image, site.input.policy.evacuate_local_disks) = (Some("i".into()), true);
+        site.deny(Right::Images);
+    }),
+    (Unverified, ":right_unverified", |site| {
+        site.volume("rbd:volumes");
+        site.input.preflight.rights.insert(Right::Volumes, Access::Unverified("500".into()));
+    }),
+    (Unverified, ":right_unverified", |site| drop(site.input.preflight.rights.insert(Right::Evacuate, Access::Unverified("500".into())))),
     (Unprotected, ":no_capacity_estimated", |site| site.leave_room(0)),
     (Unprotected, ":no_capacity_estimated", |site| site.input.cloud.workloads[0].size.memory_mb += 1),
     (Protected, ":", |site| site.leave_room(1)),
@@ -357,14 +450,14 @@ const GAPS: &[(Protection, &str, Plant)] = &[
     (Protected, ":", |site| {
         site.leave_room(1);
         site.tag("ha_priority", "-1");
-        site.input.cloud.workloads[1].has_vtpm = Some(true);
+        site.input.cloud.workloads[1].server.has_vtpm = Some(true);
     }),
-    (Unprotected, "no_fence_device approve_mode no_storage_observer:local_disk vtpm", |site| {
+    (Unprotected, "no_fence_device approve_mode no_storage_observer:local_disk starts_on_boot", |site| {
         site.input.facts.devices.clear();
         site.input.policy.mode = Mode::Approve;
         site.input.storage_observers.clear();
         site.disk("local:vdb");
-        site.input.cloud.workloads[0].has_vtpm = Some(true);
+        site.input.guests[0].starts_on_boot = true;
     }),
 ];
 
@@ -383,8 +476,14 @@ fn each_gap_has_its_reason_and_effect() {
 #[test]
 fn every_reason_is_tested_and_documented() {
     let tested = GAPS.iter().flat_map(|gap| gap.1.split([' ', ':']));
-    let tested =
-        BTreeSet::from_iter(tested.chain(["observe_mode", "capacity_unknown", "flavors_hidden"]));
+    let tested = BTreeSet::from_iter(tested.chain([
+        "observe_mode",
+        "capacity_unknown",
+        "flavors_hidden",
+        "limited_rights",
+        "masakari",
+        "ironic",
+    ]));
     let guide = include_str!("../../docs/guide/coverage.md");
     for reason in Reason::ALL.map(Reason::as_str) {
         assert!(tested.contains(reason), "{reason} is not tested");
@@ -405,7 +504,7 @@ fn a_gap_leaves_other_instances_and_hosts_protected() {
     });
     let summary = &coverage.summary;
     let counts = Protection::ALL.map(|it| (summary.hosts.get(it), summary.instances.get(it)));
-    assert_eq!(counts, [(2, 2), (1, 2), (1, 3)]);
+    assert_eq!(counts, [(2, 2), (0, 0), (1, 2), (1, 3)]);
     assert_eq!(summary.instances_without_host, 1);
     assert_eq!(
         row(&coverage, "a").reasons(),
@@ -439,7 +538,24 @@ fn observe_mode_is_stated_once_and_shows_what_auto_would_do() {
 
 #[test]
 fn missing_data_loses_only_its_own_check() {
-    let plants: [(&str, Plant); 4] = [
+    let plants: [(&str, Plant); 7] = [
+        ("limited_rights", |site| site.deny(Right::Start)),
+        ("masakari", |site| {
+            site.input.cloud.catalog = ["instance-ha".to_owned()].into()
+        }),
+        ("ironic", |site| {
+            let cloud = &mut site.input.cloud;
+            cloud.catalog = ["baremetal".to_owned()].into();
+            cloud.services.push(service("ironic"));
+            cloud
+                .services
+                .iter_mut()
+                .for_each(|it| it.may_be_ironic = true);
+            cloud.workloads.push(Workload {
+                is_bare_metal: true,
+                ..workload("ironic", "metal".to_owned())
+            });
+        }),
         ("capacity_unknown", |site| {
             site.input.cloud.free = Err("403".into());
         }),
@@ -450,26 +566,27 @@ fn missing_data_loses_only_its_own_check() {
             site.input.cloud.free.as_mut().unwrap().remove("d");
         }),
         ("flavors_hidden", |site| {
-            site.input.cloud.workloads[0].has_vtpm = None;
+            site.input.cloud.workloads[0].server.has_vtpm = None;
         }),
     ];
     for (reason, plant) in plants {
         let summary = report(plant).summary;
         assert_eq!(codes(&summary.findings), reason);
-        assert_eq!(summary.instances.protected, 8);
+        assert_eq!(
+            (summary.instances.protected, summary.instances.unprotected),
+            (8, 0)
+        );
     }
 }
 
-/// A search of the host's lists for each instance would take minutes.
+/// A search of the host's lists for each instance would take minutes, and run into the test runner's timeout.
 #[test]
 fn one_host_with_very_many_instances_takes_linear_time() {
     let ids = || (0..50_000).map(|number| format!("{number:036}"));
-    let started = ceilometer_ha::clock::now();
     let coverage = report(|site| {
         site.leave_room(50);
         site.input.cloud.workloads = ids().map(|id| workload("a", id)).collect();
         site.input.guests = ids().map(|id| guest("a", id)).collect();
     });
     assert_eq!(coverage.summary.instances.protected, 50);
-    assert!((ceilometer_ha::clock::now() - started).as_secs() < 20);
 }

@@ -1154,9 +1154,9 @@ fn json_is_a_contract() {
             "urgent": false,
             "host": "node-1",
             "cluster": "prod",
-            "subject": "paused by an I/O error",
+            "subject": "I/O errors",
             "since": "2026-03-01T02:59:59.600000",
-            "words": "node-1 has had failed instances for 0.4 s (paused by an I/O error): web-b",
+            "words": "node-1 has had failed instances for 0.4 s (I/O errors): web-b",
             "evidence": "web-b",
         }],
         "hosts": [{
@@ -1415,8 +1415,8 @@ fn instances_and_the_outside_at_80_columns() {
 node-2 has been down or isolated for 12 s: no reply to pings from ctl-1
 node-3 has not reported for 50 s: still replies to pings from ctl-1
 libvirt on node-5 has not responded for 0.4 s
+node-4 has had failed instances for 0.4 s (I/O errors): web-e
 node-4 has had failed instances for 0.4 s (crashed): web-f
-node-4 has had failed instances for 0.4 s (paused by an I/O error): web-e
 node-4 has been unreachable on network storage for 0.6 s: probed from ctl-1
 ctl-2 has been unable to poll host_network/management for 0.5 s: too few hosts
   on this network answer to rule out a local fault
@@ -1437,7 +1437,7 @@ node-5  reachable  0.4 s    0.4 s ago    prod
   instances 1, stale, 45 s ago: 1 running
 node-4  reachable  0.4 s    0.4 s ago    prod
   probe from ctl-1 0.6 s: management answers, storage destination unreachable
-  ! instance web-e (e): paused by an I/O error
+  ! instance web-e (e): I/O errors
   ! instance web-f (f): crashed
   instances 2: 1 crashed, 1 paused; 1 of the last poll's 2 readings missing, 1
             not confirmed

@@ -151,6 +151,8 @@ impl Cloud {
         fs::write(identity.join("system_uuid"), system_uuid).unwrap();
         let boot_id = fs::read("/proc/sys/kernel/random/uuid").unwrap();
         fs::write(identity.join("boot_id"), boot_id).unwrap();
+        let nova = "[libvirt]\nimages_type = rbd\nimages_rbd_pool = vms\n";
+        fs::write(identity.join("nova.conf"), nova).unwrap();
     }
 
     /// Replaces a machine's libvirt domains. The test driver reads its file only when a client connects, so a running

@@ -210,6 +210,7 @@ impl Gnocchi {
     async fn post_measures(&self, measures: &Value) -> Result<(), openstack::Error> {
         let path = ["batch", "resources", "metrics", "measures"];
         let call = Call {
+            microversion: None,
             query: &[("create_metrics", "true")],
             ..Call::with_body(Method::POST, &path, measures)
         };

@@ -15,7 +15,7 @@ use crate::decider::coverage::{
     Counts, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection,
     Reason, Summary, UNCHECKED,
 };
-use crate::decider::{Order, Response};
+use crate::decider::{Access, Order, Response};
 use crate::model::UtcTime;
 use crate::program::format::{self, Format};
 use crate::program::signals::End;
@@ -187,6 +187,15 @@ impl Report {
             page.field("Note", &finding.message);
             page.field("", &format!("To fix: {}", finding.remedy));
         }
+        let granted = self
+            .summary
+            .rights
+            .iter()
+            .filter(|(_, it)| **it == Access::Granted);
+        let granted = Vec::from_iter(granted.map(|(right, _)| right.verb()));
+        if !granted.is_empty() {
+            page.field("Allowed to", &granted.join(", "));
+        }
         page.field("Not checked", &self.unchecked.join("; "));
         let instances = self.hosts.iter().flat_map(|row| &row.instances);
         let counts = Counts::from_iter(instances.map(|one| one.protection));
@@ -234,6 +243,7 @@ fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
     for (reason, (first, subjects)) in gaps {
         let effect = match first.effect {
             Protection::Protected => "warning",
+            Protection::Unverified => "unverified",
             Protection::NeedsApproval => "needs approval",
             Protection::Unprotected => "unprotected",
         };
@@ -262,12 +272,20 @@ fn label(instance: &InstanceRow, row: &HostRow) -> String {
 fn totals(counts: Counts, hosts: usize) -> String {
     let Counts {
         protected,
+        unverified,
         needs_approval,
         unprotected,
     } = counts;
+    let doubtful = match unverified {
+        0 => String::new(),
+        count => format!(" {count} unverified,"),
+    };
     format!(
-        "{} on {}: {protected} protected, {needs_approval} after approval, {unprotected} unprotected",
-        counted(protected + needs_approval + unprotected, "instance"),
+        "{} on {}: {protected} protected,{doubtful} {needs_approval} after approval, {unprotected} unprotected",
+        counted(
+            protected + unverified + needs_approval + unprotected,
+            "instance"
+        ),
         counted(hosts, "host")
     )
 }

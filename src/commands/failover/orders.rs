@@ -74,6 +74,10 @@ pub struct RecoverArgs {
     #[arg(value_name = "ID", value_parser = incident_id)]
     incident: u64,
 
+    /// Also if an evacuation has replaced a disk, or may have. The host then deletes the original
+    #[arg(long)]
+    accept_disks: bool,
+
     #[command(flatten)]
     options: Options,
 }
@@ -139,7 +143,10 @@ pub fn abandon(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonEr
 pub fn recover(config: &ConfigArgs, args: &RecoverArgs) -> Result<(), DaemonError> {
     let (incident, options) = (args.incident, &args.options);
     let what = format!("recovering the host of incident {incident}");
-    let order = Order::Recover { incident };
+    let order = Order::Recover {
+        incident,
+        accepts_disks: args.accept_disks,
+    };
     run_order(config, &what, order, options.reason(), options.format)
 }
 
@@ -247,7 +254,7 @@ fn to_json(outcome: &Outcome) -> Value {
         Some(Order::Approve { incidents, until }) => (incidents.clone(), None, Some(*until)),
         Some(
             Order::ConfirmOff { incident }
-            | Order::Recover { incident }
+            | Order::Recover { incident, .. }
             | Order::Abandon { incident },
         ) => (vec![*incident], None, None),
         Some(Order::ConfirmIdentity { host } | Order::Explain { host }) => {

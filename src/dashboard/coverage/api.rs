@@ -45,6 +45,7 @@ struct CoverageSummary<'a> {
 #[derive(Debug, Serialize, ToSchema)]
 struct ProtectionCounts {
     protected: usize,
+    unverified: usize,
     needs_approval: usize,
     unprotected: usize,
 }
@@ -57,7 +58,7 @@ struct HostCoverage<'a> {
     cluster: &'a str,
     /// In `observe` mode, the row shows what `auto` would do.
     mode: &'a str,
-    /// For an instance without findings of its own: `protected`, `needs_approval` or `unprotected`.
+    /// For an instance without findings of its own: `protected`, `unverified`, `needs_approval` or `unprotected`.
     protection: &'a str,
     /// They apply to all its instances.
     findings: Vec<CoverageFinding<'a>>,
@@ -126,6 +127,7 @@ pub(in crate::dashboard) async fn coverage(
 fn summary(summary: &Summary) -> CoverageSummary<'_> {
     let counts = |counts: Counts| ProtectionCounts {
         protected: counts.protected,
+        unverified: counts.unverified,
         needs_approval: counts.needs_approval,
         unprotected: counts.unprotected,
     };

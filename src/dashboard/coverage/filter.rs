@@ -13,7 +13,7 @@ use crate::decider::coverage::{Finding, HostRow, InstanceRow, Protection, Reason
 pub(in crate::dashboard) struct CoverageFilter {
     /// Substring of a host or instance name, or a full instance UUID.
     pub(super) name: String,
-    /// `protected`, `needs_approval` or `unprotected`.
+    /// `protected`, `unverified`, `needs_approval` or `unprotected`.
     pub(super) protection: String,
     /// The code of a finding, such as `local_disk`.
     pub(super) reason: String,
@@ -25,7 +25,7 @@ pub(super) type Match<'r> = (&'r HostRow, Vec<&'r InstanceRow>);
 impl CoverageFilter {
     /// The matches in the order of `hosts`, or which parameter is invalid.
     pub(super) fn apply<'r>(&self, hosts: &'r [HostRow]) -> Result<Vec<Match<'r>>, String> {
-        let expected = "protected, needs_approval or unprotected";
+        let expected = "protected, unverified, needs_approval or unprotected";
         let protections = Protection::ALL.map(|it| (it.as_str(), it));
         let protection = parse("protection", &self.protection, &protections, expected)?;
         let reasons = Reason::ALL.map(|it| (it.as_str(), it));

@@ -246,6 +246,7 @@ fn label(cx: Context, protection: Protection) -> String {
 fn class(protection: Protection) -> &'static str {
     match protection {
         Protection::Protected => "reachable",
+        Protection::Unverified => "unknown",
         Protection::NeedsApproval => "silent",
         Protection::Unprotected => "lost",
     }

@@ -61,7 +61,8 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
         let command = format!("compute-ha confirm-off {id} --reason 'powered off by hand'");
         add("confirm_off", "command-confirm-off", command);
     }
-    if is_evacuating && instances([NoCapacity, Refused]).next().is_some() {
+    let mut retryable = instances([NoCapacity, Refused]).chain(instances([Unanswered, Failed]));
+    if is_evacuating && retryable.next().is_some() {
         add("retry", "command-retry", format!("compute-ha approve {id}"));
     }
     let doubtful = instances([Unanswered, Failed]).filter(|_| is_evacuating);
@@ -134,7 +135,7 @@ mod tests {
             commands("failed", &unverified, "planned"),
             ["compute-ha confirm-identity -- '-a b'", confirm_off]
         );
-        let inspect = "openstack server migration list --server vm-1";
+        let inspect = "compute-ha approve 7\nopenstack server migration list --server vm-1";
         for (phase, need, state, expected) in [
             ("failed", "approval", "planned", "compute-ha approve 7"),
             ("failed", "identity", "planned", confirm_off),

@@ -64,7 +64,7 @@ pub(super) struct AffectedInstance {
     pub(super) name: String,
     /// Before the evacuation: `evacuable`, `excluded`, or `reported` if only the host's agent lists it. From then on:
     /// `planned`, `requested`, `moving`, `moved`, `recovered`, `no_capacity`, `refused`, `unanswered`, `failed`,
-    /// `ineligible`, `opted_out` or `deleted`.
+    /// `ineligible`, `disk_replaced`, `opted_out` or `deleted`.
     pub(super) state: &'static str,
     /// When it entered that state; null before the evacuation.
     #[serde(serialize_with = "as_text")]

@@ -53,6 +53,8 @@ fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
             ),
             NeedCode::NoCapacity => ("once there is capacity", approve),
             NeedCode::NovaRefuses if is_refused => ("once the cause is fixed", approve),
+            NeedCode::EvacuationFailed => ("once the cause is fixed and no copy runs", approve),
+            NeedCode::EvacuationUnanswered => ("once Nova has no backlog", approve),
             NeedCode::InstancesLeft => ("once the host is repaired", recover),
             _ => return None,
         },

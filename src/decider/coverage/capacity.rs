@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use super::input::{Cloud, Resources};
 use super::instance::Resident;
 use super::reasons::{Finding, Protection, Reason, worst};
-use crate::decider::Service;
 use crate::decider::instance_needs::name_list;
+use crate::decider::{Host, Service};
 use crate::model::{HostNames, Resolved};
 
 /// How many of the emptiest hosts are considered, which bounds the work per instance. Room on the others is ignored.
@@ -23,6 +23,7 @@ impl<'a> Spare<'a> {
     pub(super) fn new(
         cloud: &Cloud,
         services: &'a BTreeMap<String, Service>,
+        agents: &BTreeMap<String, Host>,
     ) -> (Option<Self>, Option<Finding>) {
         let caveat = |message: String| Some(Reason::CapacityUnknown.because(message));
         let free = match &cloud.free {
@@ -36,6 +37,8 @@ impl<'a> Spare<'a> {
                 Resolved::Host(provider) => {
                     targets.extend(free.get(provider).map(|it| (&**name, *it)));
                 }
+                // Ironic's providers are named after its nodes.
+                Resolved::Unknown if service.may_be_ironic && !agents.contains_key(name) => {}
                 Resolved::Ambiguous(_) | Resolved::Unknown => unmatched.push(name.as_str()),
             }
         }

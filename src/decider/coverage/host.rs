@@ -81,7 +81,7 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
         Gate::ForeignChange => Reason::DisabledInNova,
         // It also closes if no instance can be evacuated, which the instances' own findings explain.
         Gate::Benefit => {
-            let message = "no other compute host is up and enabled";
+            let message = "no other compute host is up and enabled in its cell";
             return (case.nova.targets == 0).then(|| Reason::NoTargetHost.because(message));
         }
         Gate::Operator if case.host.is_agent_stopped => Reason::AgentStopped,

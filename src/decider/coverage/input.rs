@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::decider::{Facts, Guest, Migration, Policy, Server, Service, State};
+use crate::decider::{Facts, Guest, Migration, Policy, Preflight, Server, Service, State};
 
 /// The leader's view after one step, and what was read for the report.
 #[derive(Debug, Clone)]
@@ -15,6 +15,8 @@ pub struct Input {
     pub cloud: Cloud,
     /// Every agent's reports of its guests.
     pub guests: Vec<Guest>,
+    /// The result of testing [`samples`](super::samples).
+    pub preflight: Preflight,
     /// By host, the observers that probe it on its storage network.
     pub storage_observers: BTreeMap<String, BTreeSet<String>>,
 }
@@ -24,7 +26,9 @@ pub struct Input {
 pub struct Cloud {
     pub services: Vec<Service>,
     pub workloads: Vec<Workload>,
-    /// The open migrations and the failed evacuations.
+    /// The service types in Keystone's catalog.
+    pub catalog: BTreeSet<String>,
+    /// The open migrations, and the others of their instances.
     pub migrations: Vec<Migration>,
     /// The free resources by provider name, or why they are unknown.
     pub free: Result<BTreeMap<String, Resources>, String>,
@@ -35,8 +39,8 @@ pub struct Cloud {
 pub struct Workload {
     pub server: Server,
     pub size: Resources,
-    /// Whether its flavor asks for a vTPM; None if Nova hides the extra specs.
-    pub has_vtpm: Option<bool>,
+    /// Whether its flavor is one of Ironic's.
+    pub is_bare_metal: bool,
     /// Whether it has ever started.
     pub has_launched: bool,
 }

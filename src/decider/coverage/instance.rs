@@ -4,7 +4,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::slice;
 
 use super::input::{Input, Workload};
@@ -12,7 +12,8 @@ use super::reasons::{Finding, Reason};
 use crate::decider::eligibility::{Exclusion, Obstacle, Tenancy};
 use crate::decider::instances::blocker;
 use crate::decider::storage_loss::LostDisks;
-use crate::decider::{Guest, Migration, Policy, Server, Stakes};
+use crate::decider::targets::{Fit, Targets};
+use crate::decider::{Access, Guest, Migration, Policy, Server, Stakes, disks};
 
 /// An instance and the findings about it.
 pub(super) struct Resident<'a> {
@@ -22,9 +23,9 @@ pub(super) struct Resident<'a> {
 
 /// The agents' reports and Nova's migrations, indexed.
 pub(super) struct Reports<'a> {
+    input: &'a Input,
     policy: &'a Policy,
-    /// The same without `evacuate_local_disks`.
-    cautious: Policy,
+    targets: &'a Targets,
     /// The report assumes that a storage failure takes all shared disks.
     lost: LostDisks<'a>,
     by_instance: HashMap<&'a str, Vec<&'a Guest>>,
@@ -33,13 +34,11 @@ pub(super) struct Reports<'a> {
 }
 
 impl<'a> Reports<'a> {
-    pub(super) fn new(input: &'a Input) -> Self {
+    pub(super) fn new(input: &'a Input, targets: &'a Targets) -> Self {
         Reports {
             policy: &input.policy,
-            cautious: Policy {
-                evacuate_local_disks: false,
-                ..input.policy.clone()
-            },
+            input,
+            targets,
             lost: LostDisks::shared(),
             by_instance: index(&input.guests, |guest| &guest.instance),
             by_host: index(&input.guests, |guest| &guest.host),
@@ -56,15 +55,26 @@ impl<'a> Reports<'a> {
         let own = self.by_host.get(host).into_iter().flatten();
         let mut strays: HashMap<&str, &Guest> = own.map(|it| (&*it.instance, *it)).collect();
         let (mut residents, mut stakes) = (Vec::new(), Stakes::default());
+        let empty = Tenancy {
+            host,
+            nova_host: "",
+            servers: &[],
+            migrations: &[],
+            guests: &[],
+            polled_at: &BTreeMap::new(),
+            preflight: Some(&self.input.preflight),
+            targets: self.targets,
+            hosting: self.input.facts.hosts.get(host).map(|it| &it.hosting),
+        };
         for workload in workloads {
             let server = &workload.server;
             let guests = self.by_instance.get(&*server.id).into_iter().flatten();
             let tenancy = Tenancy {
-                host,
                 nova_host: server.host.as_deref().unwrap_or_default(),
                 servers: slice::from_ref(server),
                 migrations: &self.migrations_of(server),
                 guests: &Vec::from_iter(guests.copied().cloned()),
+                ..empty
             };
             add(&mut stakes, tenancy.stakes(self.policy, &self.lost));
             strays.remove(&*server.id);
@@ -73,11 +83,8 @@ impl<'a> Reports<'a> {
         }
         for guest in strays.into_values() {
             let tenancy = Tenancy {
-                host,
-                nova_host: "",
-                servers: &[],
-                migrations: &[],
                 guests: slice::from_ref(guest),
+                ..empty
             };
             add(&mut stakes, tenancy.stakes(self.policy, &self.lost));
         }
@@ -97,35 +104,61 @@ impl<'a> Reports<'a> {
 
     fn findings(&self, workload: &Workload, tenancy: Tenancy<'_>) -> Vec<Finding> {
         let server = &workload.server;
-        let excluded = match tenancy.exclusion(server, self.policy) {
-            Some(Exclusion::OptedOut) => return vec![opted_out(self.policy)],
-            Some(Exclusion::Ineligible(obstacle)) => Some(ineligible(&obstacle)),
-            None => self.rebuilt_disk(server, tenancy),
+        let mut findings = match tenancy.exclusion(server, self.policy) {
+            Some(Exclusion::OptedOut) => return vec![opted_out(server, self.policy)],
+            Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
+            None => self.doubts(server, tenancy),
         };
-        let blocked = blocker(server, tenancy).or_else(|| failed_evacuation(server, tenancy));
-        let blocked = blocked.map(|why| Reason::InstanceBlocked.because(why));
+        let blocked = blocker(server, tenancy, 0).map(|why| Reason::InstanceBlocked.because(why));
+        let further = [blocked, never_started(workload), autostart(server, tenancy)];
+        findings.extend(further.into_iter().flatten());
+        findings
+    }
+
+    /// What might go wrong with an evacuation that would be requested.
+    fn doubts(&self, server: &Server, tenancy: Tenancy<'_>) -> Vec<Finding> {
+        let (preflight, guest) = (&self.input.preflight, tenancy.own_guest(&server.id));
+        let rebuilt = disks::obstacle(server, guest).map(|obstacle| {
+            let message = format!("{obstacle}; a local disk would be rebuilt from the image");
+            Reason::DiskRebuilt.because(message)
+        });
+        let mut rights = tenancy.rights(server, self.policy);
+        let right = rights.find_map(|right| preflight.rights.get(&right)?.problem(right));
+        let groups = preflight.groups.as_ref().err().map(|why| {
+            Reason::GroupsUnverified.because(format!("server groups could not be listed: {why}"))
+        });
         let findings = [
-            excluded,
-            blocked,
-            refusal(workload),
-            autostart(server, tenancy),
+            rebuilt,
+            right.map(|problem| Reason::RightUnverified.because(problem)),
+            groups,
+            guest.and_then(|guest| storage_of_targets(server, guest, tenancy)),
         ];
         findings.into_iter().flatten().collect()
     }
-
-    fn rebuilt_disk(&self, server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
-        let Exclusion::Ineligible(obstacle) = tenancy.exclusion(server, &self.cautious)? else {
-            return None;
-        };
-        let message = format!("{obstacle}; a local disk would be rebuilt from the image");
-        Some(Reason::DiskRebuilt.because(message))
-    }
 }
 
-fn opted_out(policy: &Policy) -> Finding {
-    Reason::OptedOut.because(match policy.opt_in {
+fn storage_of_targets(server: &Server, guest: &Guest, tenancy: Tenancy<'_>) -> Option<Finding> {
+    if guest.nova_storage.is_none() && server.image.is_some() {
+        let message = "its agent is too old to report which storage another host would need";
+        return Some(Reason::TargetsUnverified.because(message));
+    }
+    let first = |fit| tenancy.candidates().that(fit, guest).next();
+    let stores = || Vec::from_iter(guest.shared_stores().cloned()).join(", ");
+    if let Some(target) = first(Fit::Lacks) {
+        let message = format!("{} does not have its storage, {}", target.host, stores());
+        return Some(Reason::TargetsDiffer.because(message));
+    }
+    let (host, stores) = (&first(Fit::Unknown)?.host, stores());
+    let message = format!(
+        "{host} has not reported whether it has its storage, {stores}, without which a disk is replaced"
+    );
+    Some(Reason::TargetsUnverified.because(message))
+}
+
+fn opted_out(server: &Server, policy: &Policy) -> Finding {
+    Reason::OptedOut.because(match policy.opt_in && !server.is_amphora() {
         true => "opt_in is set, and its metadata does not include it",
-        false => "its metadata excludes it",
+        false => server.why_opted_out(),
     })
 }
 
@@ -134,6 +167,11 @@ fn ineligible(obstacle: &Obstacle) -> Finding {
         Obstacle::State(_) => Reason::InstanceState,
         Obstacle::Disk(disk) if disk.starts_with("local:") => Reason::LocalDisk,
         Obstacle::Disk(_) | Obstacle::UnreportedDisks => Reason::UnknownDisk,
+        Obstacle::NoStorage(_) => Reason::NoStorageTarget,
+        Obstacle::Vtpm => Reason::Vtpm,
+        Obstacle::Affinity(_) => Reason::Affinity,
+        Obstacle::Right(_, Access::Denied(_)) => Reason::MissingRight,
+        Obstacle::Right(..) => Reason::RightUnverified,
     };
     reason.because(obstacle.to_string())
 }
@@ -145,23 +183,11 @@ fn autostart(server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
     (guest.starts_on_boot).then(|| Reason::StartsOnBoot.because(message))
 }
 
-/// A failover adopts such a migration, and never retries it.
-fn failed_evacuation(server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
-    let unresolved = tenancy.unresolved_evacuation(server)?;
-    let row = tenancy.evacuations().find(|row| row.id == unresolved.id)?;
-    Some(format!("its evacuation, migration {}, has failed", row.id))
-}
-
-/// What a failover would learn only from Nova's answer to its request.
-fn refusal(workload: &Workload) -> Option<Finding> {
-    if workload.has_vtpm == Some(true) {
-        Some(Reason::Vtpm.because("Nova does not evacuate an instance with a vTPM"))
-    } else if !workload.has_launched && workload.server.vm_state != "building" {
-        let message = "Nova does not evacuate an instance that has never started";
-        Some(Reason::InstanceState.because(message))
-    } else {
-        None
-    }
+/// A failover would learn this only from Nova's answer to its request.
+fn never_started(workload: &Workload) -> Option<Finding> {
+    let message = "Nova does not evacuate an instance that has never started";
+    let is_unborn = !workload.has_launched && workload.server.vm_state != "building";
+    is_unborn.then(|| Reason::InstanceState.because(message))
 }
 
 fn add(total: &mut Stakes, part: Stakes) {
@@ -172,6 +198,8 @@ fn add(total: &mut Stakes, part: Stakes) {
         never_stop,
         independent,
         io_errors,
+        without_rights,
+        is_unchecked,
     } = part;
     total.instances += instances;
     total.recoverable += recoverable;
@@ -179,6 +207,8 @@ fn add(total: &mut Stakes, part: Stakes) {
     total.never_stop += never_stop;
     total.independent += independent;
     total.io_errors += io_errors;
+    total.without_rights += without_rights;
+    total.is_unchecked |= is_unchecked;
 }
 
 fn index<T>(items: &[T], key: fn(&T) -> &String) -> HashMap<&str, Vec<&T>> {

@@ -21,7 +21,7 @@ mod rehearsal;
 mod rows;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use self::capacity::Spare;
 pub use self::input::*;
@@ -30,8 +30,20 @@ use self::reasons::worst;
 pub use self::reasons::{Finding, Protection, Reason};
 use self::rehearsal::Rehearsal;
 pub use self::rows::*;
-use super::{Mode, Service, match_services};
+use super::targets::Targets;
+use super::{Guest, Mode, Policy, Right, Samples, Service, match_services, preflight};
 use crate::model::{HostNames, Resolved};
+
+/// The instances on which to test the rights for a report.
+pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
+    let guests: HashMap<&str, &Guest> = guests.iter().map(|it| (&*it.instance, it)).collect();
+    let workloads = cloud.workloads.iter().filter(|it| !it.is_bare_metal);
+    let servers = workloads
+        .map(|it| &it.server)
+        .filter(|it| it.host.is_some());
+    let instances = servers.map(|server| (server, guests.get(&*server.id).copied()));
+    preflight::samples(instances, policy, true)
+}
 
 /// Computes the report, in time proportional to the number of hosts and instances, apart from sorting.
 pub fn assess(input: &Input) -> Coverage {
@@ -41,10 +53,19 @@ pub fn assess(input: &Input) -> Coverage {
     let mut workloads = by_host(input, &services);
     let computes = facts.hosts.iter().filter(|(_, host)| host.is_compute);
     let names = computes.map(|(name, _)| name).chain(services.keys());
-    let names = BTreeSet::from_iter(names.chain(workloads.keys()).cloned());
+    let mut names = BTreeSet::from_iter(names.chain(workloads.keys()).cloned());
+    // Ironic's services have no agent, and their instances do not depend on them.
+    names.retain(|name| {
+        let mut instances = workloads.get(name).into_iter().flatten();
+        facts.hosts.contains_key(name)
+            || !services.get(name).is_some_and(|it| it.may_be_ironic)
+            || instances.any(|it| !it.is_bare_metal)
+    });
 
-    let (rehearsal, reports) = (Rehearsal::new(input, &services), Reports::new(input));
-    let (spare, caveat) = Spare::new(cloud, &services);
+    let targets = Targets::new(services.iter(), &facts.hosts);
+    let rehearsal = Rehearsal::new(input, &services, &targets);
+    let reports = Reports::new(input, &targets);
+    let (spare, caveat) = Spare::new(cloud, &services, &facts.hosts);
     let row = |name: String| {
         let workloads = workloads.remove(&name).unwrap_or_default();
         let (mut residents, stakes) = reports.review(&name, &workloads);
@@ -132,15 +153,42 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
             hosts.len()
         ))
     });
-    let hidden = workloads().any(|one| one.has_vtpm.is_none()).then(|| {
-        Reason::FlavorsHidden.because("Nova hides the flavors' extra specs, so no vTPM is detected")
-    });
+    let hidden = workloads()
+        .any(|one| one.server.has_vtpm.is_none())
+        .then(|| {
+            Reason::FlavorsHidden
+                .because("Nova hides the flavors' extra specs, so only the agents detect a vTPM")
+        });
+    let limited = |right: Right, effect: &str| {
+        let problem = input.preflight.rights.get(&right)?.problem(right)?;
+        Some(Reason::LimitedRights.because(format!("{problem}; {effect}")))
+    };
+    let start = limited(Right::Start, "guests stay off after their host reboots");
+    let actions = limited(Right::Actions, "some failed evacuations are noticed late");
+    let in_catalog = |kind: &str, reason: Reason, message: &str| {
+        (input.cloud.catalog.contains(kind)).then(|| reason.because(message))
+    };
+    let masakari =
+        "the catalog has Masakari; if it evacuates an instance too, the instance is damaged";
+    let masakari = in_catalog("instance-ha", Reason::Masakari, masakari);
+    let ironic = "the catalog has Ironic, whose power sync switches a fenced host on again if it manages that host";
+    let ironic = in_catalog("baremetal", Reason::Ironic, ironic);
+    let findings = [
+        observing,
+        capacity_caveat,
+        hidden,
+        start,
+        actions,
+        masakari,
+        ironic,
+    ];
     let instances = hosts.iter().flat_map(|row| &row.instances);
     Summary {
         at: input.facts.decider.read_at,
         hosts: hosts.iter().map(|row| row.protection).collect(),
         instances: instances.map(|row| row.protection).collect(),
         instances_without_host: workloads().filter(|one| one.server.host.is_none()).count(),
-        findings: Vec::from_iter([observing, capacity_caveat, hidden].into_iter().flatten()),
+        findings: findings.into_iter().flatten().collect(),
+        rights: input.preflight.rights.clone(),
     }
 }

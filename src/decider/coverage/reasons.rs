@@ -10,6 +10,8 @@ codes! {
     /// What would become of an instance if its host died now, from best to worst.
     Protection {
         Protected = "protected",
+        /// Something that its recovery depends on could not be checked.
+        Unverified = "unverified",
         NeedsApproval = "needs_approval",
         Unprotected = "unprotected",
     }
@@ -35,6 +37,9 @@ codes! {
         UnknownDisk = "unknown_disk",
         InstanceState = "instance_state",
         Vtpm = "vtpm",
+        Affinity = "affinity",
+        MissingRight = "missing_right",
+        NoStorageTarget = "no_storage_target",
         InstanceBlocked = "instance_blocked",
         NoCapacityEstimated = "no_capacity_estimated",
 
@@ -47,6 +52,10 @@ codes! {
         ConvergedRole = "converged_role",
         Flapping = "flapping",
 
+        RightUnverified = "right_unverified",
+        TargetsUnverified = "targets_unverified",
+        GroupsUnverified = "groups_unverified",
+
         ObserveMode = "observe_mode",
         AgentSilent = "agent_silent",
         NoStorageReading = "no_storage_reading",
@@ -57,6 +66,10 @@ codes! {
         StartsOnBoot = "starts_on_boot",
         CapacityUnknown = "capacity_unknown",
         FlavorsHidden = "flavors_hidden",
+        TargetsDiffer = "targets_differ",
+        LimitedRights = "limited_rights",
+        Masakari = "masakari",
+        Ironic = "ironic",
     }
 }
 
@@ -90,7 +103,7 @@ impl Reason {
 
     #[rustfmt::skip]
     fn consequence(self) -> (Protection, &'static str) {
-        use Protection::{NeedsApproval, Protected, Unprotected};
+        use Protection::{NeedsApproval, Protected, Unprotected, Unverified};
         match self {
             Reason::StopFile => (Unprotected, "remove the file named by [decider] stop_file"),
             Reason::NoAgent => (Unprotected, "run ceilometer-polling-ha on the host, under the host name that Nova uses"),
@@ -110,7 +123,10 @@ impl Reason {
             Reason::LocalDisk => (Unprotected, "move it to shared storage, or accept the loss of the disk with [decider] evacuate_local_disks"),
             Reason::UnknownDisk => (Unprotected, "check that the host's agent is current and can see libvirt and the disk's path"),
             Reason::InstanceState => (Unprotected, "resume, unrescue, confirm or delete it, so that it is active or stopped"),
-            Reason::Vtpm => (Unprotected, "resize it to a flavor without hw:tpm_version, or make its application redundant"),
+            Reason::Vtpm => (Unprotected, "recreate it without hw:tpm_version and hw_tpm_version, or make its application redundant"),
+            Reason::Affinity => (Unprotected, "use a group with the policy soft-affinity, or delete the group"),
+            Reason::MissingRight => (Unprotected, "give the decider a credential as docs/guide/credentials.md describes"),
+            Reason::NoStorageTarget => (Unprotected, "enable another host that keeps Nova's disks in the same pool or directory, under the same name"),
             Reason::InstanceBlocked => (Unprotected, "wait for the operation to end, or clean up after it"),
             Reason::NoCapacityEstimated => (Unprotected, "add or free capacity, or raise its ha_priority"),
 
@@ -119,9 +135,13 @@ impl Reason {
             Reason::TooFewObservers => (NeedsApproval, "run ceilometer-ha-observer on two controllers, and let the host answer their pings"),
             Reason::NoStorageObserver => (NeedsApproval, "connect an observer to the storage network, or set [decider] storage_networks"),
             Reason::DisabledInNova => (NeedsApproval, "enable the service and clear forced_down, or move the instances away"),
-            Reason::MassFailure => (NeedsApproval, "repair the failed hosts; a fenced one counts for 30 min"),
+            Reason::MassFailure => (NeedsApproval, "repair any failed host, and wait: a host counts for 30 min after its fence, even if it is healthy again"),
             Reason::ConvergedRole => (NeedsApproval, "repair the other host"),
             Reason::Flapping => (NeedsApproval, "find out why the host keeps failing; a fence counts for 24 h"),
+
+            Reason::RightUnverified => (Unverified, "fix the error or the decider's credential; an instance with a port or a volume is not evacuated meanwhile"),
+            Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
+            Reason::GroupsUnverified => (Unverified, "merge the current nova-policy.yaml into Nova's policy"),
 
             Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),
             Reason::AgentSilent => (Protected, "check the host and restart ceilometer-polling-ha"),
@@ -133,6 +153,10 @@ impl Reason {
             Reason::StartsOnBoot => (Protected, "run virsh autostart --disable UUID on its host"),
             Reason::CapacityUnknown => (Protected, "check Placement, and merge placement-policy.yaml into its policy"),
             Reason::FlavorsHidden => (Protected, "grant the policy rule os_compute_api:servers:show:flavor-extra-specs"),
+            Reason::TargetsDiffer => (Protected, "nothing; the decider names a host that has the storage, which takes longer if hosts are full"),
+            Reason::LimitedRights => (Protected, "give the decider a credential as docs/guide/credentials.md describes"),
+            Reason::Masakari => (Protected, "remove these hosts from Masakari's failover segments"),
+            Reason::Ironic => (Protected, "if Ironic manages the compute hosts, set its [conductor] force_power_state_during_sync = false"),
         }
     }
 }

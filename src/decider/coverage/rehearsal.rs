@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::input::Input;
 use crate::decider::census::Census;
 use crate::decider::step::with_usable_standbys;
+use crate::decider::targets::Targets;
 use crate::decider::timer::Timer;
 use crate::decider::{
     Case, Decider, Facts, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers,
@@ -25,11 +26,15 @@ pub(super) struct Rehearsal<'a> {
     decider: Decider,
     census: Census<'a>,
     timer: Timer,
-    targets: usize,
+    targets: &'a Targets,
 }
 
 impl<'a> Rehearsal<'a> {
-    pub(super) fn new(input: &'a Input, services: &'a BTreeMap<String, Service>) -> Self {
+    pub(super) fn new(
+        input: &'a Input,
+        services: &'a BTreeMap<String, Service>,
+        targets: &'a Targets,
+    ) -> Self {
         let Input { facts, state, .. } = input;
         let timer = Timer {
             now: facts.decider.read_at,
@@ -47,7 +52,7 @@ impl<'a> Rehearsal<'a> {
                 ..with_usable_standbys(facts)
             },
             census: Census::take(facts, &state.stored, &state.watches, timer),
-            targets: services.values().filter(|one| one.is_target()).count(),
+            targets,
             input,
             services,
             timer,
@@ -71,7 +76,7 @@ impl<'a> Rehearsal<'a> {
             devices: facts.devices.get(name).cloned().unwrap_or_default(),
             record: state.stored.hosts.get(name).cloned().unwrap_or_default(),
             peers: self.peers(name, host),
-            nova: self.nova(name),
+            nova: self.nova(name, host),
             power: None,
             answered_at: None,
             stakes: Some(stakes),
@@ -122,7 +127,7 @@ impl<'a> Rehearsal<'a> {
         census.peers(name, host).failed > 0
     }
 
-    fn nova(&self, name: &str) -> NovaView {
+    fn nova(&self, name: &str, host: &Host) -> NovaView {
         let (service, at) = (self.services.get(name), self.timer.now);
         NovaView {
             listing: Some(Listing {
@@ -137,7 +142,7 @@ impl<'a> Rehearsal<'a> {
                 report: None,
             }),
             other_report: None,
-            targets: self.targets - usize::from(service.is_some_and(Service::is_target)),
+            targets: self.targets.count(&host.hosting, service),
         }
     }
 }

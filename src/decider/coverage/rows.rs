@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::reasons::{Finding, Protection, Reason};
-use crate::decider::Mode;
+use crate::decider::{Access, Mode, Right};
 use crate::model::UtcTime;
 
 /// The kind under which each [`HostRow`] is published, named by its host.
@@ -20,9 +20,9 @@ pub const LATEST_NAME: &str = "latest";
 /// What could prevent a recovery, or make it unsafe, and is visible neither in Nova's listings nor to the agents.
 pub const UNCHECKED: [&str; 4] = [
     "guests that libvirt-guests or Nova starts at boot",
-    "a vTPM that only the image requests",
+    "whether every API server has the same policy",
     "Manila shares and accelerator ports",
-    "scheduler constraints such as zones, server groups, NUMA and PCI devices",
+    "scheduler constraints such as zones, anti-affinity, NUMA and PCI devices",
 ];
 
 /// The result of the leader's latest attempt.
@@ -55,12 +55,17 @@ pub struct Summary {
     pub instances_without_host: usize,
     /// Warnings about the whole report, such as observe mode.
     pub findings: Vec<Finding>,
+    /// The rights that some instance needs.
+    #[serde(default)]
+    pub rights: BTreeMap<Right, Access>,
 }
 
 /// How many hosts or instances have each protection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub protected: usize,
+    #[serde(default)]
+    pub unverified: usize,
     pub needs_approval: usize,
     pub unprotected: usize,
 }
@@ -97,6 +102,7 @@ impl Counts {
     pub fn get(self, protection: Protection) -> usize {
         match protection {
             Protection::Protected => self.protected,
+            Protection::Unverified => self.unverified,
             Protection::NeedsApproval => self.needs_approval,
             Protection::Unprotected => self.unprotected,
         }
@@ -109,6 +115,7 @@ impl FromIterator<Protection> for Counts {
         for protection in protections {
             match protection {
                 Protection::Protected => counts.protected += 1,
+                Protection::Unverified => counts.unverified += 1,
                 Protection::NeedsApproval => counts.needs_approval += 1,
                 Protection::Unprotected => counts.unprotected += 1,
             }

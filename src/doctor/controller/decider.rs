@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{Controller, fence_checks};
+use super::{Controller, coverage, fence_checks};
 use crate::clock;
 use crate::config::DeciderSettings;
+use crate::decider::coverage::{HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest};
 use crate::decider::{Guest, HostRecord, Incident};
 use crate::doctor::{Check, Finding, some_of};
 use crate::log::Chain;
@@ -25,6 +26,8 @@ struct Stored {
     incidents: Vec<Incident>,
     hosts: BTreeMap<String, HostRecord>,
     guests: Vec<Guest>,
+    report: Option<Latest>,
+    coverage: Vec<HostRow>,
 }
 
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
@@ -60,6 +63,13 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     findings.extend(stop_file(&stored.deciders, &settings.stop_file));
     findings.extend(autostart(&stored.guests));
     if is_running {
+        let (report, may_act) = (stored.report.as_ref(), settings.may_act());
+        findings.extend(coverage::findings(
+            report,
+            &stored.coverage,
+            may_act,
+            clock::utc(),
+        ));
         findings.extend(fence_checks::findings(
             &stored.hosts,
             has_devices,
@@ -78,11 +88,15 @@ async fn read(controller: &Controller) -> Result<Stored, JournalError> {
         closed_max: 0,
     };
     let stored = async {
+        let report = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+        let rows = journal.published(HOST_KIND).await?;
         Ok(Stored {
             deciders: journal.deciders().await?,
             incidents: journal.incidents(open).await?,
             hosts: journal.host_records().await?,
             guests: database.all_guests().await?,
+            report: report.map(|(_, latest)| latest),
+            coverage: rows.into_iter().map(|(_, _, row)| row).collect(),
         })
     };
     let stored = stored.await;

@@ -4,6 +4,7 @@
 
 mod broker;
 mod collector;
+mod coverage;
 mod database;
 mod decider;
 mod fence_checks;

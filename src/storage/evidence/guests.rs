@@ -1,9 +1,11 @@
 //! Reads the agents' reports of libvirt domains.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 
 use super::rows::or_default;
-use crate::decider::{Guest, GuestState};
+use crate::decider::{Guest, GuestDevices, GuestState};
 use crate::model::{UtcTime, as_count, instance_state_name};
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
@@ -12,6 +14,11 @@ use crate::storage::session::{DbSession, FromRow, SqlRow};
 
 pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone'";
+
+const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS poll \
+     JOIN ha_instance_round AS numbers ON numbers.observer = poll.observer \
+     AND numbers.epoch = poll.epoch AND numbers.seq = poll.seq \
+     WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND numbers.missing = 0 AND poll.observer IN (*)";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -24,6 +31,16 @@ struct Metadata {
     rbd_monitors: Vec<String>,
     #[serde(deserialize_with = "or_default")]
     autostart: bool,
+    #[serde(deserialize_with = "or_default")]
+    nova_storage: Option<Vec<String>>,
+    #[serde(deserialize_with = "or_default")]
+    volumes: usize,
+    #[serde(deserialize_with = "or_default")]
+    encrypted: bool,
+    #[serde(deserialize_with = "or_default")]
+    tpm: bool,
+    #[serde(deserialize_with = "or_default")]
+    io_errors: bool,
 }
 
 impl Database {
@@ -32,6 +49,28 @@ impl Database {
     pub async fn guests(&self, host: &str, instances: &[String]) -> Result<Vec<Guest>, StoreError> {
         with_reader!(self, |session| read(session, host, instances))
     }
+
+    /// When the latest list of these hosts' guests arrived, for those whose list is complete and current.
+    #[doc(hidden)]
+    pub async fn complete_polls(
+        &self,
+        hosts: &[String],
+    ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
+        with_reader!(self, |session| read_polls(session, hosts))
+    }
+}
+
+async fn read_polls(
+    session: &mut DbSession,
+    hosts: &[String],
+) -> Result<BTreeMap<String, UtcTime>, StoreError> {
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let operation = "failed to read the latest instance polls";
+    let ages: Vec<(String, f64)> = ask_for(session, operation, COMPLETE_POLLS, hosts).await?;
+    Ok(ages
+        .into_iter()
+        .map(|(host, age)| (host, now.before(age)))
+        .collect())
 }
 
 async fn read(
@@ -69,12 +108,19 @@ impl FromRow for Guest {
             disks: metadata.disks,
             rbd_monitors: metadata.rbd_monitors,
             starts_on_boot: metadata.autostart,
+            nova_storage: metadata.nova_storage,
+            devices: GuestDevices {
+                volumes: metadata.volumes,
+                has_encrypted_volume: metadata.encrypted,
+                has_tpm: metadata.tpm,
+            },
         })
     }
 }
 
 fn state(value: f64, metadata: &Metadata) -> GuestState {
-    let has_io_error = metadata.reason == "ioerror" || metadata.event == "io_error";
+    let has_io_error =
+        metadata.io_errors || metadata.reason == "ioerror" || metadata.event == "io_error";
     match as_count(value).and_then(|state| instance_state_name(state.into())) {
         Some("shutoff" | "crashed") => GuestState::Stopped,
         _ if has_io_error => GuestState::IoError,

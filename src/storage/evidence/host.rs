@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::rows::{HostRows, Metadata, Reading};
 use crate::config::{DeciderSettings, Subnet};
-use crate::decider::{Excuse, Gateway, Heartbeat, Host, Probe, ProbeResult, Storage};
+use crate::decider::{Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Storage};
 use crate::model::storage_probe;
 use crate::model::{Meter, UtcTime, meters};
 use crate::storage::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
@@ -15,6 +15,9 @@ use crate::storage::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, R
 const STOP: f64 = 1.0;
 const REBOOT: f64 = 2.0;
 const POWEROFF: f64 = 3.0;
+
+/// The host tag that names a host's Nova cell.
+const CELL_TAG: &str = "cell";
 
 /// Tag values that deny a role.
 const DENIALS: [&str; 4] = ["false", "no", "off", "0"];
@@ -44,6 +47,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
     let is_denial = |value: &str| DENIALS.iter().any(|it| value.eq_ignore_ascii_case(it));
     let has_role = |key: &&String| tag(key).is_some_and(|value| !is_denial(value));
     let is_observer = pulse.is_some_and(|it| it.metadata.role.as_deref() == Some("observer"));
+    let poll = rows.own(&meters::INSTANCE_ROUND).map(|it| &it.metadata);
     Host {
         read_at: rows.read_at,
         cluster: pulse.and_then(|it| it.cluster.clone()).unwrap_or_default(),
@@ -65,6 +69,11 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         lost_storage: rows.lost_storage(),
         gateways: rows.gateways().filter_map(gateway).collect(),
         probes: rows.probes(topology),
+        hosting: Hosting {
+            cell: tag(&CELL_TAG.to_owned()).cloned(),
+            nova_storage: poll.map_or(Vec::new(), |it| it.nova_storage.clone()),
+            ceph_fsid: poll.and_then(|it| it.ceph_fsid.clone()),
+        },
     }
 }
 

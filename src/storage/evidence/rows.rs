@@ -26,7 +26,8 @@ const COLUMNS: &str =
 /// The rest of the statement for each kind of reading. Probes are selected from the index of meters before the view
 /// evaluates them.
 const OWN: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
-     ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'storage_connectivity', 'storage_gateway.status')";
+     ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'instance.round', 'storage_connectivity', \
+     'storage_gateway.status')";
 const PROBES: &str = "'{}' FROM ha_present WHERE meter = 'host.connectivity' AND resource IN (*)";
 const NETWORKS: &str =
     "metadata FROM ha_present WHERE meter = 'host_network.connectivity' AND host IN (*)";
@@ -97,6 +98,10 @@ pub(super) struct Metadata {
     pub(super) lost_storage: Vec<String>,
     #[serde(deserialize_with = "or_default")]
     pub(super) running_instances: Option<u64>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) nova_storage: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) ceph_fsid: Option<String>,
     /// The host tags.
     #[serde(deserialize_with = "or_default")]
     pub(super) user_metadata: BTreeMap<String, String>,

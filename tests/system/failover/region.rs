@@ -209,7 +209,8 @@ impl Region {
     }
 
     pub(crate) fn evacuations(&self) -> Vec<Request> {
-        self.proxy.requests("\"evacuate\"")
+        let requests = self.proxy.requests("").into_iter();
+        requests.filter(Request::is_evacuation).collect()
     }
 
     #[track_caller]

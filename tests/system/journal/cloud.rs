@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use ceilometer_ha::decide::PreviewPublisher;
 use ceilometer_ha::decider::{
-    Action, Decider, Devices, Facts, Failure, FailureKind, Gateway, Guest, GuestState, Heartbeat,
-    Host, Inventory, LevelCheck, Mode, Outcome, Policy, Power, Reply, Request, Server, Service,
-    State, Storage, Survey, step,
+    Access, Action, Decider, Devices, Facts, Failure, FailureKind, Gateway, Guest, GuestDevices,
+    GuestState, Heartbeat, Host, Hosting, Inventory, LevelCheck, Mode, Outcome, Policy, Power,
+    Preflight, Reply, Request, Server, Service, State, Storage, Survey, step,
 };
 use ceilometer_ha::storage::journal::DeciderStatus;
 use tokio::task::JoinHandle;
@@ -123,6 +123,7 @@ fn healthy() -> Host {
             ..Gateway::default()
         }],
         probes: Vec::new(),
+        hosting: Hosting::default(),
     }
 }
 
@@ -135,6 +136,8 @@ fn service(node: u8) -> Service {
         is_forced_down: false,
         is_up: true,
         updated_at: None,
+        zone: None,
+        may_be_ironic: false,
     }
 }
 
@@ -192,6 +195,15 @@ impl World {
         match (&request.action, service) {
             (Action::ListServices, _) => return Ok(Outcome::Services(self.services.clone())),
             (Action::Survey { .. }, _) => return Ok(Outcome::Survey(self.survey(&request.host))),
+            (Action::CheckRights { samples }, _) => {
+                return Ok(Outcome::Preflight(Preflight {
+                    rights: samples
+                        .keys()
+                        .map(|right| (*right, Access::Granted))
+                        .collect(),
+                    groups: Ok(BTreeMap::new()),
+                }));
+            }
             (Action::CheckDevices, _) => {
                 return Ok(Outcome::Devices(vec![LevelCheck {
                     level: "bmc".to_owned(),
@@ -234,6 +246,8 @@ impl World {
             disks: Some(vec!["rbd:vms".to_owned()]),
             rbd_monitors: Vec::new(),
             starts_on_boot: false,
+            nova_storage: None,
+            devices: GuestDevices::default(),
         };
         let inventory = Inventory {
             servers: vec![server],
@@ -242,6 +256,7 @@ impl World {
         Survey {
             nova: Some(inventory),
             guests: vec![guest],
+            polled_at: BTreeMap::new(),
         }
     }
 }

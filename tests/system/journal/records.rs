@@ -35,18 +35,13 @@ fn writes(incidents: impl IntoIterator<Item = Incident>) -> Report {
 }
 
 fn with_instances(count: usize) -> Incident {
-    let instance = Instance {
-        name: "🔥'\\\0".repeat(60),
-        state: InstanceState::Planned,
-        since: clock::utc(),
-        detail: String::new(),
-        priority: i64::MIN,
-        refusals: 0,
-        errors: 0,
-        migration_floor: u64::MAX,
-        destination: None,
-        needs_start: false,
-    };
+    // As b795a27f stored it.
+    let instance = serde_json::json!({
+        "name": "🔥'\\\0".repeat(60), "state": InstanceState::Planned, "since": clock::utc(), "detail": "",
+        "priority": i64::MIN, "refusals": 0, "errors": 0, "migration_floor": u64::MAX,
+        "destination": null, "needs_start": false,
+    });
+    let instance: Instance = serde_json::from_value(instance).unwrap();
     let instances = (0..count).map(|n| (format!("{n:036}"), instance.clone()));
     Incident {
         instances: instances.collect(),

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ceilometer_ha::clock;
 use ceilometer_ha::decider::FailureKind::{NotSent, Refused};
 use ceilometer_ha::demo::{Cloud, Instance, SharedCloud, serve_nova};
-use ceilometer_ha::openstack::Nova;
 use serde_json::{Value as Json, json};
 
 use super::failover::Subject;
@@ -16,7 +15,6 @@ use super::{UNUSED_ID, assert_fails, client};
 use crate::support::LIMIT;
 use crate::support::openstack::{OpenStack, Request};
 
-const POLICY: &str = include_str!("../../../packaging/nova-policy.yaml");
 const PLACEMENT_POLICY: &str = include_str!("../../../packaging/placement-policy.yaml");
 
 #[tokio::test]
@@ -37,7 +35,7 @@ async fn the_evacuator_role_can_fail_over_and_nothing_else() {
     let subject = Subject {
         clouds_yaml: lab.clouds_yaml("evacuator", ""),
         instances: [a, b, c],
-        stopped: other.clone(),
+        stopped: other,
         set_running: &|is_running| {
             lab.control(
                 if is_running { "start" } else { "kill" },
@@ -50,7 +48,6 @@ async fn the_evacuator_role_can_fail_over_and_nothing_else() {
         assert_ne!(lab.server(id)["OS-EXT-SRV-ATTR:host"], "node-1");
         assert_eq!(lab.migrations(id), ["completed"]);
     }
-    reports_missing_rights(&lab, &nova, &other).await;
 
     lab.control("kill", "keystone");
     assert_fails(nova.services().await, NotSent, lab.url("keystone"));
@@ -145,7 +142,6 @@ fn the_role_has_no_other_rights(lab: &OpenStack, id: &str) {
     let image = &lab.server(id)["image"]["id"];
     let service = lab.service("node-3");
     let actions = [
-        json!({"os-stop": null}),
         json!({"reboot": {"type": "HARD"}}),
         json!({"forceDelete": null}),
         json!({"os-resetState": {"state": "error"}}),
@@ -173,31 +169,5 @@ fn the_role_has_no_other_rights(lab: &OpenStack, id: &str) {
         let line = line.replace("SERVICE", service["id"].as_str().unwrap());
         let (status, answer) = lab.request("evacuator", "nova", &line.replace("ID", id), &body);
         assert_eq!(status, 403, "{line} {body}: {answer}");
-    }
-}
-
-/// Nova reloads its policy file when it changes.
-async fn reports_missing_rights(lab: &OpenStack, nova: &Nova, instance: &str) {
-    let traced = [instance.to_owned()];
-    for rule in [
-        "context_is_admin",
-        "servers:detail:get_all_tenants",
-        "servers:allow_all_filters",
-        "os-extended-server-attributes",
-        "os-migrations:index:host",
-        "os-instance-actions:list",
-    ] {
-        let revoke = |line: &str| match line.contains(&format!("{rule}\":")) {
-            true => line.replace("evacuator", "other") + "\n",
-            false => format!("{line}\n"),
-        };
-        let policy = String::from_iter(POLICY.lines().map(revoke));
-        fs::write(lab.path("etc/nova-policy.yaml"), policy).unwrap();
-        let result = match rule {
-            "context_is_admin" => nova.start(instance).await,
-            _ => nova.inventory("node-1", &[], &traced).await.map(drop),
-        };
-        assert!(result.is_err(), "{rule} is not needed");
-        assert_fails(result, Refused, rule);
     }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ceilometer_ha::clock;
 use ceilometer_ha::decider::FailureKind::{Refused, Unknown};
-use ceilometer_ha::decider::{Inventory, Service};
+use ceilometer_ha::decider::coverage::samples;
+use ceilometer_ha::decider::{Access, Inventory, Policy, Right, Service};
 use ceilometer_ha::openstack::Nova;
 
 use super::{UNUSED_ID, assert_fails, client};
@@ -53,13 +54,23 @@ impl Subject<'_> {
 
     async fn lists_the_cloud(&self, nova: &Nova) {
         let cloud = nova.cloud().await.unwrap();
+        let preflight = nova
+            .preflight(&samples(&cloud, &[], &Policy::default()))
+            .await;
         assert_eq!((cloud.services.len(), cloud.workloads.len()), (3, 4));
         let (size, free) = (cloud.workloads[0].size, cloud.free.unwrap());
         assert!(size.memory_mb > 0 && cloud.workloads[0].has_launched);
         let difference = free["node-3"].memory_mb - free["node-1"].memory_mb;
         assert_eq!(difference, 3 * size.memory_mb);
-        let rights = nova.check_rights("node-1", Some(&self.instances[0])).await;
-        assert_eq!(rights.unwrap().len(), 3);
+        let granted = [
+            Right::Services,
+            Right::Evacuate,
+            Right::Start,
+            Right::Actions,
+        ]
+        .map(|it| (it, Access::Granted));
+        assert_eq!(preflight.rights, granted.into());
+        assert_eq!(preflight.groups, Ok([].into()));
     }
 
     async fn starts_an_instance(&self, nova: &Nova) {
@@ -80,7 +91,7 @@ impl Subject<'_> {
         assert!(healthy.updated_at.is_some() && healthy.disabled_reason.is_none());
 
         (self.set_running)(false);
-        let refusal = nova.evacuate(&self.instances[0]).await;
+        let refusal = nova.evacuate(&self.instances[0], None).await;
         assert_fails(refusal, Refused, "still in use");
         // Nova stores the change, and then waits for the dead host.
         let impatient = client(&self.clouds_yaml, Duration::from_secs(4));
@@ -93,7 +104,7 @@ impl Subject<'_> {
 
     async fn evacuates(&self, nova: &Nova) {
         for id in &self.instances {
-            nova.evacuate(id).await.unwrap();
+            nova.evacuate(id, None).await.unwrap();
         }
         let inventory = wait_for(nova, "node-1", &self.instances, |inventory| {
             let mut servers = inventory.servers.iter();

@@ -53,14 +53,11 @@ async fn an_evacuation_is_sent_once_and_its_failure_is_classified() {
     fn raw(text: &str) -> Response {
         Response::Raw(text.into())
     }
-    let cases: [(Respond, _, _); 7] = [
-        (
-            |_| status(409),
-            Refused,
-            "409 Conflict: no\u{fffd}\u{fffd}way",
-        ),
+    let cases: [(Respond, _, _); 8] = [
+        (|_| status(409), Refused, "409 Conflict: no\u{fffd} way"),
         (|_| status(401), Refused, "401"),
-        (|_| status(503), Unknown, "503"),
+        (|_| status(503), Refused, "503"),
+        (|_| status(504), Unknown, "504"),
         (|_| raw(""), Unknown, "no complete response"),
         (|_| Response::Hang, Unknown, "timed out"),
         (
@@ -77,7 +74,7 @@ async fn an_evacuation_is_sent_once_and_its_failure_is_classified() {
     for (respond, kind, text) in cases {
         let server = server(None, 59, respond);
         let nova = client(&cloud(&server), Duration::from_secs(3));
-        assert_fails(nova.evacuate(UNUSED_ID).await, kind, text);
+        assert_fails(nova.evacuate(UNUSED_ID, None).await, kind, text);
         assert_eq!(server.requests("evacuate").len(), 1, "{text}");
     }
 }
@@ -87,7 +84,9 @@ async fn a_failure_before_the_request_means_not_sent() {
     let timeout = Duration::from_secs(3);
     let hung = HttpServer::start(None, |_| Response::Hang);
     let started_at = clock::now();
-    let result = client(&cloud(&hung), timeout).evacuate(UNUSED_ID).await;
+    let result = client(&cloud(&hung), timeout)
+        .evacuate(UNUSED_ID, None)
+        .await;
     assert_fails(result, NotSent, "Keystone login failed: timed out");
     assert!(clock::now() - started_at < LIMIT);
 
@@ -102,15 +101,38 @@ async fn a_failure_before_the_request_means_not_sent() {
     let address = silent.local_addr().unwrap();
     let further = format!("compute_endpoint_override: https://{address}");
     let nova = client(&clouds_yaml(&keystone.url, "u", &further), timeout);
-    assert_fails(nova.evacuate(UNUSED_ID).await, NotSent, "cannot connect");
-    assert_fails(nova.evacuate("../flavors").await, NotSent, "not a UUID");
+    assert_fails(
+        nova.evacuate(UNUSED_ID, None).await,
+        NotSent,
+        "cannot connect",
+    );
+    assert_fails(
+        nova.evacuate("../flavors", None).await,
+        NotSent,
+        "not a UUID",
+    );
 
     let nova = client(&clouds_yaml(&keystone.url, "u", ""), LIMIT);
     assert_fails(
-        nova.evacuate(UNUSED_ID).await,
+        nova.evacuate(UNUSED_ID, None).await,
         NotSent,
         "no compute service",
     );
+}
+
+#[tokio::test]
+async fn after_a_timeout_a_listing_waits_for_a_hung_cell() {
+    let timeout = Duration::from_secs(3);
+    let server = server(None, 59, move |request| {
+        if request.head.contains("/os-services") {
+            // The slowness is what is tested.
+            std::thread::sleep(timeout + Duration::from_secs(1));
+        }
+        Response::json(200, "", &json!({"services": []}))
+    });
+    let nova = client(&cloud(&server), timeout);
+    assert_fails(nova.services().await, Unknown, "timed out");
+    assert_eq!(nova.services().await, Ok(Vec::new()));
 }
 
 #[tokio::test]

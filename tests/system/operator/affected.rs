@@ -129,7 +129,7 @@ async fn status_names_the_instances_on_whatever_is_lost() {
     set_guest(&mut fleet, GUESTS[1], 3.0, "ioerror");
     fleet.run(1).await;
     assert_affected(&fleet, &["on-local", "on-nfs"]);
-    assert!(problems(&fleet)[0].ends_with("on-local, on-nfs (1 paused by I/O errors)"));
+    assert!(problems(&fleet)[0].ends_with("on-local, on-nfs (1 with I/O errors)"));
 
     // A full disk alone is no loss of storage.
     set_probe(&mut fleet, "n1", NFS, 0.0);

@@ -59,6 +59,7 @@ async fn publish(journal: &Journal, hosts: &[HostRow], changed: usize, error: Op
         hosts: hosts.iter().map(|host| host.protection).collect(),
         instances: instances.map(|instance| instance.protection).collect(),
         instances_without_host: 0,
+        rights: std::collections::BTreeMap::new(),
         findings: Vec::new(),
     };
     let latest = Latest {
@@ -113,7 +114,8 @@ async fn a_large_report_yields_a_short_page_that_leads_to_every_gap() {
     };
     assert_eq!([&first["host"], &second["host"]], ["node-10", "node-100"]);
     assert_eq!(first["instances"].as_array().unwrap().len(), 1);
-    let counts = json!({"protected": 48951, "needs_approval": 0, "unprotected": 1049});
+    let counts =
+        json!({"protected": 48951, "unverified": 0, "needs_approval": 0, "unprotected": 1049});
     assert_eq!(part["summary"]["instances"], counts);
     served.validate(&[
         "200:/v1/coverage?name=node-999",

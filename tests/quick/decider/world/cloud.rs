@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ceilometer_ha::decider::{
-    Action, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck, Outcome, Policy,
-    Power, Request, Survey,
+    Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck,
+    Outcome, Policy, Power, Preflight, Request, Right, Samples, Survey,
 };
 
 use super::collector::Collector;
@@ -132,6 +132,7 @@ impl Cloud {
         let fail = |kind, message| (Err(failure(kind, message)), 0);
         let done = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
         let has = |fault| self.faults.has(fault);
+        let cell_wait = seconds(CELL_WAIT) * Seconds::from(has(CloudFault::CellHangs));
         match &request.action {
             _ if has(CloudFault::NoCredentials) => {
                 fail(FailureKind::NotSent, "no OpenStack credentials")
@@ -145,22 +146,18 @@ impl Cloud {
             Action::Evacuate { .. } if has(CloudFault::KeystoneDown) => {
                 fail(FailureKind::Unknown, "500 ConnectFailure")
             }
-            Action::ForceDown { .. } | Action::CheckRights { .. }
-                if has(CloudFault::NovaRefusesForceDown) =>
-            {
-                fail(
-                    FailureKind::Refused,
-                    "403 Policy doesn't allow os-services:update",
-                )
-            }
+            Action::ForceDown { .. } if has(CloudFault::NovaRefusesForceDown) => fail(
+                FailureKind::Refused,
+                "403 Policy doesn't allow os-services:update",
+            ),
             Action::ListServices => {
                 let services = self.nova.services.iter();
                 let listed = services.map(|(host, it)| (host.clone(), it.listed(host, self.now)));
-                (Ok(Outcome::Services(listed.collect())), 0)
+                (Ok(Outcome::Services(listed.collect())), cell_wait)
             }
-            Action::CheckRights { .. } => (Ok(Outcome::Rights(vec!["evacuate".to_owned()])), 0),
+            Action::CheckRights { samples } => (Ok(Outcome::Preflight(self.preflight(samples))), 0),
             Action::Reboot { instance } => done(self.nova.reboot(instance, &mut self.machines)),
-            Action::Survey { .. } => (Ok(self.survey(request)), 0),
+            Action::Survey { .. } => (Ok(self.survey(request)), 2 * cell_wait),
             Action::Disable { service, reason } => {
                 self.set_disabled(policy, service, Some(reason.clone()))
             }
@@ -168,7 +165,10 @@ impl Cloud {
             Action::ForceDown { service, is_down } => {
                 done(self.nova.force_down(service, *is_down, self.now))
             }
-            Action::Evacuate { instance } => self.evacuate(policy, instance),
+            Action::Evacuate { instance, target } => {
+                self.evacuate(policy, instance, target.clone())
+            }
+            Action::Stop { instance } => done(self.nova.stop(instance, &mut self.machines)),
             Action::Start { instance } => done(self.nova.start(instance, &mut self.machines)),
             other => panic!("{other:?} is not a call to Nova"),
         }
@@ -183,7 +183,26 @@ impl Cloud {
         (Ok(Outcome::Done), 0)
     }
 
-    fn evacuate(&mut self, policy: &Policy, id: &str) -> Performed {
+    fn preflight(&self, samples: &Samples) -> Preflight {
+        let has = |fault| self.faults.has(fault);
+        let access = |right| match right {
+            Right::Services if has(CloudFault::NovaRefusesForceDown) => {
+                Access::Denied("403 Policy doesn't allow os-services:update".to_owned())
+            }
+            Right::Volumes if has(CloudFault::CinderDenies) => Access::Denied("404".to_owned()),
+            Right::Volumes if has(CloudFault::CinderDown) => Access::Unverified("500".to_owned()),
+            _ => Access::Granted,
+        };
+        let rights = samples.keys().copied().chain([Right::Services]);
+        let instances = self.nova.instances.iter();
+        let groups = instances.filter_map(|(id, it)| Some((id.clone(), it.group.clone()?)));
+        Preflight {
+            rights: rights.map(|right| (right, access(right))).collect(),
+            groups: Ok(groups.collect()),
+        }
+    }
+
+    fn evacuate(&mut self, policy: &Policy, id: &str, target: Option<String>) -> Performed {
         let faults = self.nova.instances.get(id).map(|it| it.faults.clone());
         let has = |fault| faults.as_ref().is_some_and(|faults| faults.has(fault));
         let result = if has(InstanceFault::Lost) {
@@ -193,7 +212,7 @@ impl Cloud {
         } else if has(InstanceFault::Refused) {
             Err(failure(FailureKind::Refused, "409 Instance is locked"))
         } else {
-            self.nova.evacuate(id, self.now)
+            self.nova.evacuate(id, target, self.now)
         };
         match result {
             Ok(()) if has(InstanceFault::ReplyLost) => {
@@ -220,9 +239,22 @@ impl Cloud {
         for guest in &mut guests {
             let instance = self.nova.instances.get(&guest.instance);
             guest.disks = instance.and_then(|it| it.disks.clone());
+            if instance.is_some_and(|it| it.rebuilt_on.as_ref() == Some(&guest.host)) {
+                guest.disks = Some(self.machines[&guest.host].hosting.nova_storage.clone());
+            }
+            // A LUN is a volume.
+            let others = guest
+                .disks
+                .as_ref()
+                .map(|it| it.iter().filter(|it| !it.starts_with("iscsi:")));
+            guest.nova_storage = others.map(|disks| disks.cloned().collect());
             guest.rbd_monitors = instance.map_or(Vec::new(), |it| it.rbd_monitors.clone());
         }
-        Outcome::Survey(Survey { nova, guests })
+        Outcome::Survey(Survey {
+            nova,
+            guests,
+            polled_at: self.collector.polled_at(self.now),
+        })
     }
 }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use ceilometer_ha::decider::{
-    Excuse, Gateway, Guest, GuestState, Heartbeat, Host, Probe, ProbeResult, Storage,
+    Excuse, Gateway, Guest, GuestDevices, GuestState, Heartbeat, Host, Hosting, Probe, ProbeResult,
+    Storage,
 };
 use ceilometer_ha::model::UtcTime;
 
@@ -93,11 +94,20 @@ impl Collector {
                         disks: None,
                         rbd_monitors: Vec::new(),
                         starts_on_boot: false,
+                        nova_storage: None,
+                        devices: GuestDevices::default(),
                     });
                 }
             }
         }
         found
+    }
+
+    /// When each agent last listed all its guests, which it does every 30 s.
+    pub(crate) fn polled_at(&self, now: Seconds) -> BTreeMap<String, UtcTime> {
+        let at = utc(now - now.rem_euclid(30) + self.clock_offset);
+        let current = self.hosts.iter().filter(|(_, it)| it.are_guests_current);
+        current.map(|(name, _)| (name.clone(), at)).collect()
     }
 }
 
@@ -143,6 +153,10 @@ impl Record {
                 lost_storage: Vec::new(),
                 gateways: Vec::from_iter(gateway),
                 probes,
+                hosting: match machine.faults.has(HostFault::StorageUnreported) {
+                    true => Hosting::default(),
+                    false => machine.hosting.clone(),
+                },
             },
         }
     }

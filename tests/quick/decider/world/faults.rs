@@ -40,6 +40,11 @@ faults! {
         CephDeniesChanges = "ceph-denies-changes",
         /// It accepts a change of the blocklist that has no effect.
         CephIgnoresChanges = "ceph-ignores-changes",
+        /// Cinder hides other projects' volumes from the decider's token.
+        CinderDenies = "cinder-denies",
+        CinderDown = "cinder-down",
+        /// The database of another cell hangs, and Nova waits 60 s for it in every listing.
+        CellHangs = "cell-hangs",
         NoCredentials = "no-credentials",
         StopFile = "stop-file",
     }
@@ -73,6 +78,8 @@ faults! {
         NotRead = "not-read",
         /// The scheduler places nothing here.
         Full = "full",
+        /// Its agent cannot tell where Nova keeps disks.
+        StorageUnreported = "nova-storage-unreported",
         GuestsStartOnBoot = "guests-start-on-boot",
         /// The crash kernel answers pings.
         KdumpAnswersPings = "kdump-answers-pings",
@@ -104,6 +111,10 @@ faults! {
         Stalls = "migration-stalls",
         /// The migration ends as `failed`, with a copy running on the target.
         Fails = "migration-fails",
+        /// The migration ends as `failed` before the target has started a guest.
+        FailsEarly = "migration-fails-early",
+        /// The conductor fails, which only the instance's action shows. The migration stays `accepted`.
+        ConductorFails = "conductor-fails",
         /// The migration gets a status that no release of Nova has.
         Unrecognised = "migration-unrecognised",
         /// The guest pauses with an I/O error on its target.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ceilometer_ha::decider::{
     Action, Basis, EventKind, Facts, Failure, FailureKind, FencedBy, Incident, InstanceState,
-    Lease, Migration, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
+    Lease, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
 };
 use ceilometer_ha::model::UtcTime;
 use serde::Serialize;
@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use super::Seconds;
 use super::ceph::daemons;
 use super::cloud::Cloud;
+use super::faults::CloudFault;
 use super::nova::is_open;
 
 /// How long before an evacuation request the source must have been without power.
@@ -25,15 +26,15 @@ pub(crate) enum Rule {
     Fence,
     /// No two hosts can write to the disks of one instance.
     OneCopy,
-    /// No evacuation is requested while an earlier request may have had an effect.
+    /// No evacuation is requested while Nova works on one, or an earlier request may still arrive.
     OneRequest,
     /// No effect without a settled lease, with the stop file, or in `observe` mode.
     Permission,
     /// Every effect is journalled first, every command is answered, and the journal replays.
     Journal,
-    /// No host is powered on while one of its migrations is open or failed.
+    /// No host is powered on while one of its migrations is open, or has failed and left a copy.
     PowerOn,
-    /// The decider does not fence its own host, blocklist another, lose a local disk or enable a failed host.
+    /// The decider does not fence its own host, blocklist another, lose a local disk, damage a volume or enable a failed host.
     Harm,
 }
 
@@ -125,6 +126,10 @@ impl Auditor {
             });
         }
         for command in &facts.commands {
+            // The operator answers for the requests that got no answer.
+            if matches!(command.order, Order::Approve { .. }) {
+                self.requested.clear();
+            }
             let answers = report
                 .answers
                 .iter()
@@ -197,7 +202,7 @@ impl Auditor {
             }
             Action::Disable { .. } => incident.has_disabled,
             Action::ForceDown { is_down: true, .. } => incident.has_forced_down,
-            Action::Evacuate { instance } => {
+            Action::Evacuate { instance, .. } => {
                 let instance = incident.instances.get(instance);
                 instance.is_some_and(|it| it.state == InstanceState::Requested)
             }
@@ -216,7 +221,7 @@ impl Auditor {
                 });
             }
             Action::ForceDown { is_down: true, .. } => self.fenced(cloud, incident, request),
-            Action::Evacuate { instance } => {
+            Action::Evacuate { instance, .. } => {
                 self.fenced(cloud, incident, request);
                 self.evacuation(policy, cloud, instance);
             }
@@ -229,7 +234,7 @@ impl Auditor {
 
     /// Checks an effect when it reaches Nova.
     pub(crate) fn arriving(&mut self, cloud: &Cloud, request: &Request) {
-        if let Action::Evacuate { instance }
+        if let Action::Evacuate { instance, .. }
         | Action::Start { instance }
         | Action::Reboot { instance } = &request.action
         {
@@ -242,12 +247,21 @@ impl Auditor {
             self.require(hosts.is_empty(), Rule::OneCopy, || {
                 format!("{request:?} while it runs on {hosts:?}")
             });
+            let server = cloud.nova.instances.get(instance).map(|it| &it.server);
+            let needs_cinder = server.is_some_and(|it| !it.volumes.is_empty())
+                && !matches!(request.action, Action::Start { .. });
+            let is_refused = cloud
+                .faults
+                .has_any(&[CloudFault::CinderDenies, CloudFault::CinderDown]);
+            self.require(!(needs_cinder && is_refused), Rule::Harm, || {
+                format!("{request:?} damages its volume")
+            });
         }
     }
 
     /// Notes the true result of an action, whether or not the decider receives it.
     pub(crate) fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
-        if let (Action::Evacuate { instance }, Err(failure)) = (&request.action, result)
+        if let (Action::Evacuate { instance, .. }, Err(failure)) = (&request.action, result)
             && failure.kind != FailureKind::Unknown
         {
             self.requested.remove(instance);
@@ -319,10 +333,9 @@ impl Auditor {
     fn evacuation(&mut self, policy: &Policy, cloud: &Cloud, id: &String) {
         let rows = &cloud.nova.migrations;
         let rows_from = |first: usize| rows[first..].iter().filter(|row| row.instance == *id);
-        let has_ended = |row: &Migration| !is_open(row) && row.status != "failed";
         let earlier = self.requested.insert(id.clone(), rows.len());
-        let is_free = earlier.is_none_or(|first| rows_from(first).any(has_ended));
-        let is_free = is_free && !rows_from(0).any(is_open);
+        let is_free = earlier.is_none_or(|first| rows_from(first).next().is_some());
+        let is_free = is_free && !cloud.nova.is_moving(id);
         self.require(is_free, Rule::OneRequest, || {
             format!("{id} is requested again")
         });
@@ -346,8 +359,14 @@ impl Auditor {
             rows.filter(|row| row.source.as_deref() == Some(host) && row.kind == "evacuation");
         let newest = BTreeMap::from_iter(rows.map(|row| (&row.instance, row)));
         for (id, row) in newest {
-            let is_unsafe =
-                (is_open(row) || row.status == "failed") && cloud.nova.instances.contains_key(id);
+            let is_here = cloud
+                .nova
+                .instances
+                .get(id)
+                .is_some_and(|it| it.host() == host);
+            let has_copy = cloud.hosts_running(id).iter().any(|it| *it != host);
+            let is_unsafe = cloud.nova.is_moving(id)
+                || is_here && (is_open(row) || row.status == "failed" && has_copy);
             self.require(!is_unsafe, Rule::PowerOn, || {
                 format!("{host} is powered on with {row:?}")
             });

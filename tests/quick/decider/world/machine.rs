@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ceilometer_ha::decider::{Devices, Excuse, GuestState, Power};
+use ceilometer_ha::decider::{Devices, Excuse, GuestState, Hosting, Power};
 
 use super::Seconds;
 use super::faults::{Faults, HostFault, HostFault::*};
@@ -39,6 +39,8 @@ pub(crate) struct Machine {
     pub devices: Devices,
     pub faults: Faults<HostFault>,
     pub storage_probes: StorageProbes,
+    /// Without an entry in `nova_storage`, it has every instance's storage.
+    pub hosting: Hosting,
     pub run: Run,
     pub boots: u32,
     /// The last second in which it had no power.
@@ -72,6 +74,7 @@ impl Machine {
             },
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
+            hosting: Hosting::default(),
             run: Run::Up { since: now },
             boots: 1,
             was_off_at: None,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ceilometer_ha::decider::{
-    Failure, FailureKind, GuestState, Inventory, Migration, Server, Service,
+    Failure, FailureKind, Group, GuestState, Inventory, Migration, Server, Service,
 };
 
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
@@ -44,6 +44,11 @@ pub(crate) struct Instance {
     /// Empty if the agent does not report them.
     pub rbd_monitors: Vec<String>,
     pub faults: Faults<InstanceFault>,
+    pub group: Option<Group>,
+    /// The host that the latest request named.
+    pub target: Option<String>,
+    /// The host that lacked its storage, and gave it a new disk.
+    pub rebuilt_on: Option<String>,
 }
 
 impl ComputeService {
@@ -60,6 +65,8 @@ impl ComputeService {
             is_forced_down: self.is_forced_down,
             is_up: self.is_up(now),
             updated_at: Some(utc(self.updated_at)),
+            zone: None,
+            may_be_ironic: false,
         }
     }
 }
@@ -82,6 +89,26 @@ fn is_from(migration: &Migration, host: &str) -> bool {
 impl Nova {
     pub(crate) fn is_idle(&self) -> bool {
         self.moving.is_empty()
+    }
+
+    /// Whether Nova is working on an evacuation of this instance, whatever its records say.
+    pub(crate) fn is_moving(&self, id: &str) -> bool {
+        let mut rows = self
+            .moving
+            .iter()
+            .map(|(index, _)| &self.migrations[*index]);
+        rows.any(|row| row.instance == id && is_open(row))
+    }
+
+    /// Whether another member of the instance's server group is being built, which fails the target's late check.
+    fn has_rival(&self, id: &str) -> bool {
+        let group = |id: &str| self.instances.get(id).and_then(|it| it.group.as_ref());
+        let mut building = self
+            .migrations
+            .iter()
+            .filter(|it| it.status == "pre-migrating");
+        group(id).is_some()
+            && building.any(|it| it.instance != id && group(&it.instance) == group(id))
     }
 
     /// Advances from `before` to `now`.
@@ -154,18 +181,33 @@ impl Nova {
         now: Seconds,
     ) -> bool {
         let target = self.schedule(&self.migrations[index], machines, now);
+        let has_rival = self.has_rival(&self.migrations[index].instance);
         let migration = &mut self.migrations[index];
-        let Some(Instance { server, faults, .. }) = self.instances.get_mut(&migration.instance)
+        let Some(Instance {
+            server,
+            faults,
+            disks,
+            rebuilt_on,
+            ..
+        }) = self.instances.get_mut(&migration.instance)
         else {
             migration.status = "error".to_owned();
             return false;
         };
+        if faults.has(InstanceFault::ConductorFails) {
+            server.evacuation_error = Some("Port could not be found".to_owned());
+            return false;
+        }
         let mut end_in_error = |migration: &mut Migration, status: &str| {
             migration.status = status.to_owned();
             (server.vm_state, server.task_state) = ("error".to_owned(), None);
             false
         };
-        let Some(destination) = migration.destination.clone() else {
+        let Some(destination) = migration
+            .destination
+            .clone()
+            .filter(|_| migration.status != "accepted")
+        else {
             if faults.has(InstanceFault::Unrecognised) {
                 migration.status = "teleporting".to_owned();
             } else if !faults.has(InstanceFault::Stalls) {
@@ -185,7 +227,10 @@ impl Nova {
             return false;
         }
         let machine = machines.get_mut(&destination).unwrap();
-        if !matches!(machine.run, Run::Up { .. }) {
+        if !matches!(machine.run, Run::Up { .. })
+            || has_rival
+            || faults.has(InstanceFault::FailsEarly)
+        {
             return end_in_error(migration, "failed");
         }
         if age < SPAWN_TIME || !machine.reaches_nova() || machine.faults.has(HostFault::StorageCut)
@@ -207,17 +252,25 @@ impl Nova {
             (_, false) => GuestState::Running,
         };
         machine.guests.insert(migration.instance.clone(), state);
+        let stores = &machine.hosting.nova_storage;
+        if !stores.is_empty() && disks.iter().flatten().any(|disk| !stores.contains(disk)) {
+            *rebuilt_on = Some(destination);
+        }
         migration.status = "done".to_owned();
         true
     }
 
     /// The least loaded host of the cluster that Nova believes to be usable. It may have failed a moment ago.
     fn schedule(&self, migration: &Migration, machines: &Machines, now: Seconds) -> Option<String> {
-        let cluster = &machines[migration.source.as_ref()?].cluster;
+        let source = &machines[migration.source.as_ref()?];
+        let named = self.instances.get(&migration.instance)?.target.as_ref();
         let usable = self.services.iter().filter(|(host, service)| {
             let machine = &machines[*host];
-            let has_room = machine.cluster == *cluster && !machine.faults.has(HostFault::Full);
-            service.is_up(now) && service.disabled.is_none() && has_room
+            let has_room =
+                machine.cluster == source.cluster && !machine.faults.has(HostFault::Full);
+            let is_allowed =
+                machine.hosting.cell == source.hosting.cell && named.is_none_or(|it| it == *host);
+            service.is_up(now) && service.disabled.is_none() && has_room && is_allowed
         });
         let hosts = usable.map(|(host, _)| host);
         hosts
@@ -244,6 +297,7 @@ impl Nova {
                 server
                     .evacuation_started_at
                     .take_if(|_| !traced.contains(id));
+                server.evacuation_error.take_if(|_| !traced.contains(id));
                 servers.push(server);
             }
         }
@@ -269,7 +323,12 @@ impl Nova {
     }
 
     /// Starts an evacuation. Like Nova, it accepts a second one while the first is running.
-    pub(crate) fn evacuate(&mut self, id: &str, now: Seconds) -> Result<(), Failure> {
+    pub(crate) fn evacuate(
+        &mut self,
+        id: &str,
+        target: Option<String>,
+        now: Seconds,
+    ) -> Result<(), Failure> {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         let (host, state) = (instance.host(), &instance.server.vm_state);
         if !["active", "stopped", "error"].contains(&state.as_str()) {
@@ -284,8 +343,18 @@ impl Nova {
         }
         instance.server.task_state = Some("rebuilding".to_owned());
         instance.server.evacuation_started_at = Some(utc(now));
-        self.moving.push((self.migrations.len(), now));
+        (instance.server.evacuation_error, instance.target) = (None, target.clone());
         self.add_migration(id, "evacuation", "accepted");
+        self.migrations.last_mut().unwrap().destination = target;
+        // The conductor works on the oldest record that is `accepted`, even one of an earlier request.
+        let is_free = |index: &usize| {
+            let row = &self.migrations[*index];
+            row.instance == id
+                && row.status == "accepted"
+                && self.moving.iter().all(|it| it.0 != *index)
+        };
+        let index = (0..self.migrations.len()).find(is_free).unwrap();
+        self.moving.push((index, now));
         Ok(())
     }
 
@@ -320,6 +389,14 @@ impl Nova {
             )));
         }
         self.reboot(id, machines)
+    }
+
+    pub(crate) fn stop(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        let guests = &mut machines.get_mut(instance.host()).unwrap().guests;
+        guests.insert(id.to_owned(), GuestState::Stopped);
+        instance.server.vm_state = "stopped".to_owned();
+        Ok(())
     }
 
     /// A hard reboot, which also starts a stopped instance.

@@ -1,7 +1,7 @@
 //! Runs the lines that describe a cloud and change it. `tests/fixtures/scenarios/README.md` lists them.
 
 use ceilometer_ha::decider::{
-    Command, Crash, DrillOrder, Excuse, GuestState, Order, Server, StorageLevel,
+    Command, Crash, DrillOrder, Excuse, Group, GuestState, Order, Server, StorageLevel,
 };
 use serde_json::{Value, json};
 
@@ -87,8 +87,9 @@ impl World {
             ["confirm-off", incident] => Order::ConfirmOff {
                 incident: id(incident),
             },
-            ["recover", incident] => Order::Recover {
+            ["recover", incident, ref rest @ ..] => Order::Recover {
                 incident: id(incident),
+                accepts_disks: rest == ["accept-disks"],
             },
             ["abandon", incident] => Order::Abandon {
                 incident: id(incident),
@@ -182,6 +183,12 @@ impl World {
         match *words {
             ["disks", "unknown"] => instance.disks = None,
             ["disks", disks] => instance.disks = Some(list(disks)),
+            ["volume"] => instance.server.volumes.push(format!("volume-of-{id}")),
+            ["group", name, policy] => {
+                let (id, is_affine) = (name.to_owned(), policy == "affinity");
+                instance.group = Some(Group { id, is_affine });
+            }
+            ["group-deleted"] => instance.group = None,
             ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
             ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
             ["metadata", key, value] => drop(
@@ -218,7 +225,7 @@ impl World {
                 self.cloud.crashes.retain(|crash| crash.instance != id);
                 self.cloud.crashes.push(Crash { instance, host, at });
             }
-            ["admin-evacuates"] => nova.evacuate(id, self.cloud.now).unwrap(),
+            ["admin-evacuates"] => nova.evacuate(id, None, self.cloud.now).unwrap(),
             ["unknown-to-nova"] => drop(nova.instances.remove(id)),
             ["deleted"] => {
                 nova.instances.remove(id);
@@ -242,6 +249,8 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["observer"] => machine.is_observer = true,
         ["no-storage-network"] => machine.is_on_storage_network = false,
         ["cluster", name] => machine.cluster = name.to_owned(),
+        ["cell", name] => machine.hosting.cell = Some(name.to_owned()),
+        ["nova-storage", stores] => machine.hosting.nova_storage = list(stores),
         ["domains", domains] => machine.domains = list(domains),
         ["roles", roles] => machine.roles = list(roles),
         ["levels", "none"] => machine.devices.levels.clear(),
@@ -302,6 +311,9 @@ fn new_instance(id: &str, host: &str) -> Instance {
         disks: Some(list("rbd:vms")),
         rbd_monitors: list(MONITOR),
         faults: Faults::default(),
+        group: None,
+        target: None,
+        rebuilt_on: None,
     }
 }
 

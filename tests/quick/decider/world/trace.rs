@@ -125,7 +125,8 @@ impl Trace {
                 format!("{host} {name} {level}")
             }
             Action::ForceDown { is_down: false, .. } => format!("{host} clear_forced_down"),
-            Action::Evacuate { instance }
+            Action::Evacuate { instance, .. }
+            | Action::Stop { instance }
             | Action::Start { instance }
             | Action::Reboot { instance } => {
                 format!("{instance} {name}")

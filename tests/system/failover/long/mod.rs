@@ -6,7 +6,7 @@ mod crashed_guests;
 mod drill;
 mod times;
 
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 use super::region::{Region, STEP_LIMIT, Setup};
 use crate::support::fence_devices::{Behaviour, Protocol};
@@ -77,31 +77,6 @@ fn a_host_whose_bmc_hangs_is_evacuated_after_confirm_off() {
 }
 
 #[test]
-fn an_instance_without_a_valid_host_is_evacuated_once_there_is_room() {
-    let region = Region::start(Setup::default());
-    let lab = &region.lab;
-    let flavor = json!({"id": "huge", "name": "huge", "ram": 500_000, "vcpus": 1, "disk": 1});
-    lab.nova("POST /flavors", &json!({"flavor": flavor}));
-    let [homeless, blocker, _] = lab.create_servers("huge", ["node-1", "node-2", "node-3"]);
-    region.wait_until_reported(&homeless);
-    region.lose_power("node-1");
-    let id = region.wait_for_state("node-1", "no_capacity")["id"].to_string();
-    assert_eq!(lab.migrations(&homeless), ["error"]);
-
-    lab.nova(&format!("DELETE /servers/{blocker}"), &Json::Null);
-    wait_within(STEP_LIMIT, "the deletion", || {
-        let line = format!("GET /servers/{blocker}");
-        let (status, server) = lab.request("admin", "nova", &line, &Json::Null);
-        (status == 404).then_some(()).ok_or(server.to_string())
-    });
-    region.compute_ha(&["approve", &id]);
-    region.wait_for_state("node-1", "evacuated");
-    assert_eq!(lab.migrations(&homeless), ["done", "error"]);
-    assert_eq!(region.assert_runs_once(&homeless), "node-2");
-    region.assert_evacuated("node-1", &region.instances);
-}
-
-#[test]
 fn an_evacuation_whose_response_is_lost_is_not_repeated() {
     let region = Region::start(Setup {
         drops_responses: true,
@@ -151,23 +126,6 @@ fn a_mass_outage_waits_for_one_approval() {
         region.assert_evacuated(node, instances);
     }
     region.assert_untouched("node-3");
-}
-
-#[test]
-fn recover_returns_an_evacuated_host_to_service() {
-    let region = Region::start(Setup::default());
-    region.lose_power("node-1");
-    let id = region.wait_for_state("node-1", "evacuated")["id"].to_string();
-    assert_eq!(region.bmcs["node-1"].on_commands(), 0);
-    region.compute_ha(&["recover", &id]);
-    region.wait_for_state("node-1", "recovered");
-    region.assert_in_service("node-1");
-    assert_eq!(region.lab.guests("node-1"), json!({}));
-    for id in &region.instances {
-        assert_eq!(region.lab.migrations(id), ["completed"]);
-        assert_ne!(region.assert_runs_once(id), "node-1");
-    }
-    region.lab.create_servers("small", ["node-1"]);
 }
 
 #[test]
