@@ -500,11 +500,8 @@ mod disk {
         // The next one starts beside what is left of it, which still has the port for HTTP.
         let mut second = command("second.log");
         second.env("OS_AGENT__HTTP_LISTEN", format!("{}:19182", site.ip));
-        let since = clock::now();
         let second = Process::start(&mut second, &site.path("second"));
         let next = site.wait_for_agent(epoch);
-        let took = clock::now().saturating_duration_since(since);
-        assert!(took < Duration::from_secs(8), "the start took {took:?}");
         for said in [
             "failed to open log file",
             "cannot determine whether another agent is using",

@@ -310,13 +310,11 @@ fn an_interface_that_is_called_otherwise_is_no_loss() {
     the_interface_is_called_otherwise("");
 }
 
-/// The time from `since` to the first 0 that was stored after it, by the database.
+/// Waits until a 0 is stored after `since`. `benches/cut.rs` measures how long that takes.
 #[track_caller]
-fn expect_a_zero_soon(lab: &Lab, since: f64, what: &str) {
+fn expect_a_zero(lab: &Lab, since: f64, what: &str) {
     let sql = first_zero_after(since);
-    let stored = wait_for(what, || query(&lab.database(), &sql)[0]["at"].as_f64());
-    let took = stored - since;
-    assert!(took <= 3.0, "{what}: a 0 was stored after {took:.2} s");
+    wait_for(what, || query(&lab.database(), &sql)[0]["at"].as_f64());
 }
 
 fn restart(lab: &Lab, agent: Process, wanted: &AgentConfig) -> Process {
@@ -351,7 +349,7 @@ fn what_the_node_loses_of_its_own(family: Family) {
         }
         let cut_at = wall_clock();
         lab.inside(namespace, cut);
-        expect_a_zero_soon(&lab, cut_at, cut);
+        expect_a_zero(&lab, cut_at, cut);
         let node = lab.wait_for_node(cut, |node| gateway_status(node, first) == status);
         let is_fresh = node["heartbeat"]["fresh"].as_bool().unwrap();
         assert!(is_fresh, "management still carries the heartbeat");
@@ -359,7 +357,7 @@ fn what_the_node_loses_of_its_own(family: Family) {
         wait_until_remembered(&lab, &wanted);
         let restarted_at = wall_clock();
         agent = restart(&lab, agent, &wanted);
-        expect_a_zero_soon(&lab, restarted_at, &format!("{cut}, after a restart"));
+        expect_a_zero(&lab, restarted_at, &format!("{cut}, after a restart"));
         if around {
             lab.inside("node", "ip route del default; ip -6 route del default");
         }
@@ -403,7 +401,7 @@ fn a_gateway_that_was_first_reached_around_is_lost_with_its_own_link() {
 
     let cut_at = wall_clock();
     lab.inside("node", "ip link set st0 down");
-    expect_a_zero_soon(&lab, cut_at, "the dead card");
+    expect_a_zero(&lab, cut_at, "the dead card");
     lab.wait_for_node("both to be reached around only", |node| {
         [FIRST, ROUTED].map(|gateway| gateway_status(node, gateway)) == ["came_around"; 2]
     });
