@@ -1,0 +1,274 @@
+//! Drives `tests/real-cloud/lab`, and `compute-ha` on its first controller.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
+use std::{fs, thread};
+
+use ceilometer_ha::clock;
+use serde_json::Value as Json;
+use tempfile::TempDir;
+
+const LAB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/real-cloud/lab");
+
+/// The longest wait for one condition.
+const LIMIT: Duration = Duration::from_secs(420);
+
+/// Each poll starts processes, on a machine that the cloud keeps busy.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(crate) struct Lab {
+    /// Stops the cloud when its stdin closes, even if the test is killed.
+    guard: Child,
+    directory: TempDir,
+}
+
+/// Polls until `check` succeeds. Its error describes the current state.
+#[track_caller]
+pub(crate) fn wait_for<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = clock::now() + LIMIT;
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(state) => assert!(
+                clock::now() < deadline,
+                "timed out waiting for {what}: {state}"
+            ),
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// The items of a list, or none.
+pub(crate) fn items(list: &Json) -> impl Iterator<Item = &Json> {
+    list.as_array().into_iter().flatten()
+}
+
+impl Lab {
+    /// Starts a cloud with these options of `lab up`.
+    pub(crate) fn up(options: &[&str]) -> Lab {
+        // The machines' unprivileged services must be able to enter it.
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+        let directory = tempfile::Builder::new()
+            .permissions(mode)
+            .tempdir_in("/tmp")
+            .unwrap();
+        let mut guard = Command::new("sh");
+        guard
+            .args(["-c", "read -r _; \"$0\" \"$1\" down", LAB])
+            .arg(directory.path());
+        let guard = guard
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        let lab = Lab { guard, directory };
+        let built = Path::new(env!("CARGO_BIN_EXE_compute-ha"))
+            .parent()
+            .unwrap();
+        let programs =
+            std::env::var_os("CEILOMETER_HA_PROGRAMS").map_or(built.into(), PathBuf::from);
+        let programs = programs.canonicalize().unwrap();
+        lab.run(&[&["up", "--programs", programs.to_str().unwrap()], options].concat());
+        lab
+    }
+
+    pub(crate) fn attempt(&self, arguments: &[&str]) -> Output {
+        let mut command = Command::new(LAB);
+        command
+            .arg(self.directory.path())
+            .args(arguments)
+            .output()
+            .unwrap()
+    }
+
+    #[track_caller]
+    pub(crate) fn run(&self, arguments: &[&str]) -> String {
+        let Output {
+            status,
+            stdout,
+            stderr,
+        } = self.attempt(arguments);
+        let [stdout, stderr] = [stdout, stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
+        assert!(status.success(), "lab {arguments:?}:\n{stdout}{stderr}");
+        stdout
+    }
+
+    /// Creates instances from `NAME:NODE:FEATURES`, and returns their IDs once they write.
+    #[track_caller]
+    pub(crate) fn boot<const N: usize>(&self, wishes: [&str; N]) -> [String; N] {
+        let ids = self.run(&[&["boot"], &wishes[..]].concat());
+        Vec::from_iter(ids.split_whitespace().map(str::to_owned))
+            .try_into()
+            .unwrap()
+    }
+
+    /// Sends a request such as `GET compute /servers` as the administrator.
+    #[track_caller]
+    pub(crate) fn api(&self, line: &str, body: &Json) -> Json {
+        let body = body.to_string();
+        let words = ["api"].into_iter().chain(line.split(' ')).chain([&*body]);
+        serde_json::from_str(&self.run(&Vec::from_iter(words))).unwrap()
+    }
+
+    pub(crate) fn server(&self, id: &str) -> Json {
+        self.api(&format!("GET compute /servers/{id}"), &Json::Null)["server"].take()
+    }
+
+    #[track_caller]
+    pub(crate) fn act(&self, id: &str, action: &Json) {
+        self.api(&format!("POST compute /servers/{id}/action"), action);
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_for_status(&self, id: &str, status: &str) {
+        wait_for(status, || {
+            let server = self.server(id);
+            let is_it = server["status"] == status && server["OS-EXT-STS:task_state"].is_null();
+            is_it.then_some(()).ok_or(server.to_string())
+        });
+    }
+
+    /// Sets a compute service to `enabled` or `disabled`.
+    pub(crate) fn set_service(&self, node: &str, status: &str) {
+        let listed = self.api(
+            &format!("GET compute /os-services?host={node}"),
+            &Json::Null,
+        );
+        let id = listed["services"][0]["id"].as_str().unwrap();
+        self.api(
+            &format!("PUT compute /os-services/{id}"),
+            &serde_json::json!({"status": status}),
+        );
+    }
+
+    /// A file below a machine's `/etc`.
+    pub(crate) fn etc(&self, machine: &str, name: &str) -> PathBuf {
+        self.directory
+            .path()
+            .join(format!("run/{machine}/etc/{name}"))
+    }
+
+    pub(crate) fn append(&self, machine: &str, name: &str, text: &str) {
+        let path = self.etc(machine, name);
+        fs::write(&path, fs::read_to_string(&path).unwrap() + text).unwrap();
+    }
+
+    /// Adds a line to `[decider]` on both controllers.
+    pub(crate) fn configure_deciders(&self, line: &str) {
+        for controller in ["ctl-1", "ctl-2"] {
+            self.append(
+                controller,
+                "ceilometer/ceilometer_ha.conf",
+                &format!("[decider]\n{line}\n"),
+            );
+            self.run(&["service", "restart", controller, "decider"]);
+        }
+    }
+
+    /// The JSON output of a `compute-ha` command, whatever its exit code. Null if it has none.
+    pub(crate) fn query(&self, line: &str) -> Json {
+        let line = format!("on ctl-1 compute-ha {line} --format json");
+        let output = self.attempt(&Vec::from_iter(line.split(' ')));
+        serde_json::from_slice(&output.stdout).unwrap_or_default()
+    }
+
+    /// Runs a `compute-ha` command, which must succeed.
+    #[track_caller]
+    pub(crate) fn order(&self, line: &str) {
+        self.run(&Vec::from_iter(
+            ["on", "ctl-1", "compute-ha"]
+                .into_iter()
+                .chain(line.split(' ')),
+        ));
+    }
+
+    /// Waits until a new coverage report gives an instance this protection and these reasons of its own.
+    #[track_caller]
+    pub(crate) fn wait_for_coverage(&self, id: &str, protection: &str, reasons: &[&str]) {
+        wait_for(&format!("{id} to be {protection} with {reasons:?}"), || {
+            let report = self.query("coverage");
+            let mut instances = items(&report["hosts"]).flat_map(|host| items(&host["instances"]));
+            let is_it = instances.any(|it| {
+                let found =
+                    items(&it["findings"]).map(|finding| finding["reason"].as_str().unwrap());
+                it["id"] == id
+                    && it["protection"] == protection
+                    && found.eq(reasons.iter().copied())
+            });
+            (is_it && report["warning"].is_null())
+                .then_some(())
+                .ok_or(format!("{report:#}"))
+        });
+    }
+
+    /// Waits until the node's gates are open, and the report calls all its instances protected.
+    #[track_caller]
+    pub(crate) fn wait_until_protected(&self, node: &str) {
+        self.wait_for_gates(node);
+        wait_for(&format!("{node} to be protected"), || {
+            let report = self.query(&format!("coverage --host {node}"));
+            let instances = Vec::from_iter(items(&report["hosts"][0]["instances"]));
+            let is_it =
+                !instances.is_empty() && instances.iter().all(|it| it["protection"] == "protected");
+            is_it.then_some(()).ok_or(format!("{report:#}"))
+        });
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_for_gates(&self, node: &str) {
+        wait_for(&format!("open gates for {node}"), || {
+            let report = self.query(&format!("explain {node}"));
+            let assessment = &report["assessment"];
+            let is_it = assessment["verdict"] == "healthy"
+                && items(&assessment["gates"]).all(|gate| gate["is_open"] == true);
+            is_it.then_some(()).ok_or(format!("{report:#}"))
+        });
+    }
+
+    /// Waits until the first incident has this state, or a need with this code, and returns it.
+    #[track_caller]
+    pub(crate) fn wait_for_state(&self, state: &str) -> Json {
+        wait_for(state, || {
+            let incident = self.query("incidents 1")["incident"].take();
+            let is_it = incident["state"] == state
+                || items(&incident["needs"]).any(|it| it["code"] == state);
+            is_it
+                .then(|| incident.clone())
+                .ok_or(incident["state"].to_string())
+        })
+    }
+
+    /// Returns the node of the first incident to service.
+    #[track_caller]
+    pub(crate) fn recover(&self) {
+        self.wait_for_state("evacuated");
+        self.order("recover 1");
+        self.wait_for_state("recovered");
+    }
+
+    /// Checks that these guests write, that no acknowledged write was lost, and that no disk had two writers.
+    #[track_caller]
+    pub(crate) fn verify(&self, names: &[&str]) {
+        self.run(&[&["wait"], names].concat());
+        print!("{}", self.run(&[&["verify"], names].concat()));
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            for line in [
+                "status",
+                "on ctl-1 compute-ha incidents 1",
+                "on ctl-1 tail -n 30 /var/log/decider.log",
+            ] {
+                let output = self.attempt(&Vec::from_iter(line.split(' ')));
+                eprintln!("--- {line}\n{}", String::from_utf8_lossy(&output.stdout));
+            }
+        }
+        drop(self.guard.stdin.take());
+        let _ = self.guard.wait();
+    }
+}

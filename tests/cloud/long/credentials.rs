@@ -1,0 +1,54 @@
+//! Every kind of failure with every kind of credential.
+
+use crate::lab::Lab;
+
+/// With one target, the two members of the group fail Nova's late check unless they move one at a time.
+fn recovers_from_each_failure(credential: &str) {
+    let lab = Lab::up(&["--credential", credential]);
+    lab.set_service("node-3", "disabled");
+    lab.boot([
+        "boot:node-1:port,boot-volume,anti-affinity",
+        "data:node-1:port,data-volume,anti-affinity",
+    ]);
+    for (fault, node) in [
+        ("power-loss", "node-1"),
+        ("storage-cut", "node-2"),
+        ("freeze", "node-1"),
+    ] {
+        lab.wait_until_protected(node);
+        lab.run(&["fault", fault, node]);
+        let incident = lab.wait_for_state("evacuated");
+        let timeline = lab.query("incidents 1")["timeline"].to_string();
+        assert_eq!(
+            timeline.matches("\"evacuating boot").count(),
+            1,
+            "{timeline}"
+        );
+        assert_eq!(
+            timeline.matches("\"evacuating data").count(),
+            1,
+            "{timeline}"
+        );
+        assert_eq!(incident["host"], node);
+        lab.run(&["wait", "boot", "data"]);
+        lab.recover();
+        // In a cluster of three, a second fence within 30 minutes would need approval.
+        lab.run(&["reset-product"]);
+    }
+    lab.verify(&["boot", "data"]);
+}
+
+#[test]
+fn with_a_restricted_credential() {
+    recovers_from_each_failure("restricted");
+}
+
+#[test]
+fn with_the_admin_role() {
+    recovers_from_each_failure("admin");
+}
+
+#[test]
+fn with_the_evacuator_role() {
+    recovers_from_each_failure("evacuator");
+}

@@ -1,0 +1,89 @@
+//! Encrypted volumes, targets with other storage, and guests that cannot write.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::{Value as Json, json};
+
+use super::rights::assert_each_rule_is_missed;
+use crate::lab::{Lab, items, wait_for};
+
+const BARBICAN_POLICY: &str = include_str!("../../../packaging/barbican-policy.yaml");
+
+fn use_local_disks(lab: &Lab, node: &str) {
+    lab.append(node, "nova/nova.conf", "[libvirt]\nimages_type = qcow2\n");
+    lab.run(&["service", "restart", node, "nova-compute"]);
+}
+
+/// Without the profile, a client cannot break the lock of a dead one.
+fn set_monitor_caps(lab: &Lab, caps: &str) {
+    let command = ["on", "ceph-1", "ceph", "auth", "caps", "client.openstack"];
+    lab.run(
+        &[
+            &command[..],
+            &["mon", caps, "osd", "profile rbd", "mgr", "profile rbd"],
+        ]
+        .concat(),
+    );
+}
+
+#[test]
+fn an_encrypted_guest_goes_to_a_host_with_its_storage_and_must_write_there() {
+    let lab = Lab::up(&["--barbican"]);
+    use_local_disks(&lab, "node-2");
+    let [id] = lab.boot(["web:node-1:port,encrypted-volume,config-drive"]);
+    lab.wait_for_coverage(&id, "unprotected", &["missing_right"]);
+    fs::write(lab.etc("ctl-1", "barbican/policy.yaml"), BARBICAN_POLICY).unwrap();
+    lab.run(&["credential", "restricted", "key-reader"]);
+    lab.wait_for_coverage(&id, "protected", &["targets_differ"]);
+    lab.set_service("node-3", "disabled");
+    lab.wait_for_coverage(&id, "unprotected", &["no_storage_target"]);
+    lab.set_service("node-3", "enabled");
+    lab.wait_until_protected("node-1");
+
+    set_monitor_caps(&lab, "allow r");
+    lab.run(&["fault", "power-loss", "node-1"]);
+    let incident = lab.wait_for_state("not_running");
+    assert!(
+        incident["needs"]
+            .to_string()
+            .contains("on node-3, with I/O errors"),
+        "{incident}"
+    );
+    wait_for("the errors in the status", || {
+        let problems = lab.query("status")["problems"].take();
+        let is_it =
+            items(&problems).any(|it| it["host"] == "node-3" && it["kind"] == "instance_trouble");
+        is_it.then_some(()).ok_or(problems.to_string())
+    });
+    set_monitor_caps(&lab, "profile rbd");
+    lab.act(&id, &json!({"reboot": {"type": "HARD"}}));
+    lab.recover();
+    lab.verify(&["web"]);
+}
+
+#[test]
+fn a_replaced_disk_keeps_the_old_host_off() {
+    let lab = Lab::up(&["--credential", "evacuator"]);
+    use_local_disks(&lab, "node-2");
+    let hidden = fs::Permissions::from_mode(0o600);
+    fs::set_permissions(lab.etc("node-2", "nova/nova.conf"), hidden).unwrap();
+    lab.set_service("node-3", "disabled");
+    let [id] = lab.boot(["web:node-1"]);
+    lab.wait_for_coverage(&id, "unverified", &["targets_unverified"]);
+    lab.wait_for_gates("node-1");
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.wait_for_state("disk_replaced");
+    assert_eq!(lab.query("recover 1"), Json::Null);
+    let original = format!("vms/{id}_disk");
+    lab.run(&["on", "ceph-1", "rbd", "copy", &original, "vms/saved"]);
+    lab.order("recover 1 --accept-disks");
+    lab.wait_for_state("recovered");
+
+    // The guest now has a local disk, which only an image can replace.
+    lab.run(&["reset-product"]);
+    lab.wait_for_coverage(&id, "unprotected", &["local_disk"]);
+    lab.configure_deciders("evacuate_local_disks = true");
+    lab.wait_for_coverage(&id, "protected", &["disk_rebuilt"]);
+    assert_each_rule_is_missed(&lab, "glance");
+}

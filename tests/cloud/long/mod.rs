@@ -1,0 +1,6 @@
+//! Each of these takes about ten minutes.
+
+mod credentials;
+mod disks;
+mod rights;
+mod runbooks;

@@ -1,0 +1,111 @@
+//! A missing right is reported before a failure, and damages nothing.
+
+use std::fs;
+
+use serde_json::Value as Json;
+
+use crate::lab::{Lab, items, wait_for};
+
+/// Rules that take something away from the role.
+const RESTRICTIONS: [&str; 2] = ["admin_api", "admin_or_owner"];
+
+/// The rules of a policy file, each with its continuation lines.
+fn rules(text: &str) -> Vec<String> {
+    let lines = Vec::from_iter(text.lines().filter(|line| line.starts_with(['"', ' '])));
+    let rules = lines.chunk_by(|_, next| next.starts_with(' '));
+    rules.map(|lines| lines.join("\n") + "\n").collect()
+}
+
+/// Whether `coverage` and `doctor` each show a problem with the decider's rights.
+fn complaints(lab: &Lab) -> [bool; 2] {
+    let report = lab.query("coverage");
+    let summary = &report["summary"];
+    let is_clean = report["warning"].is_null()
+        && summary["findings"] == Json::Array(Vec::new())
+        && summary["instances"]["protected"] == 1;
+    let subjects = ["rights", "coverage", "capacity_unknown", "flavors_hidden"];
+    let is_problem =
+        |it: &Json| subjects.iter().any(|one| it["subject"] == *one) && it["verdict"] != "pass";
+    [
+        !is_clean,
+        items(&lab.query("doctor")["findings"]).any(is_problem),
+    ]
+}
+
+/// Removes each rule of a service's policy in turn.
+pub(super) fn assert_each_rule_is_missed(lab: &Lab, service: &str) {
+    let path = lab.etc("ctl-1", &format!("{service}/policy.yaml"));
+    let text = fs::read_to_string(&path).unwrap();
+    let rules = rules(&text);
+    let is_grant = |rule: &&String| !RESTRICTIONS.contains(&rule.split('"').nth(1).unwrap());
+    for rule in rules
+        .iter()
+        .filter(is_grant)
+        .filter(|it| it.contains("evacuat"))
+    {
+        let others = rules.iter().filter(|other| *other != rule);
+        fs::write(&path, String::from_iter(others.cloned())).unwrap();
+        assert_eq!(complaints(lab), [true; 2], "{service} without {rule}");
+    }
+    fs::write(&path, text).unwrap();
+    assert_eq!(complaints(lab), [false; 2], "{service}");
+}
+
+#[test]
+fn each_missing_right_is_reported_and_damages_nothing() {
+    let lab = Lab::up(&["--credential", "evacuator"]);
+    lab.configure_deciders("crash_restarts_per_hour = 3");
+    let [id] = lab.boot(["web:node-1:port,boot-volume"]);
+    lab.wait_until_protected("node-1");
+    lab.order("drill node-1 --instance web --dry-run");
+    for service in ["nova", "placement", "neutron", "cinder"] {
+        assert_each_rule_is_missed(&lab, service);
+    }
+
+    let reboot = "\"os_compute_api:servers:reboot\": \"role:admin or role:evacuator\"\n";
+    lab.append("ctl-1", "nova/policy.yaml", reboot);
+    let cinder = lab.etc("ctl-1", "cinder/policy.yaml");
+    let policy = fs::read_to_string(&cinder).unwrap();
+    fs::write(&cinder, "{}").unwrap();
+    let drill = lab
+        .query("drill node-1 --instance web --dry-run")
+        .to_string();
+    assert!(drill.contains("may not attach volumes"), "{drill}");
+    lab.run(&["fault", "qemu-crash", "node-1"]);
+    lab.wait_for_status(&id, "SHUTOFF");
+    let logs = ["ctl-1", "ctl-2"].map(|it| lab.run(&["on", it, "cat", "/var/log/decider.log"]));
+    assert!(
+        logs.concat()
+            .contains("not restarted: the decider may not attach"),
+        "{logs:?}"
+    );
+    lab.act(&id, &serde_json::json!({"os-start": null}));
+    lab.verify(&["web"]);
+
+    lab.run(&["fault", "storage-cut", "node-1"]);
+    let incident = lab.wait_for_state("approval");
+    assert!(
+        incident["needs"].to_string().contains("lacks rights"),
+        "{incident}"
+    );
+    assert_eq!(incident["fenced_at"], Json::Null);
+    fs::write(&cinder, policy).unwrap();
+    lab.recover();
+    lab.verify(&["web"]);
+
+    let node = lab.server(&id)["OS-EXT-SRV-ATTR:host"].take();
+    lab.run(&["fault", "qemu-crash", node.as_str().unwrap()]);
+    wait_for("a reboot", || {
+        let actions = lab.api(
+            &format!("GET compute /servers/{id}/os-instance-actions"),
+            &Json::Null,
+        );
+        let is_rebooted = actions["instanceActions"][0]["action"] == "reboot";
+        is_rebooted.then_some(()).ok_or(actions.to_string())
+    });
+    lab.verify(&["web"]);
+    assert_eq!(
+        items(&lab.server(&id)["os-extended-volumes:volumes_attached"]).count(),
+        1
+    );
+}

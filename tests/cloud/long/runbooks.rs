@@ -1,0 +1,129 @@
+//! Follows the runbooks of the evacuation phase, on instances of one host that each have another problem.
+
+use std::fs;
+
+use serde_json::{Value as Json, json};
+
+use crate::lab::{Lab, items, wait_for};
+
+/// A consumer in Placement that takes all memory of the targets.
+const HOG: &str = "00000000-0000-4000-8000-000000000001";
+
+fn fill_targets(lab: &Lab) {
+    let found = lab.api(
+        "GET placement /allocation_candidates?resources=MEMORY_MB:1",
+        &Json::Null,
+    );
+    let summaries = found["provider_summaries"].as_object().unwrap().iter();
+    let allocations = summaries.map(|(id, summary)| {
+        let memory = &summary["resources"]["MEMORY_MB"];
+        let free = memory["capacity"].as_u64().unwrap() - memory["used"].as_u64().unwrap();
+        (id.clone(), json!({"resources": {"MEMORY_MB": free}}))
+    });
+    let body = json!({
+        "allocations": serde_json::Map::from_iter(allocations), "consumer_generation": null,
+        "project_id": HOG, "user_id": HOG, "consumer_type": "INSTANCE",
+    });
+    lab.api(&format!("PUT placement /allocations/{HOG}"), &body);
+}
+
+#[test]
+fn each_runbook_ends_in_a_closed_incident() {
+    let lab = Lab::up(&["--credential", "evacuator"]);
+    let [refused, unanswered, _, affine, paused, stopped] = lab.boot([
+        "refused:node-1",
+        "unanswered:node-1",
+        "stuck:node-1:port",
+        "affine:node-1:affinity",
+        "paused:node-1",
+        "stopped:node-1",
+    ]);
+    lab.act(&paused, &json!({"pause": null}));
+    lab.act(&stopped, &json!({"os-stop": null}));
+    lab.wait_for_status(&stopped, "SHUTOFF");
+    lab.wait_for_coverage(&affine, "unprotected", &["affinity"]);
+    lab.wait_for_gates("node-1");
+    // What a live migration leaves behind when its source dies.
+    let sql = format!(
+        "INSERT INTO nova.migrations (uuid, instance_uuid, source_compute, status, migration_type, hidden, deleted, \
+         created_at) VALUES (uuid(), '{affine}', 'node-1', 'running', 'live-migration', 0, 0, now())"
+    );
+    lab.run(&["on", "ctl-1", "mariadb", "-e", &sql]);
+    let faults = ["8774", "9696"].map(|port| lab.etc("ctl-1", &format!("api-faults/{port}")));
+    fs::write(
+        &faults[0],
+        format!("409 {refused}/action\n504 {unanswered}/action\n"),
+    )
+    .unwrap();
+    fs::write(&faults[1], "500 ^GET /v2.0/ports/\n").unwrap();
+    fill_targets(&lab);
+    lab.run(&["fault", "power-loss", "node-1"]);
+
+    let incident = lab.wait_for_state("no_capacity");
+    assert!(
+        incident["needs"].to_string().contains("instances_left"),
+        "{incident}"
+    );
+    let groups = lab.api("GET compute /os-server-groups", &Json::Null);
+    let group = groups["server_groups"][0]["id"].as_str().unwrap();
+    lab.api(
+        &format!("DELETE compute /os-server-groups/{group}"),
+        &Json::Null,
+    );
+    for need in [
+        "nova_refuses",
+        "evacuation_failed",
+        "evacuation_unanswered",
+        "instance_blocked",
+    ] {
+        lab.wait_for_state(need);
+    }
+    for controller in ["ctl-1", "ctl-2"] {
+        lab.run(&["service", "restart", controller, "decider"]);
+    }
+    let needs = lab.wait_for_state("instance_blocked")["needs"].to_string();
+    for text in [
+        "No valid host",
+        "Failed to access port",
+        "nova-conductor on ctl-1",
+    ] {
+        assert!(needs.contains(text), "{text}: {needs}");
+    }
+
+    for path in &faults {
+        fs::write(path, "").unwrap();
+    }
+    lab.api(&format!("DELETE placement /allocations/{HOG}"), &Json::Null);
+    for id in [&paused, &affine] {
+        lab.act(id, &json!({"os-resetState": {"state": "error"}}));
+    }
+    lab.order("approve 1");
+    lab.wait_for_state("evacuated");
+    assert_eq!(lab.server(&stopped)["status"], "SHUTOFF");
+    lab.verify(&["refused", "unanswered", "stuck", "affine", "paused"]);
+
+    // Each start of nova-compute closes one migration per instance, and the stuck one has several.
+    lab.order("recover 1");
+    lab.wait_for_state("recovery_stalled");
+    let completed = || {
+        let listed = lab.api(
+            "GET compute /os-migrations?migration_type=evacuation",
+            &Json::Null,
+        );
+        let count = |status: &str| {
+            items(&listed["migrations"])
+                .filter(|it| it["status"] == status)
+                .count()
+        };
+        (count("completed"), count("done"))
+    };
+    while let (before, 1..) = completed() {
+        lab.run(&["service", "restart", "node-1", "nova-compute"]);
+        wait_for("a cleanup", || {
+            (completed().0 > before)
+                .then_some(())
+                .ok_or_else(String::new)
+        });
+    }
+    lab.wait_for_state("recovered");
+}

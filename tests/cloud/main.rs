@@ -1,0 +1,18 @@
+//! Failovers of real guests on a real OpenStack cloud, judged by their disks. `tests/real-cloud` has the lab.
+// A test's helpers may fail as the test itself may.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
+
+mod lab;
+mod long;
+
+use self::lab::Lab;
+
+#[test]
+fn an_instance_with_a_port_and_a_volume_survives_a_power_loss() {
+    let lab = Lab::up(&[]);
+    lab.boot(["web:node-1:port,boot-volume"]);
+    lab.wait_until_protected("node-1");
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.wait_for_state("evacuated");
+    lab.verify(&["web"]);
+}
