@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help programs demo run test test-system test-long test-servers test-hosts check-msrv packages rpm lint bench fuzz
+.PHONY: help programs demo run test test-system test-long test-servers test-hosts test-fresh check-features check-msrv packages rpm lint bench fuzz
 
 # sudo keeps neither the PATH nor the home of whoever called it, so look where rustup put Rust.
 ifeq ($(shell command -v cargo 2>/dev/null),)
@@ -51,7 +51,17 @@ test-system: ## Run the tests with real servers, namespaces and a browser; needs
 	@scripts/install-test-parts
 	@cargo nextest run --filterset 'not ($(QUICK_TESTS))'
 
-test-long: check-msrv test-servers test-hosts ## Run the next three targets; needs root and micromamba
+test-long: check-features check-msrv test-servers test-hosts test-fresh ## Run the next five targets; needs root and micromamba
+
+check-features: ## Check that each package's programs and the fuzz targets build alone
+	@scripts/install-build-parts
+	@scripts/install-test-parts tools
+	@# The fuzzer has dependencies and a lock of its own, which a change of ours makes stale.
+	@scripts/install-packages g++
+	cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir target
+	for part in agent collector decider; do \
+		cargo clippy --no-default-features --features $$part --lib --bins -- -D warnings; \
+	done
 
 check-msrv: ## Check the build with the oldest supported Rust
 	@scripts/install-build-parts
@@ -62,6 +72,7 @@ test-servers: ## Run long simulations and the tests against other server version
 	@scripts/install-build-parts
 	@scripts/install-test-parts
 	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-4
+	target/openstack/venv/bin/python tests/policies/check.py target/policies
 	scripts/build-release 3bc7489
 	scripts/build-release f54a2a6
 	@# Cargo does not notice that a Git dependency changed its commit if the target directory is shared.
@@ -78,6 +89,9 @@ test-hosts: packages ## Build the packages and test them on whole hosts
 	scripts/build-release-packages f54a2a6
 	cargo nextest run --profile long --filterset 'binary(hosts)'
 
+test-fresh: ## Run the README's commands in a new Debian root file system
+	@scripts/test-fresh-machine
+
 packages: ## Build the Debian packages into target/packages
 	@scripts/build-packages
 
@@ -89,14 +103,8 @@ lint: ## Check format and lints
 	@scripts/install-test-parts tools
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
+	scripts/lint-scripts
 	cargo clippy --all-targets -- -D warnings
-	@# The fuzzer has dependencies and a lock of its own, which a change of ours makes stale.
-	@scripts/install-packages g++
-	cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir target
-	@# Each package links only what it needs, so each must build alone.
-	for part in agent collector decider; do \
-		cargo clippy --no-default-features --features $$part --lib --bins -- -D warnings; \
-	done
 
 bench: ## Run the benchmarks
 	@scripts/install-build-parts
