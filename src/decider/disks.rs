@@ -6,7 +6,7 @@
 //! Pure: no I/O and no clock.
 
 use super::cloud::{Guest, Server};
-use super::eligibility::Obstacle;
+use super::obstacle::Obstacle;
 use super::policy::Policy;
 use crate::model::storage_probe::{LOCAL_DISK, is_shared};
 

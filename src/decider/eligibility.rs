@@ -11,8 +11,10 @@ use super::cloud::{Guest, GuestState, Migration, Server};
 use super::disks;
 use super::explanation::Prospect;
 use super::facts::Hosting;
+use super::obstacle::Obstacle;
 use super::policy::Policy;
-use super::preflight::{self, Access, Preflight, Right, Samples};
+use super::preflight::{Preflight, Right, Samples};
+use super::sampling;
 use super::storage_loss::LostDisks;
 use super::targets::{Candidates, Fit, Targets};
 use crate::model::UtcTime;
@@ -53,41 +55,6 @@ pub struct Stakes {
 pub(super) enum Exclusion {
     OptedOut,
     Ineligible(Obstacle),
-}
-
-/// Why an instance cannot be evacuated.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Obstacle {
-    #[error("Nova does not evacuate an instance in state {0}")]
-    State(String),
-    #[error("the agent has not reported its disks")]
-    UnreportedDisks,
-    #[error("its disk {0} is not known to be on shared storage")]
-    Disk(String),
-    #[error("no other host that is up and enabled is known to have its storage, {0}")]
-    NoStorage(String),
-    #[error("Nova does not evacuate an instance with a vTPM")]
-    Vtpm,
-    #[error("its server group {0} has the policy affinity, so the scheduler accepts no other host")]
-    Affinity(String),
-    #[error("{}", .1.problem(*.0).unwrap_or_default())]
-    Right(Right, Access),
-}
-
-impl Obstacle {
-    /// What an operator can do once the host is fenced.
-    pub(super) fn remedy(&self) -> &'static str {
-        match self {
-            Obstacle::State(_) => "set its state to error to have it evacuated",
-            Obstacle::UnreportedDisks | Obstacle::Disk(_) => {
-                "repair the host, since evacuating it by hand may lose a disk"
-            }
-            Obstacle::NoStorage(_) => "enable such a host, or repair this one",
-            Obstacle::Vtpm => "repair the host",
-            Obstacle::Affinity(_) => "delete the group to have it evacuated",
-            Obstacle::Right(..) => "it is evacuated once that is fixed",
-        }
-    }
 }
 
 /// What the evacuations from a host depend on besides its survey.
@@ -189,7 +156,7 @@ impl<'a> Tenancy<'a> {
         server: &Server,
         policy: &Policy,
     ) -> impl Iterator<Item = Right> + use<> {
-        preflight::needed(server, self.own_guest(&server.id), policy)
+        sampling::needed(server, self.own_guest(&server.id), policy)
     }
 
     /// Whether all those rights have been tested, with whatever result.
@@ -202,7 +169,7 @@ impl<'a> Tenancy<'a> {
 
     pub(super) fn samples(self, policy: &Policy, is_thorough: bool) -> Samples {
         let residents = self.residents().map(|it| (it, self.own_guest(&it.id)));
-        preflight::samples(residents, policy, is_thorough)
+        sampling::samples(residents, policy, is_thorough)
     }
 
     pub(super) fn exclusion(self, server: &Server, policy: &Policy) -> Option<Exclusion> {

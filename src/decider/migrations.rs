@@ -71,10 +71,10 @@ impl<'a> Tenancy<'a> {
         };
         rows().filter(move |row| {
             let has_left = server.task_state.is_none() && row.source != server.host;
-            row.is_open()
-                && !server.is_idle_in_error()
-                && !(row.is_unclaimed() && has_left)
-                && !rows().any(|later| later.id > row.id && later.has_succeeded())
+            let is_stale = server.is_idle_in_error()
+                || row.is_unclaimed() && has_left
+                || rows().any(|later| later.id > row.id && later.has_succeeded());
+            row.is_open() && !is_stale
         })
     }
 

@@ -9,8 +9,9 @@ use std::slice;
 
 use super::input::{Input, Workload};
 use super::reasons::{Finding, Reason};
-use crate::decider::eligibility::{Exclusion, Obstacle, Tenancy};
+use crate::decider::eligibility::{Exclusion, Tenancy};
 use crate::decider::instances::blocker;
+use crate::decider::obstacle::Obstacle;
 use crate::decider::storage_loss::LostDisks;
 use crate::decider::targets::{Fit, Targets};
 use crate::decider::{Access, Guest, Migration, Policy, Server, Stakes, disks};

@@ -31,7 +31,7 @@ pub use self::reasons::{Finding, Protection, Reason};
 use self::rehearsal::Rehearsal;
 pub use self::rows::*;
 use super::targets::Targets;
-use super::{Guest, Mode, Policy, Right, Samples, Service, match_services, preflight};
+use super::{Guest, Mode, Policy, Right, Samples, Service, match_services, sampling};
 use crate::model::{HostNames, Resolved};
 
 /// The instances on which to test the rights for a report.
@@ -42,7 +42,7 @@ pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
         .map(|it| &it.server)
         .filter(|it| it.host.is_some());
     let instances = servers.map(|server| (server, guests.get(&*server.id).copied()));
-    preflight::samples(instances, policy, true)
+    sampling::samples(instances, policy, true)
 }
 
 /// Computes the report, in time proportional to the number of hosts and instances, apart from sorting.

@@ -1,0 +1,40 @@
+//! Names what keeps an instance from being evacuated, and its remedy.
+//!
+//! Pure: no I/O and no clock.
+
+use super::preflight::{Access, Right};
+
+/// Why an instance cannot be evacuated.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("Nova does not evacuate an instance in state {0}")]
+    State(String),
+    #[error("the agent has not reported its disks")]
+    UnreportedDisks,
+    #[error("its disk {0} is not known to be on shared storage")]
+    Disk(String),
+    #[error("no other host that is up and enabled is known to have its storage, {0}")]
+    NoStorage(String),
+    #[error("Nova does not evacuate an instance with a vTPM")]
+    Vtpm,
+    #[error("its server group {0} has the policy affinity, so the scheduler accepts no other host")]
+    Affinity(String),
+    #[error("{}", .1.problem(*.0).unwrap_or_default())]
+    Right(Right, Access),
+}
+
+impl Obstacle {
+    /// What an operator can do once the host is fenced.
+    pub(super) fn remedy(&self) -> &'static str {
+        match self {
+            Obstacle::State(_) => "set its state to error to have it evacuated",
+            Obstacle::UnreportedDisks | Obstacle::Disk(_) => {
+                "repair the host, since evacuating it by hand may lose a disk"
+            }
+            Obstacle::NoStorage(_) => "enable such a host, or repair this one",
+            Obstacle::Vtpm => "repair the host",
+            Obstacle::Affinity(_) => "delete the group to have it evacuated",
+            Obstacle::Right(..) => "it is evacuated once that is fixed",
+        }
+    }
+}

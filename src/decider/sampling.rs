@@ -1,0 +1,99 @@
+//! Decides which rights an evacuation needs, and on which instances they are tested.
+//!
+//! Pure: no I/O and no clock.
+
+use super::cloud::{Guest, Server};
+use super::disks;
+use super::policy::Policy;
+use super::preflight::{Right, Sample, Samples};
+
+/// On how many instances a right is tested. With one, a tenant's broken volume or port would fail it for everyone.
+const SAMPLES_MAX: usize = 5;
+
+/// The rights that the evacuation of an instance needs.
+pub(super) fn needed(
+    server: &Server,
+    guest: Option<&Guest>,
+    policy: &Policy,
+) -> impl Iterator<Item = Right> + use<> {
+    let is_rebuilt = policy.evacuate_local_disks && disks::obstacle(server, guest).is_some();
+    let is_encrypted = guest.is_some_and(|guest| guest.devices.has_encrypted_volume);
+    let rights = [
+        (Right::Services, true),
+        (Right::Evacuate, true),
+        (Right::Ports, server.has_ports),
+        (Right::Volumes, !server.volumes.is_empty()),
+        (Right::Images, server.image.is_some() && is_rebuilt),
+        (Right::Keys, !server.volumes.is_empty() && is_encrypted),
+    ];
+    rights
+        .into_iter()
+        .filter_map(|(right, is)| is.then_some(right))
+}
+
+/// Chooses instances for each right that one of these needs, from as many projects as possible.
+///
+/// A drill and the coverage report are `thorough`, and test the rights in Nova too.
+pub(super) fn samples<'a>(
+    instances: impl Iterator<Item = (&'a Server, Option<&'a Guest>)>,
+    policy: &Policy,
+    is_thorough: bool,
+) -> Samples {
+    let mut samples = Samples::new();
+    for (server, guest) in instances {
+        let is_active = server.vm_state == "active" && server.task_state.is_none();
+        let optional = is_active
+            .then_some(Right::Start)
+            .into_iter()
+            .chain([Right::Actions]);
+        let rights = needed(server, guest, policy).chain(optional);
+        for right in rights.filter(|right| is_thorough || right.is_always_tested()) {
+            add(samples.entry(right).or_default(), server);
+        }
+    }
+    samples
+}
+
+/// In a full list, an instance of a new project replaces one whose project occurs twice.
+fn add(samples: &mut Vec<Sample>, server: &Server) {
+    if samples.len() == SAMPLES_MAX {
+        let count = |project: &str| samples.iter().filter(|it| it.project == project).count();
+        let is_new = count(&server.project) == 0;
+        match samples
+            .iter()
+            .rposition(|it| is_new && count(&it.project) > 1)
+        {
+            Some(index) => drop(samples.remove(index)),
+            None => return,
+        }
+    }
+    samples.push(Sample {
+        instance: server.id.clone(),
+        project: server.project.clone(),
+        image: server.image.clone(),
+        volumes: server.volumes.clone(),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_project_with_many_instances_does_not_crowd_out_the_others() {
+        let projects = ["big"; 20].into_iter().chain(["a", "big", "b"]);
+        let servers = Vec::from_iter(projects.map(|project| Server {
+            project: project.to_owned(),
+            has_ports: true,
+            ..Server::default()
+        }));
+        let samples = samples(
+            servers.iter().map(|it| (it, None)),
+            &Policy::default(),
+            false,
+        );
+        let chosen = Vec::from_iter(samples[&Right::Ports].iter().map(|it| &*it.project));
+        assert_eq!(chosen, ["big", "big", "big", "a", "b"]);
+        assert!(!samples.contains_key(&Right::Volumes));
+    }
+}
