@@ -358,3 +358,18 @@ async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
     assert!(statements.iter().any(|text| text.contains("ha_host_key")));
     assert_eq!(statements.iter().find(|text| text.contains("SELECT")), None);
 }
+
+#[test]
+fn an_open_incident_of_b795a27f_keeps_every_field() {
+    let mut stored: serde_json::Value = fixture("", "b795a27f-incident.json").parse().unwrap();
+    let incident: ceilometer_ha::decider::Incident =
+        serde_json::from_value(stored.clone()).unwrap();
+    let mut rewritten = serde_json::to_value(incident).unwrap();
+    let (before, after) = (stored["instances"].take(), rewritten["instances"].take());
+    assert_eq!(rewritten, stored);
+    for (id, instance) in before.as_object().unwrap() {
+        for (field, value) in instance.as_object().unwrap() {
+            assert_eq!(after[id][field], *value, "{id} {field}");
+        }
+    }
+}
