@@ -16,6 +16,7 @@ STANDALONE := $(CURDIR)/target/standalone
 SERVERS := $(CURDIR)/target/servers
 MSRV := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 QUICK_TESTS := $(shell grep -v '^#' .config/quick-tests)
+SLOW_TESTS := $(shell grep -v '^#' .config/slow-tests)
 
 help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -49,7 +50,7 @@ test: ## Run the tests that need no root and no server
 test-system: ## Run the tests with real servers, namespaces and a browser; needs root
 	@scripts/install-build-parts
 	@scripts/install-test-parts
-	@cargo nextest run --filterset 'not ($(QUICK_TESTS))'
+	@cargo nextest run --filterset 'not ($(QUICK_TESTS)) and not ($(SLOW_TESTS))'
 
 test-long: check-features check-msrv test-servers test-hosts test-fresh ## Run the next five targets; needs root and micromamba
 
@@ -78,6 +79,7 @@ test-servers: ## Run long simulations and the tests against other server version
 	@# Cargo does not notice that a Git dependency changed its commit if the target directory is shared.
 	cargo clean --package ceilometer-ha --target-dir target/installed/build
 	cargo install --force --locked --debug --git 'file://$(CURDIR)' --root target/installed --target-dir target/installed/build ceilometer-ha
+	cargo nextest run --filterset '$(SLOW_TESTS)'
 	cargo nextest run --profile long --filterset 'not binary(hosts)'
 	CEILOMETER_HA_TEST_MYSQL='$(SERVERS)/mysql-8.4' cargo nextest run --profile mysql
 	CEILOMETER_HA_TEST_RABBITMQ='$(SERVERS)/rabbitmq-4' cargo nextest run --profile rabbitmq
