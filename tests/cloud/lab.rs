@@ -26,6 +26,7 @@ pub(crate) struct Lab {
 
 /// Polls until `check` succeeds. Its error describes the current state.
 #[track_caller]
+#[expect(clippy::disallowed_methods, reason = "the pause between two polls")]
 pub(crate) fn wait_for<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
     let deadline = clock::now() + LIMIT;
     loop {

@@ -541,7 +541,7 @@ fn missing_data_loses_only_its_own_check() {
     let plants: [(&str, Plant); 7] = [
         ("limited_rights", |site| site.deny(Right::Start)),
         ("masakari", |site| {
-            site.input.cloud.catalog = ["instance-ha".to_owned()].into()
+            site.input.cloud.catalog = ["instance-ha".to_owned()].into();
         }),
         ("ironic", |site| {
             let cloud = &mut site.input.cloud;

@@ -37,6 +37,17 @@ pub(super) fn assert_each_rule_is_missed(lab: &Lab, service: &str) {
     let path = lab.etc("ctl-1", &format!("{service}/policy.yaml"));
     let text = fs::read_to_string(&path).unwrap();
     let rules = rules(&text);
+    let install = |policy: String| {
+        fs::write(&path, policy).unwrap();
+        // Glance merges a changed file into the rules that it has, so it keeps a removed one.
+        if service == "glance" {
+            lab.run(&["service", "restart", "ctl-1", "glance"]);
+            wait_for("Glance", || {
+                let status = lab.attempt(&["api", "GET", "image", "/v2/images"]).status;
+                status.success().then_some(()).ok_or(status.to_string())
+            });
+        }
+    };
     let is_grant = |rule: &&String| !RESTRICTIONS.contains(&rule.split('"').nth(1).unwrap());
     for rule in rules
         .iter()
@@ -44,10 +55,10 @@ pub(super) fn assert_each_rule_is_missed(lab: &Lab, service: &str) {
         .filter(|it| it.contains("evacuat"))
     {
         let others = rules.iter().filter(|other| *other != rule);
-        fs::write(&path, String::from_iter(others.cloned())).unwrap();
+        install(String::from_iter(others.cloned()));
         assert_eq!(complaints(lab), [true; 2], "{service} without {rule}");
     }
-    fs::write(&path, text).unwrap();
+    install(text);
     assert_eq!(complaints(lab), [false; 2], "{service}");
 }
 

@@ -79,10 +79,12 @@ impl Fleet {
             let metadata = json!({
                 "host": name, "name": format!("instance-{number:08x}"), "reason": "booted",
                 "project": "6f70656e737461636b20342065766572", "disks": ["rbd:vms", "rbd:volumes"],
+                "nova_storage": ["rbd:vms"],
             });
             readings.push(("instance.state", instance_id(number), 1.0, metadata));
         }
-        readings.push(("instance.round", name, count as f64, json!({})));
+        let storage = json!({"nova_storage": ["rbd:vms"]});
+        readings.push(("instance.round", name, count as f64, storage));
         readings
     }
 
@@ -134,9 +136,26 @@ impl Contents {
                     Json::from_iter(hosts().map(|host| (host.clone(), summary.clone())));
                 json!({"allocation_requests": [], "provider_summaries": summaries})
             }
-            _ => return Response::json(404, "", &Json::Null),
+            "/v2.1/os-server-groups" => json!({"server_groups": []}),
+            _ => return self.probe(path, &request.body),
         };
         Response::json(200, "", &body)
+    }
+
+    /// Answers the tests of the decider's rights as Nova does if it has them all.
+    fn probe(&self, path: &str, body: &str) -> Response {
+        let (status, body) = match Vec::from_iter(path.split('/').skip(2))[..] {
+            ["servers", id] => {
+                let server = &self.servers[id[24..].parse::<usize>().unwrap()];
+                (200, json!({"server": server.parse::<Json>().unwrap()}))
+            }
+            ["servers", _, "action"] if body.contains("evacuate") => (400, Json::Null),
+            ["servers", _, "action"] => (409, Json::Null),
+            ["servers", _, "os-interface"] => (200, json!({"interfaceAttachments": [{}]})),
+            ["servers", _, "os-instance-actions"] | ["os-volumes", _] => (200, json!({})),
+            _ => (404, Json::Null),
+        };
+        Response::json(status, "", &body)
     }
 
     fn page(&self, query: &str) -> Response {

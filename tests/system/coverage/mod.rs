@@ -131,7 +131,7 @@ fn the_command_shows_gaps_as_a_table_and_as_json_on_sqlite() {
     let unknown = setup.error("coverage --cached --host nod-1");
     assert!(unknown.contains("did you mean node-1"), "{unknown}");
 
-    assert_eq!(setup.api.server.requests("/servers").len(), 1);
+    assert_eq!(setup.api.server.requests("/servers/detail").len(), 1);
     assert_eq!(
         query(&setup.site.database(), "SELECT id FROM ha_command").len(),
         1
@@ -149,13 +149,16 @@ fn only_changed_rows_are_written_and_removed_hosts_disappear_on_sqlite() {
     hosts().hosts.push("node-9".to_owned());
     let report = setup.json("--host node-9");
     assert_eq!(report["hosts"][0]["findings"][0]["reason"], "no_agent");
-    let before = rows();
+    let count = rows().len();
     hosts().hosts.pop();
+    setup.json("");
+    let before = rows();
+    assert_eq!(before.len(), count - 1);
     setup.change_first_instance(|server| server["OS-EXT-STS:vm_state"] = json!("paused"));
     setup.json("");
     let after = rows();
     assert_ne!(after[0], before[0]);
-    assert_eq!(after[1..], before[1..3]);
+    assert_eq!(after[1..], before[1..]);
 }
 
 #[test]
@@ -163,7 +166,7 @@ fn failures_lose_as_little_as_possible_on_sqlite() {
     let mut setup = Setup::start(ON_REQUEST);
     setup.fail("limit=1000", 504);
     assert_eq!(setup.json("")["summary"]["instances"]["unprotected"], 120);
-    assert_eq!(setup.api.server.requests("/servers").len(), 3);
+    assert_eq!(setup.api.server.requests("/servers/detail").len(), 3);
 
     setup.fail("placement", 403);
     let summary = setup.json("")["summary"].take();

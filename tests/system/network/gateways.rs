@@ -389,14 +389,6 @@ fn loss_and_status_agree_with_fping() {
     }
 }
 
-/// The time from `since` to the first 0 that was stored after it, by the database.
-fn seconds_to_stored_zero(lab: &Lab, since: f64) -> f64 {
-    let sql = first_zero_after(since);
-    wait_for("a stored 0", || {
-        query(&lab.database(), &sql)[0]["at"].as_f64()
-    }) - since
-}
-
 /// Two networks carry every reading: it is stored once, and both paths are remembered.
 #[test]
 fn two_publishers_store_one_reading_and_remember_two_paths() {
@@ -449,7 +441,9 @@ fn a_publisher_over_the_cut_network_doesnt_hold_up_the_other() {
     lab.wait_for_node("both paths", |node| fresh_paths(node) == 2);
     let cut_at = wall_clock();
     lab.inside("node", "ip link set st0 down");
-    assert!(seconds_to_stored_zero(&lab, cut_at) > 0.0);
+    wait_for("a stored 0", || {
+        query(&lab.database(), &first_zero_after(cut_at))[0]["at"].as_f64()
+    });
     lab.wait_for_node("one path to be quiet", |node| fresh_paths(node) == 1);
     // And it is used again once it is back.
     lab.inside(

@@ -121,11 +121,11 @@ async fn a_failure_before_the_request_means_not_sent() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the stand-in has to be slow")]
 async fn after_a_timeout_a_listing_waits_for_a_hung_cell() {
     let timeout = Duration::from_secs(3);
     let server = server(None, 59, move |request| {
         if request.head.contains("/os-services") {
-            // The slowness is what is tested.
             std::thread::sleep(timeout + Duration::from_secs(1));
         }
         Response::json(200, "", &json!({"services": []}))
