@@ -130,6 +130,11 @@ fn urls_lead_where_oslo_messaging_goes() {
             );
             continue;
         }
+        // Since the fix for CVE-2025-0938, Python refuses an IPv6 address in a list of hosts.
+        if theirs.is_null() && url.contains('[') && url.contains(',') {
+            assert!(ours.is_array(), "{url}");
+            continue;
+        }
         assert_eq!(ours, theirs["members"], "{url}");
     }
 }
