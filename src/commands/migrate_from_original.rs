@@ -10,7 +10,7 @@ use crate::config::{
 };
 use crate::log::Chain;
 use crate::model::Secret;
-use crate::pipeline::{self, Against, DEFAULT_UDP_PORT, Pipeline, Publisher};
+use crate::pipeline::{self, Against, DEFAULT_UDP_PORT, KnownMeters, Pipeline, Publisher};
 use crate::program::{ConfigArgs, DaemonError, files, output, signals};
 use crate::storage::{Database, StoreError};
 
@@ -342,12 +342,12 @@ fn read_pipeline(
     let against = Against {
         topic: settings.publisher_notifier.metering_topic.clone(),
         collectors: settings.publisher.collectors.clone(),
+        // Only the agent knows its meters; its --check-config is one of the next steps.
+        meters: KnownMeters::any(),
         ..Against::default()
     };
-    let (pipeline, mut warnings) =
+    let (pipeline, warnings) =
         pipeline::parse(&file.path, &file.text, &against).map_err(DaemonError::Config)?;
-    // Only the agent knows its meters; its --check-config is one of the next steps.
-    warnings.retain(|warning| !warning.message.contains("no pollster"));
     Ok((file, pipeline, warnings))
 }
 

@@ -12,6 +12,8 @@ use crate::config::nearest::nearest;
 pub struct KnownMeters {
     names: BTreeSet<String>,
     families: BTreeSet<String>,
+    /// Every name counts as known.
+    is_open: bool,
 }
 
 impl KnownMeters {
@@ -24,13 +26,24 @@ impl KnownMeters {
         KnownMeters {
             names: names.into_iter().map(str::to_owned).collect(),
             families: families.into_iter().map(str::to_owned).collect(),
+            is_open: false,
+        }
+    }
+
+    /// For a program that does not know the agents' meters.
+    pub(crate) fn any() -> Self {
+        KnownMeters {
+            is_open: true,
+            ..KnownMeters::default()
         }
     }
 
     /// Whether a name or wildcard of a source may stand for one of them.
     pub(super) fn may_hold(&self, pattern: &str) -> bool {
         let below = |family: &String| matches(pattern, family) || may_match_below(pattern, family);
-        self.names.iter().any(|name| matches(pattern, name)) || self.families.iter().any(below)
+        self.is_open
+            || self.names.iter().any(|name| matches(pattern, name))
+            || self.families.iter().any(below)
     }
 
     /// The name that a misspelt one was probably meant to be; for a wildcard, one such as
