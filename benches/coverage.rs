@@ -170,6 +170,7 @@ async fn leader(database: &Database, topology: &Topology, lease: Lease) -> (Fact
             continuous_since: at,
             is_stopped: false,
             has_nova: true,
+            powered_off: Default::default(),
         },
         devices: hosts
             .keys()

@@ -30,8 +30,9 @@ use self::world::{World, utc};
 
 const HOSTS: usize = 10_000;
 const STEP_LIMIT_MS: f64 = 10.0;
-/// In the later situations, the time grows with the number of failed hosts.
-const LIMITED_SITUATIONS: usize = 3;
+const MASS_OUTAGE_LIMIT_MS: f64 = 50.0;
+/// The later situations are mass outages.
+const SMALL_SITUATIONS: usize = 3;
 /// How many simulated seconds each situation is timed for.
 const SECONDS: usize = 90;
 
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!(is_fast && is_sound)))
 }
 
-/// Returns whether the median steps are within the limit, which applies with up to ten failed hosts.
+/// Returns whether the median steps are within their limits.
 fn time_steps() -> bool {
     let hosts = |count: usize| {
         Vec::from_iter((0..count).map(|index| host(index * (HOSTS / count)))).join(",")
@@ -70,7 +71,7 @@ fn time_steps() -> bool {
     ];
     let healthy = large_cloud();
     println!(
-        "step over {HOSTS} hosts, CPU time in ms (limit {STEP_LIMIT_MS} with up to 10 failures)"
+        "step over {HOSTS} hosts, CPU time in ms (limit {STEP_LIMIT_MS} with up to 10 failures, otherwise {MASS_OUTAGE_LIMIT_MS})"
     );
     println!(
         "{:<24} {:>8} {:>14} {:>8}",
@@ -98,7 +99,12 @@ fn time_steps() -> bool {
             "{:?}",
             world.auditor.violations
         );
-        is_fast &= index >= LIMITED_SITUATIONS || median.max(listed) <= STEP_LIMIT_MS;
+        let limit = if index < SMALL_SITUATIONS {
+            STEP_LIMIT_MS
+        } else {
+            MASS_OUTAGE_LIMIT_MS
+        };
+        is_fast &= median.max(listed) <= limit;
     }
     is_fast
 }
@@ -120,7 +126,7 @@ fn large_cloud() -> World {
     let mut world = World::new(lines.iter().map(String::as_str), &mut trace);
     world.is_thorough = false;
     verify_all(&mut world);
-    world.run_until(30, &mut trace);
+    world.run_until(60, &mut trace);
     world
 }
 

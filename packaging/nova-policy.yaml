@@ -54,5 +54,6 @@
 "os_compute_api:os-instance-actions:events": "role:admin or role:evacuator"
 "os_compute_api:os-instance-actions:events:details": "role:admin or role:evacuator"
 
-# Only for [decider] crash_restarts_per_hour: restart crashed guests. It allows rebooting any instance.
+# Only to restart instances that a failed evacuation left in error, and for [decider] crash_restarts_per_hour.
+# It allows rebooting any instance.
 # "os_compute_api:servers:reboot": "rule:project_member_or_admin or role:evacuator"

@@ -549,8 +549,8 @@ options! {
         /// Seconds that a storage loss or a host's death must last before fencing; doubled with only one witness or
         /// observer. The default outlasts a bond failover or a firewall reload.
         grace_period: Duration = "30", range: 1.0..=3600.0;
-        /// The grace period when several hosts of one failure domain have failed. The default outlasts a switch
-        /// reboot.
+        /// The grace period when hosts fail together, or several of one failure domain have failed. The default
+        /// outlasts a switch reboot.
         domain_grace_period: Duration = "300", range: 1.0..=86_400.0;
         /// Seconds of continuous evidence needed before fencing, after a start, a database outage or a clock jump.
         startup_period: Duration = "30", range: 1.0..=3600.0;
@@ -568,6 +568,8 @@ options! {
         mass_failure_hosts: u16 = "2", range: 1.0..=10_000.0;
         /// Percentage of a cluster's hosts; see mass_failure_hosts.
         mass_failure_percent: u16 = "20", range: 0.0..=50.0;
+        /// Most running hosts that this decider powers off within an hour. No approval lifts the limit.
+        power_offs_per_hour: u16 = "10", range: 1.0..=10_000.0;
         /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage.
         benefit_wait: Duration = "300", range: 0.0..=86_400.0;
         /// Maximum seconds by which a kdump notice delays the power-off.
@@ -576,6 +578,8 @@ options! {
         nfs_lease: Duration = "90", range: 0.0..=3600.0;
         /// Evacuate only instances whose metadata has HA_Enabled or evacuable set to true.
         opt_in: bool = "false";
+        /// IDs of the projects whose ha_priority and ha_never_stop also count against other projects' instances.
+        trusted_projects: Vec<String>;
         /// Also evacuate instances with local or unknown disks. Nova rebuilds those disks from the image, which
         /// loses their data.
         evacuate_local_disks: bool = "false";
@@ -583,13 +587,16 @@ options! {
         parallel_evacuations: u16 = "8", range: 1.0..=100.0;
         /// Seconds until an evacuated host is powered on and returned to service; 0 waits for `compute-ha recover`.
         auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
+        /// Seconds after its fence until a host is powered on again, once, for instances that can run nowhere else;
+        /// 0 waits for `compute-ha recover`.
+        return_stranded_after: Option<Duration> = "360", range: 0.0..=2_592_000.0;
         /// Seconds that a recovering host must reach its storage before it is enabled.
         recovery_probation: Duration = "300", range: 1.0..=86_400.0;
         /// How often per hour a guest is restarted in place after libvirt reports a crash; 0 never restarts one.
         /// Needs the right to reboot instances.
         crash_restarts_per_hour: u16 = "0", range: 0.0..=60.0;
-        /// Seconds allowed for one request to a fence level. A new leader waits out the longer of this and
-        /// api_timeout, so use the same values on all deciders.
+        /// Seconds allowed for one request to a fence level. Before it returns a host, a new leader waits out the
+        /// longer of this and api_timeout, so use the same values on all deciders.
         fence_timeout: Duration = "60", range: 1.0..=600.0;
         /// Seconds allowed for one request to Keystone or Nova.
         api_timeout: Duration = "30", range: 1.0..=600.0;

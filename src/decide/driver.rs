@@ -18,7 +18,7 @@ use super::setup::Setup;
 use super::{guard, telemetry};
 use crate::clock;
 use crate::config::Settings;
-use crate::decider::{Action, Decider, Facts, Order};
+use crate::decider::{Action, Decider, Facts, Order, POWER_OFF_PERIOD};
 use crate::log::{Chain, now_and_then};
 use crate::model::{HostNames, Resolved, Secret, Shared, UtcTime};
 use crate::storage::evidence::Evidence;
@@ -45,6 +45,8 @@ pub(super) struct Driver {
     executor: Arc<Executor>,
     notifier: Notifier,
     facts: Facts,
+    /// The uptime at which each host was last powered off. It outlives terms, and no database write changes it.
+    powered_off: BTreeMap<String, Duration>,
 }
 
 impl Driver {
@@ -79,12 +81,14 @@ impl Driver {
                     continuous_since: never,
                     is_stopped: false,
                     has_nova: false,
+                    powered_off: BTreeSet::new(),
                 },
                 hosts: BTreeMap::new(),
                 devices: BTreeMap::new(),
                 replies: Vec::new(),
                 commands: Vec::new(),
             },
+            powered_off: BTreeMap::new(),
             setups,
             health,
             survey_database,
@@ -251,14 +255,18 @@ impl Driver {
         let Some((term, now)) = leadership.term.as_mut().zip(now) else {
             return Ok(());
         };
+        let uptime = clock::uptime();
+        (self.powered_off).retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
+        self.facts.decider.powered_off = self.powered_off.keys().cloned().collect();
         let step = term.step(&leadership.journal, &setup.policy, &mut self.facts, now);
-        let requests = match step.await {
-            Ok(requests) => requests,
+        let (requests, powered_off) = match step.await {
+            Ok(result) => result,
             Err(error) => {
                 leadership.end_term("a journal commit failed");
                 return Err(error);
             }
         };
+        (self.powered_off).extend(powered_off.into_iter().map(|host| (host, uptime)));
         let hands_over = requests.iter().any(|it| it.action == Action::HandOver);
         for request in requests {
             term.spawn(request, &self.executor, &mut leadership.effects);

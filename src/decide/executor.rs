@@ -58,6 +58,10 @@ impl Executor {
                 let survey = self.survey(host, nova_host.as_deref(), instances, traced);
                 survey.await.map(Outcome::Survey)
             }
+            Action::ListGuests => {
+                let list = self.query(self.database.guest_list(host));
+                list.await.map(Outcome::Guests)
+            }
             Action::CheckDevices => self.fencer()?.check(host).await.map(Outcome::Devices),
             Action::PowerStatus { level } => {
                 let status = self.fencer()?.power_status(host, level);

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A term that ends for any reason gives up its token. The next term, even of this process, thus waits for the
-//! effects that are still in flight.
+//! effects that are still in flight before it returns a host to service.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

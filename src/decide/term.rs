@@ -69,14 +69,15 @@ impl Term {
         while self.reads.try_join_next().is_some() {}
     }
 
-    /// Runs one step and commits its report. Returns the actions, which may now run. After an error, the term must end.
+    /// Runs one step and commits its report. Returns the actions, which may now run, and [`Report::powered_off`].
+    /// After an error, the term must end.
     pub(super) async fn step(
         &mut self,
         journal: &Journal,
         policy: &Policy,
         facts: &mut Facts,
         now: UtcTime,
-    ) -> Result<Vec<Request>, JournalError> {
+    ) -> Result<(Vec<Request>, BTreeSet<String>), JournalError> {
         facts.replies = std::mem::take(&mut self.replies);
         loop {
             let old = self.state.take().ok_or(JournalError::Deposed)?;
@@ -95,7 +96,7 @@ impl Term {
                     self.hosts_in_shared_outage = shared.count();
                     (self.state, self.relied_on) = (Some(state), report.relied_on);
                     self.previews = report.previews;
-                    return Ok(actions);
+                    return Ok((actions, report.powered_off));
                 }
                 Err(JournalError::CommandWithdrawn(id))
                     if facts.commands.iter().any(|command| command.id == id) =>

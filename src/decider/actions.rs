@@ -39,6 +39,8 @@ pub enum Action {
         /// The instances whose instance actions are searched too.
         traced: Vec<String>,
     },
+    /// Reads the host's guests from the database alone: [`Outcome::Guests`].
+    ListGuests,
     /// Reads the power state and system UUID of every level: [`Outcome::Devices`].
     CheckDevices,
     /// Reads the power state of one level: [`Outcome::Power`].
@@ -121,6 +123,7 @@ impl Action {
         match self {
             Action::ListServices
             | Action::Survey { .. }
+            | Action::ListGuests
             | Action::CheckDevices
             | Action::PowerStatus { .. }
             | Action::InspectCeph { .. }
@@ -152,6 +155,7 @@ impl Action {
         match self {
             Action::ListServices => ActionKind::ListServices,
             Action::Survey { .. } => ActionKind::Survey,
+            Action::ListGuests => ActionKind::ListGuests,
             Action::CheckDevices => ActionKind::CheckDevices,
             Action::PowerStatus { .. } => ActionKind::PowerStatus,
             Action::AwaitKdump => ActionKind::AwaitKdump,
@@ -190,6 +194,7 @@ pub enum Outcome {
     /// The result of [`match_services`](super::match_services).
     Services(BTreeMap<String, Service>),
     Survey(Survey),
+    Guests(GuestList),
     Devices(Vec<LevelCheck>),
     Power(Power),
     Ceph(CephCluster),
@@ -239,6 +244,7 @@ codes! {
         Blocklist = "blocklist",
         Unblocklist = "unblocklist",
         Stop = "stop",
+        ListGuests = "list_guests",
     }
 
     /// What a failed action may have changed.
@@ -267,6 +273,17 @@ pub struct Survey {
     pub guests: Vec<Guest>,
     /// For the destinations of the traced instances' migrations, when a complete and current list of their guests arrived.
     pub polled_at: BTreeMap<String, UtcTime>,
+}
+
+/// What one host's agent last reported about its guests.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GuestList {
+    pub guests: Vec<Guest>,
+    /// Whether the agent's current run has listed all of them, and that list is current.
+    pub is_complete: bool,
+    /// The instances whose guests have stopped since [`SHUTDOWN_SLACK`](super::SHUTDOWN_SLACK) before the agent's
+    /// previous run ended.
+    pub interrupted: BTreeSet<String>,
 }
 
 /// The result of checking one fence level.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::actions::Power;
+use super::causes::Cause;
 use super::census::Peers;
 use super::eligibility::Stakes;
 use super::facts::{Decider, Devices, Heartbeat, Host, ProbeResult, Storage};
@@ -52,6 +53,9 @@ pub struct NovaView {
     pub history: Option<History>,
     /// The latest report of another host's service.
     pub other_report: Option<ServiceReport>,
+    /// When services began to report again after an outage of all of them.
+    #[serde(default)]
+    pub resumed_at: Option<UtcTime>,
     /// The other hosts that are up and enabled.
     pub targets: usize,
 }
@@ -74,7 +78,7 @@ pub struct IncidentView {
     pub failed_at: UtcTime,
     pub approval: Option<Approval>,
     pub has_forced_down: bool,
-    /// A previous leader handled it, and its last request may still be running.
+    /// Its host is being returned to service, which a previous leader's last request may still disturb.
     pub is_unsettled: bool,
     /// The fence level that a drill tests.
     #[serde(default)]
@@ -97,10 +101,37 @@ impl Case {
         is_same_host(&self.decider.host, &self.name)
     }
 
-    /// The approval, while it is valid.
-    pub(super) fn approval(&self) -> Option<&Approval> {
-        let approval = self.incident.as_ref()?.approval.as_ref()?;
-        (approval.at <= self.at && self.at < approval.until).then_some(approval)
+    /// Who has approved the fence. Someone who evacuates the host's guests makes it necessary.
+    pub(super) fn approver(&self) -> Option<&str> {
+        let approval = self.incident.as_ref()?.approval.as_ref();
+        match approval.filter(|it| it.at <= self.at && self.at < it.until) {
+            Some(approval) => Some(&approval.by),
+            None => (self.has_duplicates() && self.mode() != Mode::Approve)
+                .then_some("an evacuation in Nova"),
+        }
+    }
+
+    /// Whether it may still run guests that Nova has evacuated.
+    pub(super) fn has_duplicates(&self) -> bool {
+        self.host.excuse.is_none() && self.stakes.is_some_and(|it| it.duplicates > 0)
+    }
+
+    /// Whether it may be running, and this decider has powered off as many other hosts as it may.
+    pub(super) fn exceeds_power_off_limit(&self) -> bool {
+        let hosts = &self.decider.powered_off;
+        self.power != Some(Power::Off)
+            && !hosts.contains(&self.name)
+            && hosts.len() >= self.policy.power_offs_per_hour as usize
+    }
+
+    pub(super) fn observers_required(&self) -> usize {
+        self.peers.observers_required.max(1)
+    }
+
+    /// Whether too few observers find it unreachable only because another one is silent itself.
+    pub(super) fn has_lost_an_observer(&self) -> bool {
+        let (found, required) = (self.unreachable_since().len(), self.observers_required());
+        (1..required).contains(&found) && found + self.peers.observers_silent >= required
     }
 
     /// When the host's current trouble began.
@@ -176,7 +207,10 @@ impl Case {
         ) else {
             return false;
         };
+        // Services reconnect one by one after an outage of the message broker.
+        let resumed_for = self.nova.resumed_at.map(|at| self.timer().age(at));
         self.service_still_for() >= Some(period)
+            && resumed_for.is_none_or(|it| it >= period)
             && other.after.at >= history.still_since.min(listing.at)
             && between(other.seen_at, listing.at) <= 2 * self.policy.nova_report_interval
     }
@@ -187,13 +221,13 @@ impl Case {
     }
 
     /// Why the decider may change nothing about this host now, whatever the host's state.
-    pub(super) fn inability(&self) -> Option<&'static str> {
+    pub(super) fn inability(&self) -> Option<Cause> {
         if self.decider.lease.is_none() {
-            Some("this decider does not hold the lease")
+            Some(Cause::NoLease)
         } else if self.incident.as_ref().is_some_and(|one| one.is_unsettled) {
-            Some("a request of the previous leader may still be running")
+            Some(Cause::Unsettled)
         } else if self.timer().age(self.decider.read_at) > EVIDENCE_AGE_MAX {
-            Some("the evidence is more than 3 s old")
+            Some(Cause::StaleEvidence)
         } else {
             None
         }

@@ -8,8 +8,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::facts::{Facts, Gateway, Host, Storage};
-use super::records::{HostRecord, Incident, Phase, Stored, Verdict};
+use super::outages::has_companion;
+use super::records::{HostRecord, Incident, Phase, Verdict};
 use super::sorted::seek;
+use super::state::State;
 use super::storage_loss::Losses;
 use super::timer::{Timer, seconds};
 use super::watch::Watch;
@@ -22,7 +24,7 @@ pub(super) const LOST_ROUNDS: u32 = 3;
 /// How many observers and witnesses are required where the cluster has them.
 const CONFIRMATIONS: usize = 2;
 
-/// How long a fenced host counts toward a mass failure.
+/// How long a fenced host, or a failed one without instances, counts toward a mass failure.
 const RECENT_FENCE: Duration = seconds(30 * 60);
 
 /// How long a host must have reached its storage to be a witness. Hosts return from a shared outage one by one, and
@@ -35,17 +37,26 @@ const WITNESS_CHOICES_MAX: usize = 32;
 /// One host's view of the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peers {
-    /// The compute hosts in its cluster.
+    /// The compute hosts of its cluster that Nova knows, and that are in service or count as failed.
     pub cluster_size: usize,
     /// Those that have failed, may be failing, or were fenced recently. Hosts found powered off do not count.
     pub failed: usize,
     /// Its failure domain with the most such hosts, and their number.
     pub worst_domain: Option<(String, usize)>,
+    /// Whether another host's outage began together with its own.
+    #[serde(default)]
+    pub has_companion: bool,
+    /// When a host of its cluster last returned from an outage, if that was recent.
+    #[serde(default)]
+    pub returned_at: Option<UtcTime>,
     /// A role that it has, and another host with that role that is down.
     pub role_down: Option<(String, String)>,
     pub witnesses: Vec<Witness>,
     pub witnesses_required: usize,
     pub observers_required: usize,
+    /// Its observers that are silent without an excuse.
+    #[serde(default)]
+    pub observers_silent: usize,
     /// The lost backend that the witnesses were sought for: the one with the best evidence against the host.
     #[serde(default)]
     pub lost_backend: Option<String>,
@@ -70,6 +81,10 @@ pub(super) struct Census<'a> {
     roles_down: BTreeMap<&'a str, Vec<&'a str>>,
     /// The hosts that are expected to be down, in order.
     absent: Vec<&'a str>,
+    /// The other silent hosts, in order.
+    silent: Vec<&'a str>,
+    /// The hosts that count as failed, in order.
+    failed: Vec<&'a str>,
 }
 
 #[derive(Debug, Default)]
@@ -77,6 +92,8 @@ struct Cluster<'a> {
     size: usize,
     failed: usize,
     domains: BTreeMap<&'a str, usize>,
+    /// When the outages began that still last, in that order.
+    outages: Vec<(UtcTime, &'a str)>,
     gateways: BTreeMap<Target<'a>, Users<'a>>,
 }
 
@@ -91,26 +108,28 @@ struct Users<'a> {
 }
 
 impl<'a> Census<'a> {
-    pub(super) fn take(
-        facts: &'a Facts,
-        stored: &Stored,
-        watches: &BTreeMap<String, Watch>,
-        timer: Timer,
-    ) -> Census<'a> {
+    pub(super) fn take(facts: &'a Facts, state: &State, timer: Timer) -> Census<'a> {
         let mut census = Census::default();
         let needs_witnesses = facts.hosts.values().any(has_lost_storage);
-        let mut records = stored.hosts.iter().peekable();
-        let mut incidents = stored.incidents.iter().peekable();
-        let mut watches = watches.iter().peekable();
+        let marked = state.fenced_or_abandoned.iter();
+        let mut records = marked
+            .filter_map(|name| state.stored.hosts.get_key_value(name))
+            .peekable();
+        let mut incidents = state.stored.incidents.iter().peekable();
+        let mut watches = state.watches.iter().peekable();
+        let unknown = state.services.unknown_agents(&facts.hosts);
         for (name, host) in &facts.hosts {
             let record = seek(&mut records, name);
             let incident = seek(&mut incidents, name);
-            let verdict = seek(&mut watches, name).and_then(Watch::verdict);
+            let watch = seek(&mut watches, name);
+            let verdict = watch.and_then(Watch::verdict);
             let is_absent = host.excuse.is_some()
                 || record.is_some_and(|record| record.is_abandoned)
                 || incident.is_some_and(|incident| incident.fenced_at.is_some());
             if is_absent {
                 census.absent.push(name);
+            } else if host.is_silent() {
+                census.silent.push(name);
             }
             let is_down =
                 has_lost_storage(host) || !host.is_alive() && verdict != Some(Verdict::AgentDown);
@@ -118,24 +137,51 @@ impl<'a> Census<'a> {
                 let down = census.roles_down.entry(role).or_default();
                 down.extend((down.len() < 2).then_some(name.as_str()));
             }
-            if host.is_compute {
-                let is_failed =
-                    was_fenced(record, timer) || !is_absent && is_failing(host, incident, verdict);
-                let cluster = census.clusters.entry(host.cluster_key()).or_default();
+            // Anyone with an agent's secret can invent hosts, but not their Nova services.
+            if !host.is_compute || unknown.contains(name) {
+                continue;
+            }
+            let began = watch.and_then(|it| it.down_since);
+            let is_retired = watch.is_some_and(|it| it.is_empty)
+                && began.is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
+            let is_present = !is_absent && !is_retired;
+            let is_failing = is_present && is_failing(host, incident, verdict);
+            let is_failed = is_failing || was_fenced(record, timer);
+            let cluster = census.clusters.entry(host.cluster_key()).or_default();
+            if is_present || is_failed {
                 cluster.count(host, is_failed);
-                if needs_witnesses && !is_absent {
-                    cluster.add_user(name, host, timer);
-                }
+            }
+            census.failed.extend(is_failed.then_some(name.as_str()));
+            if let Some(began) = began.filter(|_| is_failed) {
+                cluster.outages.push((began, name));
+            }
+            if needs_witnesses && !is_absent {
+                cluster.add_user(name, host, timer);
             }
         }
+        for cluster in census.clusters.values_mut() {
+            cluster.outages.sort_by_key(|(began, _)| *began);
+        }
         census
+    }
+
+    pub(super) fn counts_as_failed(&self, name: &str) -> bool {
+        self.failed.binary_search(&name).is_ok()
+    }
+
+    /// Whether the outage of another host began at about this time, and still lasts.
+    pub(super) fn has_companion(&self, name: &str, host: &Host, began: UtcTime) -> bool {
+        let cluster = self.clusters.get(&host.cluster_key());
+        cluster.is_some_and(|it| has_companion(&it.outages, name, began))
     }
 
     /// A host's view of the others, without witnesses.
     pub(super) fn peers(&self, name: &str, host: &Host) -> Peers {
         let observers = host.probes.iter().map(|probe| probe.observer.as_str());
         let observers = observers.filter(|observer| self.absent.binary_search(observer).is_err());
+        let is_silent = |observer: &&str| self.silent.binary_search(observer).is_ok();
         let mut peers = Peers {
+            observers_silent: observers.clone().filter(is_silent).count(),
             observers_required: observers.count().min(CONFIRMATIONS),
             role_down: host.roles.iter().find_map(|role| {
                 let mut down = self.roles_down.get(role.as_str())?.iter();
@@ -251,7 +297,7 @@ fn target(gateway: &Gateway) -> Target<'_> {
     (&gateway.address, gateway.source.as_deref())
 }
 
-fn has_lost_storage(host: &Host) -> bool {
+pub(super) fn has_lost_storage(host: &Host) -> bool {
     matches!(host.storage, Storage::Lost { rounds, .. } if rounds >= LOST_ROUNDS)
         && host.ping_veto().is_none()
 }

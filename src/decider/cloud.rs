@@ -81,6 +81,8 @@ pub struct Server {
     pub evacuation_started_at: Option<UtcTime>,
     /// For a traced instance, the error with which that action ended, and where it is logged.
     pub evacuation_error: Option<String>,
+    /// For a traced instance, whether a user ordered its newest `stop` action. Nova itself stops one whose guest is down.
+    pub is_stopped_by_user: Option<bool>,
     /// The message of its fault, while it is in error.
     pub fault: Option<String>,
     pub project: String,

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
-use super::case::{Case, IncidentView, NovaView};
+use super::case::{Case, NovaView};
 use super::census::Census;
-use super::eligibility::{Surroundings, Tenancy};
+use super::eligibility::{Fences, Surroundings, Tenancy};
 use super::facts::{Decider, Facts, Heartbeat, Host, Hosting, Storage};
+use super::outages::has_companion;
 use super::policy::Policy;
 use super::records::Incident;
 use super::state::State;
@@ -50,7 +51,16 @@ impl Context<'_> {
         let mut watch = watch.unwrap_or_else(|| Watch::new(timer.now, host.boot_id.clone()));
         watch.observe(&host, timer.now);
         watch.losses.update(&host, timer.now);
+        if let Some(began) = watch.follow_outage(&host, incident) {
+            state.returns.add((&host.cluster, name), began, timer.now);
+        }
         let mut peers = self.census.peers(name, &host);
+        let returns = state.returns.of(&host.cluster);
+        peers.returned_at = returns.map(|(_, at)| *at);
+        peers.has_companion = watch.down_since.is_some_and(|began| {
+            self.census.has_companion(name, &host, began)
+                || returns.is_some_and(|(ended, _)| has_companion(ended, name, began))
+        });
         self.census.add_witnesses(&mut peers, &host, &watch.losses);
         let devices = facts.devices.get(name).cloned().unwrap_or_default();
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
@@ -61,9 +71,13 @@ impl Context<'_> {
             preflight: preflight.as_deref(),
             targets,
             hosting: Some(&host.hosting),
+            fences: Some(Fences::of(&state.stored)),
         };
         let tenancy =
             survey.and_then(|(it, survey)| Tenancy::new(name, &it.service.host, survey, around));
+        let running = incident.map(|it| &it.running);
+        let stakes = tenancy.map(|it| it.stakes(policy, &host.lost_disks(), running));
+        watch.is_empty = stakes.map_or(watch.is_empty, |it| it.instances == 0);
         let survey_error = watch
             .survey
             .as_ref()
@@ -93,50 +107,29 @@ impl Context<'_> {
                     .or(survey_error.map(ToString::to_string)),
                 history: history.cloned(),
                 other_report: state.services.other_report(name),
+                resumed_at: state.services.resumed_at,
                 targets: targets.count(&host.hosting, history.map(|it| &it.service)),
             },
             power: power.and_then(|reading| reading.result.clone().ok()),
             answered_at: watch.answered_at,
-            stakes: tenancy.map(|tenancy| tenancy.stakes(policy, &host.lost_disks())),
+            stakes,
             kdump: watch.kdump_wait(&devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
-            incident: incident.map(|incident| view(incident, is_unsettled(self, state, incident))),
+            incident: None,
             host,
             devices,
             record,
         };
         (watch, case)
     }
-}
 
-impl Case {
-    /// Takes in an incident that has just been opened, or changed by a command.
-    pub(super) fn refresh(&mut self, incident: Option<&Incident>) {
-        let is_unsettled = self.incident.as_ref().is_some_and(|one| one.is_unsettled);
-        self.incident = incident.map(|incident| view(incident, is_unsettled));
-    }
-}
-
-/// Every effect is journalled under an incident first, so a previous leader can only be acting on one that it left.
-fn is_unsettled(context: &Context<'_>, state: &State, incident: &Incident) -> bool {
-    let timer = context.timer;
-    let limit = 2 * context.policy.longest_effect() + SETTLE_SLACK;
-    incident.id <= state.inherited
-        && context
-            .decider
-            .lease
-            .is_some_and(|lease| timer.now < lease.settled_at)
-        && timer.held(state.started_at.unwrap_or(timer.now)) < limit
-}
-
-fn view(incident: &Incident, is_unsettled: bool) -> IncidentView {
-    IncidentView {
-        id: incident.id,
-        failed_at: incident.failed_at,
-        approval: incident.approval.clone(),
-        has_forced_down: incident.has_forced_down,
-        is_unsettled,
-        drill_level: incident.drill.as_ref().map(|drill| drill.level.clone()),
+    /// Every effect is journalled under an incident first, so a previous leader can only be acting on one that it left.
+    pub(super) fn is_inherited(&self, state: &State, incident: &Incident) -> bool {
+        let (timer, lease) = (self.timer, self.decider.lease);
+        let limit = 2 * self.policy.longest_effect() + SETTLE_SLACK;
+        incident.id <= state.inherited
+            && lease.is_some_and(|lease| timer.now < lease.settled_at)
+            && timer.held(state.started_at.unwrap_or(timer.now)) < limit
     }
 }
 

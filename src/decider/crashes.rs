@@ -94,7 +94,11 @@ fn are_rights_tested(turn: &Turn<'_>, crash: &Crash) -> bool {
 }
 
 /// During a reboot, Nova deletes the mapping of every volume that Cinder hides from the requester.
-fn missing_right(turn: &Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
+pub(super) fn missing_right(
+    turn: &Turn<'_>,
+    server: &Server,
+    tenancy: Tenancy<'_>,
+) -> Option<String> {
     let rights = tenancy.rights(server, &turn.case.policy);
     let mut rights = rights.filter(|right| matches!(right, Right::Volumes | Right::Keys));
     rights.find_map(
@@ -129,6 +133,6 @@ fn obstacle(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'_>) -> Option<String> {
             "it was already restarted {restarts} times within an hour"
         ))
     } else {
-        blocker(server, tenancy, 0).or_else(|| missing_right(turn, server, tenancy))
+        blocker(server, tenancy, 0, None).or_else(|| missing_right(turn, server, tenancy))
     }
 }

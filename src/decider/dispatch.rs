@@ -2,19 +2,19 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::actions::Action;
 use super::cloud::Server;
-use super::eligibility::Tenancy;
+use super::eligibility::{Tenancy, ranks};
 use super::instances::blocker;
-use super::records::{Incident, Instance, InstanceState as State};
+use super::records::{FleetRecord, Hold, Incident, Instance, InstanceState as State};
 use super::report::EventKind;
 use super::targets::{Fit, Target};
-use super::timer::seconds;
+use super::timer::{Timer, between, seconds};
 use super::turn::Turn;
 use super::{fencing, storage_fence};
+use crate::model::UtcTime;
 
 /// The wait before a refused request is repeated grows by this much each time.
 const REFUSAL_PAUSE: Duration = seconds(10);
@@ -22,35 +22,52 @@ const REFUSAL_PAUSE: Duration = seconds(10);
 /// The longest that the evacuation of one member of a server group delays the next.
 const GROUP_WAIT_MAX: Duration = seconds(100);
 
+/// An evacuation that takes longer no longer counts against `parallel_evacuations`. Nova may have lost it.
+const SLOT_TIME_MAX: Duration = seconds(120);
+
+/// An instance that other incidents have evacuated this often within `REPEAT_PERIOD` needs approval.
+const REPEATS_MAX: usize = 2;
+const REPEAT_PERIOD: Duration = seconds(3600);
+
+impl FleetRecord {
+    /// Whether an instance needs approval to be evacuated by this incident, or by a new one.
+    pub(super) fn is_repeated(&self, instance: &str, incident: Option<u64>, now: UtcTime) -> bool {
+        let requests = self.evacuations.get(instance).into_iter().flatten();
+        let recent = requests
+            .filter(|(id, at)| Some(**id) != incident && between(**at, now) < REPEAT_PERIOD);
+        recent.count() >= REPEATS_MAX
+    }
+
+    fn record_evacuation(&mut self, instance: &str, incident: u64, timer: Timer) {
+        self.evacuations.retain(|_, requests| {
+            requests.retain(|_, at| timer.is_within(*at, REPEAT_PERIOD));
+            !requests.is_empty()
+        });
+        let requests = self.evacuations.entry(instance.to_owned()).or_default();
+        requests.insert(incident, timer.now);
+    }
+}
+
 pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
-    let limit = usize::try_from(turn.case.policy.parallel_evacuations).unwrap_or(usize::MAX);
-    let in_flight = incident.instances.values().filter(|one| one.is_in_flight());
-    let holds = match incident.is_storage_fenced() {
-        true => storage_fence::holds(turn, incident),
-        false => fencing::holds(turn, incident),
-    };
-    let mut free = match holds && turn.are_rights_recent() {
-        true => limit.saturating_sub(in_flight.count()),
-        false => 0,
-    };
+    let ranks = ranks(tenancy.servers.iter(), &turn.case.policy);
     let planned = incident.instances.iter();
     let planned = planned.filter(|(_, one)| one.state == State::Planned);
-    let mut planned = Vec::from_iter(planned.map(|(id, one)| (Reverse(one.priority), id.clone())));
+    let mut planned = Vec::from_iter(planned.map(|(id, _)| (ranks.get(id.as_str()), id.clone())));
     planned.sort();
     for (_, id) in planned {
         let Some((server, instance)) = tenancy.server(&id).zip(incident.instances.get(&id)) else {
             continue;
         };
         let (mut instance, label) = (instance.clone(), format!("{} ({id})", instance.name));
-        let blocker = why_blocked(turn, incident, (server, &instance), tenancy).unwrap_or_default();
-        if !blocker.is_empty() && blocker != instance.detail {
-            turn.log(
-                EventKind::Instance,
-                format!("{label} is blocked: {blocker}"),
-            );
+        let (hold, detail) = find_hold(turn, incident, (server, &instance), tenancy).unzip();
+        let detail = detail.unwrap_or_default();
+        if hold.is_some() && detail != instance.detail {
+            turn.log(EventKind::Instance, format!("{label} is blocked: {detail}"));
         }
-        instance.detail = blocker;
-        if free > 0 && is_ready(turn, incident, (server, &instance), tenancy) {
+        (instance.hold, instance.detail) = (hold, detail);
+        if let Some(reason) = wait(turn, incident, (server, &instance), tenancy) {
+            turn.waits.extend(hold.is_none().then(|| reason.to_owned()));
+        } else if hold.is_none() {
             let target = choose_target(turn, incident, &id, tenancy);
             let to = target
                 .as_ref()
@@ -60,7 +77,9 @@ pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
                 target: target.clone(),
             };
             if turn.act(incident, action, format!("evacuating {label}{to}")) {
-                free -= 1;
+                if incident.drill.is_none() {
+                    turn.fleet.record_evacuation(&id, incident.id, turn.timer);
+                }
                 (instance.state, instance.since) = (State::Requested, turn.timer.now);
                 (instance.migration_floor, instance.target) =
                     (tenancy.last_evacuation_of(&id), target);
@@ -72,36 +91,80 @@ pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
     }
 }
 
-fn why_blocked(
+fn find_hold(
     turn: &Turn<'_>,
     incident: &Incident,
     (server, instance): (&Server, &Instance),
     tenancy: Tenancy<'_>,
-) -> Option<String> {
+) -> Option<(Hold, String)> {
     let blocklist = incident.blocklist.as_ref();
     let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
-    let no_target =
-        || (turn.case.nova.targets == 0).then(|| "no other host is up and enabled".to_owned());
-    blocklist
-        .and_then(|blocklist| storage_fence::withholds(blocklist, tenancy, &server.id))
-        .or_else(|| blocker(server, tenancy, instance.given_up))
-        .or_else(no_target)
+    // A host that is only blocklisted can still complete a live migration.
+    let ended_at = incident
+        .fence
+        .as_ref()
+        .filter(|_| blocklist.is_none())
+        .map(|it| it.at);
+    let unchecked = tenancy.unchecked_destination(server, incident.failed_at);
+    let is_repeated = !instance.is_approved
+        && incident.drill.is_none()
+        && turn
+            .fleet
+            .is_repeated(&server.id, Some(incident.id), turn.timer.now);
+    if let Some(why) = blocklist.and_then(|it| storage_fence::withholds(it, tenancy, &server.id)) {
+        Some((Hold::Withheld, why))
+    } else if let Some(why) = blocker(server, tenancy, instance.given_up, ended_at) {
+        Some((Hold::Busy, why))
+    } else if let Some(host) = unchecked.filter(|host| may_run_guests(turn, host)) {
+        let why = format!("{host}, to which its live migration failed, has not listed its guests");
+        Some((Hold::Busy, why))
+    } else if turn.case.nova.targets == 0 {
+        Some((Hold::NoTarget, "no other host is up and enabled".to_owned()))
+    } else {
+        is_repeated.then(|| {
+            (
+                Hold::Repeated,
+                "it was evacuated twice within an hour".to_owned(),
+            )
+        })
+    }
 }
 
-/// Whether the waits that end by themselves are over.
-fn is_ready(
+/// Whether Nova still has this host, and nobody has declared it down.
+fn may_run_guests(turn: &Turn<'_>, nova_host: &str) -> bool {
+    let mut services = turn.services.by_host.values().map(|it| &it.service);
+    services.any(|it| it.host == nova_host && !it.is_forced_down)
+}
+
+/// The first of the waits that end by themselves.
+fn wait(
     turn: &Turn<'_>,
     incident: &Incident,
     (server, instance): (&Server, &Instance),
     tenancy: Tenancy<'_>,
-) -> bool {
-    let fenced_for = incident.fence.as_ref().map(|it| turn.timer.held(it.at));
-    let are_locks_held = fenced_for < Some(turn.case.policy.nfs_lease);
-    instance.detail.is_empty()
-        && tenancy.is_checked(server, &turn.case.policy)
-        && turn.timer.age(instance.since) >= REFUSAL_PAUSE * instance.refusals
-        && !(are_locks_held && tenancy.has_nfs_disk(&server.id))
-        && !is_group_moving(turn, incident, instance)
+) -> Option<&'static str> {
+    let (policy, timer) = (&turn.case.policy, turn.timer);
+    let is_fenced = match incident.is_storage_fenced() {
+        true => storage_fence::holds(turn, incident),
+        false => fencing::holds(turn, incident),
+    };
+    let fenced_for = incident.fence.as_ref().map(|it| timer.held(it.at));
+    let in_progress = (incident.instances.values())
+        .filter(|one| one.is_in_flight() && timer.is_within(one.since, SLOT_TIME_MAX));
+    if !is_fenced {
+        Some("the fence has not been confirmed again")
+    } else if !turn.are_rights_recent() || !tenancy.is_checked(server, policy) {
+        Some("the decider's rights have not been tested")
+    } else if timer.age(instance.since) < REFUSAL_PAUSE * instance.refusals {
+        Some("a refused request is repeated after a pause")
+    } else if fenced_for < Some(policy.nfs_lease) && tenancy.has_nfs_disk(&server.id) {
+        Some("the host's NFS locks have not expired")
+    } else if is_group_moving(turn, incident, instance) {
+        Some("another member of a server group is moving")
+    } else {
+        (in_progress.count() >= policy.parallel_evacuations as usize)
+            .then_some("the most evacuations that may run at once are in progress")
+    }
 }
 
 /// A target checks a group's policy against the members that are moving too, and fails instead of rescheduling.

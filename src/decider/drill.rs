@@ -12,8 +12,9 @@ use super::actions::Action;
 use super::cloud::{GuestState, Server};
 use super::commands::{Command, DrillCheck, DrillOrder, DrillReport, Response};
 use super::eligibility::Tenancy;
-use super::explanation::{Gate, GateReport, Opener};
+use super::explanation::{Gate, GateReport};
 use super::failed::disable_service;
+use super::gates;
 use super::instance_needs::name_list;
 use super::policy::Mode;
 use super::preflight::Right;
@@ -86,7 +87,6 @@ pub(super) fn order(
 fn gather(turn: &mut Turn<'_>) -> bool {
     if turn.watch.drill_since.is_none() {
         (turn.watch.survey, turn.watch.rights) = (None, None);
-        turn.watch.running = None;
     }
     let since = *turn.watch.drill_since.get_or_insert(turn.timer.now);
     let has_devices =
@@ -117,8 +117,7 @@ fn checks(
         mode => Ok(format!("the cluster is in {mode} mode")),
     };
     let mut checks = vec![("mode", mode), ("cluster", cluster(turn, 0))];
-    let gates = turn.case.assess().gates.into_iter().filter(is_relevant);
-    checks.extend(gates.map(|gate| {
+    checks.extend(relevant_gates(turn).map(|gate| {
         (
             gate.gate.as_str(),
             if gate.is_open {
@@ -139,13 +138,21 @@ fn checks(
     checks.into_iter().map(check).collect()
 }
 
-/// The drill has checks of its own in place of the other gates, and ordering it is the approval.
-fn is_relevant(gate: &GateReport) -> bool {
-    match gate.gate {
-        Gate::Startup | Gate::SelfCheck | Gate::ConvergedRole | Gate::ForeignChange => true,
-        Gate::Operator => gate.opened_by == Some(Opener::Operator),
-        Gate::Identity | Gate::MassFailure | Gate::Flapping | Gate::Benefit => false,
-    }
+/// The gates that stop the drill, and the open ones among those that it always shows.
+fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
+    let shown = [
+        Gate::Startup,
+        Gate::SelfCheck,
+        Gate::ConvergedRole,
+        Gate::ForeignChange,
+    ];
+    let gates = gates::check_all(&turn.case, Verdict::Drill).into_iter();
+    gates.filter(move |gate| match gate.cause {
+        // The drill tests the instances itself.
+        Some(_) if gate.gate == Gate::Benefit => false,
+        Some(cause) => cause.stops_a_drill(),
+        None => shown.contains(&gate.gate),
+    })
 }
 
 /// `own` is 1 once the drill itself counts as a failure.
@@ -284,12 +291,7 @@ pub(super) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     };
     let is_ready = turn.finding.verdict == Verdict::Healthy
         && turn.may_act()
-        && turn
-            .case
-            .assess()
-            .gates
-            .iter()
-            .all(|gate| gate.is_open || !is_relevant(gate));
+        && relevant_gates(turn).all(|gate| gate.is_open);
     match only(tenancy, &drill.instances).and_then(|()| cluster(turn, 1)) {
         Err(why) => abort(turn, incident, why),
         Ok(_) if is_ready => turn.enter(

@@ -2,6 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use super::facts::Hosting;
 use super::obstacle::Obstacle;
 use super::policy::Policy;
 use super::preflight::{Preflight, Right, Samples};
+use super::records::{FencedBy, HostRecord, Incident, Stored};
 use super::sampling;
 use super::storage_loss::LostDisks;
 use super::targets::{Candidates, Fit, Targets};
@@ -34,7 +36,7 @@ pub struct Stakes {
     pub recoverable: usize,
     /// Running guests that have no disk on the lost storage, and would be stopped.
     pub unaffected: usize,
-    /// Those among them that are marked as never to be stopped.
+    /// Those among them that are marked as never to be stopped, unless that would hold up another project.
     pub never_stop: usize,
     /// The recoverable instances that need none of the lost storage, and so gain nothing.
     #[serde(default)]
@@ -48,6 +50,12 @@ pub struct Stakes {
     /// A recoverable instance needs a right that has not been tested yet.
     #[serde(default)]
     pub is_unchecked: bool,
+    /// The recoverable instances that were not running.
+    #[serde(default)]
+    pub stopped: usize,
+    /// The guests that may still run although Nova has evacuated them.
+    #[serde(default)]
+    pub duplicates: usize,
 }
 
 /// Why an instance is not evacuated.
@@ -63,6 +71,42 @@ pub(super) struct Surroundings<'a> {
     pub(super) preflight: Option<&'a Preflight>,
     pub(super) targets: &'a Targets,
     pub(super) hosting: Option<&'a Hosting>,
+    pub(super) fences: Option<Fences<'a>>,
+}
+
+/// What is stored about the fences of other hosts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Fences<'a> {
+    pub(super) records: &'a BTreeMap<String, HostRecord>,
+    pub(super) incidents: &'a BTreeMap<String, Incident>,
+}
+
+impl<'a> Fences<'a> {
+    pub(super) fn of(stored: &'a Stored) -> Self {
+        Fences {
+            records: &stored.hosts,
+            incidents: &stored.incidents,
+        }
+    }
+
+    /// Whether a fence has ended a guest since its host last reported it.
+    fn have_ended(self, guest: &Guest) -> bool {
+        let incident = self.incidents.get(&guest.host);
+        let fence = incident.and_then(|it| it.fence.as_ref());
+        match incident.zip(fence.map(|it| &it.by)) {
+            // A blocklist covers only the guests that it has released.
+            Some((incident, FencedBy::Storage(_))) => (incident.instances.get(&guest.instance))
+                .is_some_and(|one| one.destination.is_some()),
+            Some(_) => true,
+            None => {
+                let last = self
+                    .records
+                    .get(&guest.host)
+                    .and_then(|it| it.fences.last());
+                last.is_some_and(|fence| fence.at >= guest.since)
+            }
+        }
+    }
 }
 
 /// A survey, read from the point of view of the surveyed host.
@@ -80,6 +124,7 @@ pub(super) struct Tenancy<'a> {
     pub(super) targets: &'a Targets,
     /// None if the host has no agent.
     pub(super) hosting: Option<&'a Hosting>,
+    pub(super) fences: Option<Fences<'a>>,
 }
 
 impl<'a> Tenancy<'a> {
@@ -101,6 +146,7 @@ impl<'a> Tenancy<'a> {
             preflight: around.preflight,
             targets: around.targets,
             hosting: around.hosting,
+            fences: around.fences,
         })
     }
 
@@ -134,11 +180,13 @@ impl<'a> Tenancy<'a> {
         self.own_guests().find(|guest| guest.instance == id)
     }
 
-    /// The current reports of an instance by other hosts, unless it is stopped there.
+    /// The other hosts that last reported an instance as active. A report that is out of date counts until a fence.
     pub(super) fn copies(self, id: &'a str) -> impl Iterator<Item = &'a Guest> {
         self.guests.iter().filter(move |guest| {
-            let is_active = guest.is_current && guest.state != GuestState::Stopped;
-            guest.instance == id && guest.host != self.host && is_active
+            guest.instance == id
+                && guest.host != self.host
+                && guest.state != GuestState::Stopped
+                && (guest.is_current || !self.fences.is_some_and(|it| it.have_ended(guest)))
         })
     }
 
@@ -212,8 +260,13 @@ impl<'a> Tenancy<'a> {
         disks.any(|disk| disk.starts_with("nfs:"))
     }
 
-    pub(super) fn stakes(self, policy: &Policy, lost: &LostDisks<'_>) -> Stakes {
-        let is_recoverable = |server: &Server| self.exclusion(server, policy).is_none();
+    /// `running` has the instances that count as running although a reboot has stopped them.
+    pub(super) fn stakes(
+        self,
+        policy: &Policy,
+        lost: &LostDisks<'_>,
+        running: Option<&BTreeSet<String>>,
+    ) -> Stakes {
         // An empty listing proves nothing.
         let active = self
             .own_guests()
@@ -222,32 +275,46 @@ impl<'a> Tenancy<'a> {
             instances: self.residents().count().max(active.count()),
             ..Stakes::default()
         };
+        // The recoverable instances that were running and may need the lost storage, with their projects.
+        let mut rescued = BTreeMap::new();
         for server in self.residents() {
             match self.exclusion(server, policy) {
                 None => {
                     stakes.recoverable += 1;
                     stakes.is_unchecked |= !self.is_checked(server, policy);
+                    if server.vm_state != "stopped"
+                        || running.is_some_and(|it| it.contains(&server.id))
+                    {
+                        rescued.insert(&server.id, &server.project);
+                    } else {
+                        stakes.stopped += 1;
+                    }
                 }
                 Some(Exclusion::Ineligible(Obstacle::Right(..))) => stakes.without_rights += 1,
                 Some(_) => {}
             }
         }
+        let mut marked = Vec::new();
         for guest in self.own_guests() {
+            stakes.duplicates += usize::from(self.is_duplicated(guest));
             if guest.state == GuestState::IoError {
                 stakes.io_errors += 1;
-                continue;
-            }
-            if guest.disks().any(|disk| lost.contains(disk)) {
-                continue;
-            }
-            let server = self.server(&guest.instance);
-            let gains_nothing = server.is_some_and(|one| self.is_here(one) && is_recoverable(one));
-            stakes.independent += usize::from(gains_nothing);
-            if guest.state == GuestState::Running {
-                stakes.unaffected += 1;
-                stakes.never_stop += usize::from(server.is_some_and(Server::must_never_stop));
+            } else if !guest.disks().any(|disk| lost.contains(disk)) {
+                stakes.independent += usize::from(rescued.remove(&guest.instance).is_some());
+                if guest.state == GuestState::Running {
+                    stakes.unaffected += 1;
+                    marked.extend(
+                        self.server(&guest.instance)
+                            .filter(|it| it.must_never_stop()),
+                    );
+                }
             }
         }
+        marked.retain(|it| {
+            policy.trusted_projects.contains(&it.project)
+                || rescued.values().all(|project| **project == it.project)
+        });
+        stakes.never_stop = marked.len();
         stakes
     }
 
@@ -266,16 +333,35 @@ impl<'a> Tenancy<'a> {
     }
 
     /// The instances to start again if the host reboots.
-    pub(super) fn running(self, policy: &Policy) -> BTreeSet<String> {
+    pub(super) fn running(self) -> BTreeSet<String> {
         let running = self.residents().filter(|server| {
             let guest = self.own_guest(&server.id);
             guest.is_some_and(|guest| guest.state != GuestState::Stopped)
                 && server.vm_state == "active"
                 && !server.is_stopping()
-                && server.is_included(policy)
         });
         running.map(|server| server.id.clone()).collect()
     }
+}
+
+/// Each instance's place in the order of evacuation. Projects take turns, and `ha_priority` decides within each.
+/// Only a trusted project's priorities also count against the others.
+pub(super) fn ranks<'a>(
+    servers: impl Iterator<Item = &'a Server>,
+    policy: &Policy,
+) -> BTreeMap<&'a str, (Reverse<i64>, usize)> {
+    let mut servers =
+        Vec::from_iter(servers.map(|it| (Reverse(it.priority()), &it.id, &it.project)));
+    servers.sort();
+    let mut turns = BTreeMap::new();
+    let ranks = servers.into_iter().map(|(priority, id, project)| {
+        let is_trusted = policy.trusted_projects.contains(project);
+        let priority = if is_trusted { priority } else { Reverse(0) };
+        let turn = turns.entry((project, priority)).or_insert(0);
+        *turn += 1;
+        (id.as_str(), (priority, *turn))
+    });
+    ranks.collect()
 }
 
 impl Guest {
@@ -292,6 +378,15 @@ impl Server {
 
     pub(super) fn is_stopping(&self) -> bool {
         self.task_state.as_deref() == Some("powering-off")
+    }
+
+    pub(super) fn is_stopped_or_stopping(&self) -> bool {
+        self.vm_state == "stopped" || self.is_stopping()
+    }
+
+    /// Whether a user wants it stopped. Nova's own stop of a guest that is down looks the same until it is traced.
+    pub(super) fn is_stopped_on_request(&self) -> bool {
+        self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true)
     }
 
     pub(super) fn is_rebuilding(&self) -> bool {

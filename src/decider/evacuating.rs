@@ -9,7 +9,7 @@ use super::actions::Action;
 use super::cloud::GuestState;
 use super::eligibility::Tenancy;
 use super::instances::Change;
-use super::records::{FencedBy, Incident, Instance, InstanceState as State, Phase};
+use super::records::{FencedBy, Hold, Incident, Instance, InstanceState as State, Phase};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
@@ -26,8 +26,6 @@ const CLOSE_WATCH: Duration = seconds(120);
 
 /// How often recovered guests are checked once all are settled.
 const REVIEW_INTERVAL: Duration = seconds(15);
-
-const UNLISTED: &str = "the agent reported this guest, but Nova does not list it";
 
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     take_answers(turn, incident);
@@ -46,6 +44,9 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         if is_complete(turn, incident, tenancy) {
             return turn.enter(incident, Phase::Evacuated, &summary(incident));
         }
+    }
+    if survey.is_none() && turn.watch.survey().is_none() {
+        turn.wait("Nova has not listed the host's instances");
     }
     poll(turn, incident);
     instance_needs::list(turn, incident);
@@ -78,7 +79,7 @@ pub(super) fn review(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let instances = || incident.instances.values();
     let quiet_for = turn.timer.age(incident.changed_at());
-    let is_planned = instances().any(|one| one.state == State::Planned && one.detail.is_empty());
+    let is_planned = instances().any(|one| one.is_held_by(None));
     let is_retrying = instances().any(|one| one.state == State::Failed && one.awaits_retry);
     let interval =
         match (is_retrying || instances().any(Instance::is_in_flight)) && quiet_for < CLOSE_WATCH {
@@ -129,6 +130,8 @@ pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
     let further = BTreeSet::from_iter(watched().map(|(id, _)| id).chain(untracked));
     let traced = watched().filter(|(_, one)| match one.state {
         State::Moving => turn.timer.age(one.since) >= TRACE_AFTER,
+        // The survey then shows whether the destination of a live migration has the guest.
+        State::Planned => one.hold == Some(Hold::Busy),
         state => matches!(state, State::Requested | State::Failed),
     });
     let traced = traced.map(|(id, _)| id.clone()).collect();
@@ -176,7 +179,8 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
         let is_missing = turn.watch.surveyed.contains(id) && tenancy.server(id).is_none();
         if is_missing && !incident.instances.contains_key(id) && !incident.running.contains(id) {
             let mut instance = Instance::new("unknown to Nova", 0, floor, now);
-            let reason = UNLISTED.to_owned();
+            instance.hold = Some(Hold::Unlisted);
+            let reason = "the agent reported this guest, but Nova does not list it".to_owned();
             apply(turn, (id, &mut instance), Some((State::Ineligible, reason)));
             incident.instances.insert(id.clone(), instance);
         }
@@ -192,9 +196,12 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
         .is_some_and(|before| targets > before);
     for (id, instance) in &mut incident.instances {
         let change = match tenancy.server(id) {
-            Some(server) => instance.follow((server, tenancy), &turn.case.policy, turn.timer),
+            Some(server) => {
+                instance.hold.take_if(|hold| *hold == Hold::Unlisted);
+                instance.follow((server, tenancy), &turn.case.policy, turn.timer)
+            }
             None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
-            None if instance.detail == UNLISTED => None,
+            None if instance.hold == Some(Hold::Unlisted) => None,
             None => Some((State::Deleted, String::new())),
         };
         apply(turn, (id, instance), change);

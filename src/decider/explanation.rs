@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::causes::{Cause, Opener};
 use super::codes::codes;
 use super::policy::Mode;
 use super::records::{Incident, Verdict};
@@ -52,6 +53,9 @@ pub struct GateReport {
     pub is_open: bool,
     /// Its numbers.
     pub detail: String,
+    /// Why it is closed. Assessments of earlier releases have none.
+    #[serde(default)]
+    pub cause: Option<Cause>,
     /// For a closed gate, what kind of thing opens it.
     pub opened_by: Option<Opener>,
     /// For a closed gate, what would open it.
@@ -90,17 +94,5 @@ codes! {
         ForeignChange = "foreign_change",
         Benefit = "benefit",
         Operator = "operator",
-    }
-
-    /// What opens a closed gate.
-    Opener {
-        /// Time, or the recovery of another system.
-        Waiting = "waiting",
-        /// `compute-ha approve`.
-        Approval = "approval",
-        /// Another action of an operator.
-        Operator = "operator",
-        /// Credentials or fence devices that are not configured.
-        Configuration = "configuration",
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::actions::Reply;
 use super::codes::codes;
 use super::commands::Command;
-use crate::model::UtcTime;
+use crate::model::{UnknownReason, UtcTime, named};
 
 /// Everything that a step knows about the outside world. The daemon updates one value in place between steps.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -43,6 +43,12 @@ pub struct Decider {
     pub is_stopped: bool,
     /// Whether OpenStack credentials are configured.
     pub has_nova: bool,
+    /// The hosts in this process's [`Report::powered_off`] within [`POWER_OFF_PERIOD`]. The database is not consulted.
+    ///
+    /// [`Report::powered_off`]: super::Report::powered_off
+    /// [`POWER_OFF_PERIOD`]: super::POWER_OFF_PERIOD
+    #[serde(default)]
+    pub powered_off: BTreeSet<String>,
 }
 
 /// The right to act.
@@ -115,6 +121,16 @@ pub enum Heartbeat {
     },
 }
 
+impl Heartbeat {
+    /// The reason of an unusable heartbeat, if it is one of the view's.
+    pub(super) fn unknown_reason(&self) -> Option<UnknownReason> {
+        let Heartbeat::Unusable { reason } = self else {
+            return None;
+        };
+        named(reason)
+    }
+}
+
 codes! {
     /// Why a host's failure is expected.
     Excuse {
@@ -164,6 +180,9 @@ pub struct Gateway {
 pub struct Probe {
     pub observer: String,
     pub result: ProbeResult,
+    /// Whether a host that has lost its storage answers on the storage network.
+    #[serde(default)]
+    pub answers_on_storage: bool,
 }
 
 /// The current result of an observer's probes on all networks.

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use super::actions::{Action, Power};
-use super::case::Case;
-use super::explanation::{Assessment, Gate, GateReport, Opener};
+use super::causes::{Cause, Opener};
+use super::explanation::{Assessment, Gate, GateReport};
 use super::policy::Mode;
 use super::records::{Ending, Incident, NeedCode, Phase, Verdict};
 use super::report::EventKind;
@@ -21,12 +21,25 @@ const HOLD_AFTER: Duration = seconds(5);
 const OPENSTACK_WAIT: Duration = seconds(30);
 
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if turn.finding.verdict.is_failure() {
-        (incident.verdict, incident.returned_at) = (turn.finding.verdict, None);
+    let verdict = turn.finding.verdict;
+    // An `off` of this incident does not make it a power loss.
+    let is_own_doing = verdict == Verdict::FailedPoweredOff && !incident.levels_off.is_empty();
+    if verdict.is_failure() && !is_own_doing {
+        incident.verdict = verdict;
+    }
+    if turn.must_be_fenced() {
+        incident.returned_at = None;
         consider_fencing(turn, incident);
     } else {
         turn.watch.held_by.clear();
         consider_cancelling(turn, incident);
+    }
+}
+
+impl Turn<'_> {
+    /// Whether the host has failed, or may run guests that someone has evacuated.
+    pub(super) fn must_be_fenced(&self) -> bool {
+        self.finding.verdict.is_failure() || self.case.has_duplicates()
     }
 }
 
@@ -40,6 +53,9 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         disable_service(turn, incident);
     }
     if !assessment.is_due() {
+        if let Some(grace) = assessment.grace.filter(|it| !it.detail.is_empty()) {
+            turn.wait(format!("the grace period has not ended ({})", grace.detail));
+        }
         return;
     }
     if assessment.closed_gates().next().is_some() {
@@ -48,12 +64,15 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
         return;
     }
-    if is_evidence_fresh(turn, incident) && turn.may_act() {
-        turn.enter(
-            incident,
-            Phase::Fencing,
-            "the grace period has ended and all gates are open",
-        );
+    if !is_evidence_fresh(turn) {
+        return turn.wait("Nova or the fence device has not answered the last check");
+    }
+    let why = match turn.case.has_duplicates() {
+        true => "Nova has evacuated guests that may still run on the host",
+        false => "the grace period has ended and all gates are open",
+    };
+    if turn.may_act() {
+        turn.enter(incident, Phase::Fencing, why);
     }
 }
 
@@ -72,11 +91,11 @@ pub(super) fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 /// Reads again whatever the verdict and the gates rest on and is no longer recent.
-fn is_evidence_fresh(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+fn is_evidence_fresh(turn: &mut Turn<'_>) -> bool {
     turn.poll_services(Pace::URGENT);
     turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
     let level = turn.case.levels().next().cloned();
-    let level = level.filter(|_| incident.verdict == Verdict::FailedPoweredOff);
+    let level = level.filter(|_| turn.finding.verdict == Verdict::FailedPoweredOff);
     if let Some(level) = &level {
         turn.poll_power(level, Pace::URGENT);
     }
@@ -123,30 +142,6 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
     true
 }
 
-/// Why a gate needs approval, without the numbers that change from step to step.
-fn cause<'a>(gate: &'a GateReport, case: &Case) -> &'a str {
-    match gate.gate {
-        Gate::MassFailure => "too many hosts have failed",
-        Gate::Flapping => "the host was fenced twice in 24 h",
-        Gate::Benefit
-            if case
-                .stakes
-                .is_some_and(|it| it.recoverable == 0 && it.without_rights > 0) =>
-        {
-            "the decider lacks rights that the instances need"
-        }
-        Gate::Benefit if case.stakes.is_some_and(|stakes| stakes.recoverable == 0) => {
-            "no instance can be evacuated"
-        }
-        Gate::Benefit if case.nova.targets == 0 => "no other host is up and enabled",
-        Gate::Benefit if case.stakes.is_some_and(|stakes| stakes.unaffected == 0) => {
-            "no instance needs the lost storage"
-        }
-        Gate::Benefit => "it would stop guests that may still be working",
-        _ => &gate.detail,
-    }
-}
-
 fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
     if turn.case.stakes.is_some_and(|stakes| stakes.instances == 0) {
         // The monitoring reports the host, and nothing is gained by fencing it.
@@ -157,25 +152,27 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
         turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= OPENSTACK_WAIT;
     let mut approvable = Vec::new();
     for gate in assessment.closed_gates() {
-        match (gate.gate, gate.opened_by) {
-            (_, Some(Opener::Approval)) => {
-                approvable.push(format!("{}: {}", gate.gate, cause(gate, &turn.case)));
+        let Some(cause) = gate.cause else { continue };
+        match cause {
+            _ if gate.opened_by == Some(Opener::Approval) => {
+                approvable.push(format!("{}: {}", gate.gate, cause.summary()));
             }
-            (Gate::Identity, Some(Opener::Operator | Opener::Configuration)) => {
+            _ if gate.gate == Gate::Identity && gate.opened_by != Some(Opener::Waiting) => {
                 let message = format!(
                     "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id}`",
                     gate.remedy
                 );
-                turn.need(NeedCode::Identity, message);
+                turn.need_for(NeedCode::Identity, Some(cause), message);
             }
-            (Gate::SelfCheck, Some(Opener::Operator)) => turn.refer_own_host(),
-            (Gate::SelfCheck, _) if is_openstack_down => {
+            Cause::OpenStackUnavailable if is_openstack_down => {
                 let message = format!(
                     "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
                 );
                 turn.need(NeedCode::NovaRefuses, message);
             }
-            (Gate::Operator, Some(Opener::Operator)) => turn.report_suspension(),
+            Cause::OwnHost => turn.refer_own_host(),
+            Cause::PowerOffLimit => turn.report_power_off_limit(),
+            Cause::StopFile => turn.report_suspension(),
             _ => {}
         }
     }
@@ -198,9 +195,19 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     let returned_at = *incident.returned_at.get_or_insert(healthy_since);
     let outage = between(incident.failed_at, returned_at).as_secs();
-    let has_rebooted = turn.has_rebooted(incident.boot_id.as_ref());
+    let has_rebooted = incident.needs_starts || turn.has_rebooted(incident.boot_id.as_ref());
     if !has_rebooted && turn.timer.held(healthy_since) < turn.case.policy.cancel_after {
         return;
+    }
+    let is_observing = turn.case.mode() == Mode::Observe;
+    let survey = turn.watch.survey.as_ref().filter(|it| it.result.is_ok());
+    let is_surveyed =
+        survey.is_some_and(|it| turn.timer.age(it.sent_at) <= turn.timer.age(healthy_since));
+    if turn.case.decider.has_nova && !(is_surveyed || turn.is_unknown_to_nova() || is_observing) {
+        return turn.wait("Nova has not shown whether someone has evacuated the host's guests");
+    }
+    if turn.has_new_boot() {
+        return turn.wait("the agent has not listed its guests since the reboot");
     }
     let how = if has_rebooted {
         "rebooted and came back"
@@ -208,11 +215,12 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
         "came back"
     };
     let why = format!("the host {how} by itself after {outage} s");
-    let is_observing = turn.case.mode() == Mode::Observe;
     if !has_rebooted || is_observing {
         incident.running.clear();
     }
-    match incident.has_disabled || incident.has_forced_down || !incident.running.is_empty() {
+    let has_changed =
+        incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
+    match has_changed || !incident.running.is_empty() {
         true => turn.enter(incident, Phase::Releasing, &why),
         false => turn.close(incident, Ending::Cancelled, why),
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::actions::{Action, Power};
 use super::case::EVIDENCE_AGE_MAX;
+use super::cloud::Service;
 use super::drill;
 use super::facts::Heartbeat;
 use super::failed::disable_service;
 use super::gates::FLAPPING_PERIOD;
-use super::identity::OFF_WHILE_RUNNING;
 use super::records::{
     DeviceProblem, Fence, FencedBy, Incident, NeedCode, PastFence, Phase, Verdict,
 };
@@ -18,6 +18,7 @@ use super::report::EventKind;
 use super::timer::{between, seconds};
 use super::turn::{Pace, Turn};
 use super::watch::Attempt;
+use crate::model::UnknownReason;
 
 /// A level must report off twice, this far apart.
 const CONFIRM_GAP: Duration = seconds(2);
@@ -93,8 +94,12 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         Err(failure) => failure.message,
         Ok(()) => match obstacle(turn, &level, mark) {
             None => return confirm(turn, incident, FencedBy::Level(level)),
-            Some(_) if turn.timer.held(ended.at) < CONFIRM_TIMEOUT => return,
-            Some(obstacle) => {
+            // A slow device gets the time for its readings, each of which has a timeout of its own.
+            Some(Unconfirmed::Reading) => {
+                return turn.wait(format!("{level} has not reported off twice yet"));
+            }
+            Some(_) if turn.timer.age(ended.at) < CONFIRM_TIMEOUT => return,
+            Some(Unconfirmed::Contradicted(obstacle)) => {
                 turn.log(
                     EventKind::ActionFailed,
                     format!("{level} did not fence the host: {obstacle}"),
@@ -116,8 +121,15 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     turn.watch.round.failed.push((level, failure));
 }
 
+/// What the confirmation of a fence lacks.
+enum Unconfirmed {
+    /// Only an answer that the device has yet to give.
+    Reading,
+    Contradicted(String),
+}
+
 /// Polls the level, and returns what the confirmation still lacks. Readings up to `mark` predate the `off`.
-fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<String> {
+fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
     let reading = turn
         .watch
         .power
@@ -127,16 +139,13 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<String> {
     let interval = reading.as_ref().map_or(Duration::ZERO, |_| CONFIRM_GAP);
     turn.poll_power(level, Pace::Urgent(interval));
     let Some(reading) = reading else {
-        return Some("it does not report a power state".to_owned());
+        return Some(Unconfirmed::Reading);
     };
     if reading.result != Ok(Power::Off) {
         turn.watch.round.off_at = None;
-        return Some(
-            reading
-                .result
-                .err()
-                .map_or("it reports power on".to_owned(), |error| error.message),
-        );
+        let error = reading.result.err();
+        let why = error.map_or("it reports power on".to_owned(), |error| error.message);
+        return Some(Unconfirmed::Contradicted(why));
     }
     let first = *turn.watch.round.off_at.get_or_insert(reading.at);
     let obstacle = match &turn.case.host.heartbeat {
@@ -144,21 +153,18 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<String> {
         _ if turn.case.host.answers_pings() => "the host still answers pings",
         Heartbeat::Unusable { .. } => "no collector can confirm that the heartbeats have stopped",
         _ if between(first, reading.sent_at) < CONFIRM_GAP || turn.fresh_power(level).is_none() => {
-            "it did not report off twice"
+            return Some(Unconfirmed::Reading);
         }
         Heartbeat::Silent { .. } => return None,
     };
-    Some(obstacle.to_owned())
+    Some(Unconfirmed::Contradicted(obstacle.to_owned()))
 }
 
 /// A device that is off while the host runs may control another machine, which must not be switched off again.
 fn distrust_if_lying(turn: &mut Turn<'_>, level: &str) {
     let off_for = turn.watch.round.off_at.map(|at| turn.timer.held(at));
     if turn.case.host.is_alive() && off_for >= Some(CONFIRM_TIMEOUT / 2) {
-        let problem = DeviceProblem {
-            message: OFF_WHILE_RUNNING.to_owned(),
-            is_wrong_device: true,
-        };
+        let problem = DeviceProblem::off(true);
         if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
             turn.log(EventKind::Device, change);
         }
@@ -189,6 +195,7 @@ pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         fences.push(PastFence { at, was_off });
     }
     incident.fenced_at.get_or_insert(at);
+    turn.watch.confirmed_at = Some(at);
     let why = match &by {
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")
@@ -240,12 +247,9 @@ pub(super) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 
 /// Whether a fresh check shows that the host is still off.
 pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let is_quiet = match &turn.case.host.heartbeat {
-        Heartbeat::Silent { .. } => true,
-        // Every other reason means that something arrives from the host.
-        Heartbeat::Unusable { reason } => reason.starts_with("collector_"),
-        Heartbeat::Alive => false,
-    };
+    // Every reason but a collector's means that something arrives from the host.
+    let reason = turn.case.host.heartbeat.unknown_reason();
+    let is_quiet = turn.case.host.is_silent() || reason.is_some_and(UnknownReason::is_of_collector);
     let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
         Some(FencedBy::Level(level)) => turn.fresh_power(level) == Some(Power::Off),
         Some(FencedBy::Operator(_)) => true,
@@ -257,12 +261,18 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Forces the service down, which Nova requires for an evacuation, and returns whether it is.
 pub(super) fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    disable_service(turn, incident);
-    if turn.service().is_some_and(|service| service.is_forced_down) {
+    // The incident may come from a backup, and its host be in service again.
+    let is_down = |service: &&Service| turn.watch.confirmed_at.is_some() || !service.is_up;
+    let service = turn.service().filter(is_down);
+    if service.is_some() {
+        disable_service(turn, incident);
+    }
+    if service.is_some_and(|service| service.is_forced_down) {
         return true;
     }
     turn.poll_services(Pace::URGENT);
-    if let Some(service) = turn.service() {
+    turn.wait("the Nova service is not forced down yet");
+    if let Some(service) = service {
         let action = Action::ForceDown {
             service: service.id.clone(),
             is_down: true,
@@ -270,7 +280,7 @@ pub(super) fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         let what = "forcing the Nova service down".to_owned();
         incident.has_forced_down |= turn.change(incident, action, what);
     }
-    if turn.timer.held(incident.phase_since) >= FORCE_DOWN_TIMEOUT && turn.may_act() {
+    if turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT && turn.may_act() {
         let message = match turn.service() {
             Some(_) => "the Nova service cannot be forced down; check Nova and the decider's role",
             None => "Nova lists no service for this host; check Nova and the host's name",

@@ -5,8 +5,10 @@
 use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
-use super::explanation::{Gate, GateReport, Opener};
-use super::facts::{ProbeResult, Storage};
+use super::causes::{Cause, Opener};
+use super::eligibility::Stakes;
+use super::explanation::{Gate, GateReport};
+use super::facts::ProbeResult;
 use super::policy::Mode;
 use super::records::Verdict;
 use super::timer::seconds;
@@ -34,87 +36,88 @@ pub(super) const FLAPPING_PERIOD: Duration = seconds(24 * 3600);
 const LISTING_AGE_MAX: Duration = seconds(60);
 
 struct Closed {
-    opener: Opener,
+    cause: Cause,
     detail: String,
-    remedy: String,
 }
 
-fn closed<T>(
-    opener: Opener,
-    detail: impl Into<String>,
-    remedy: impl Into<String>,
-) -> Result<T, Closed> {
-    let (detail, remedy) = (detail.into(), remedy.into());
-    Err(Closed {
-        opener,
-        detail,
-        remedy,
-    })
+/// A closed gate whose cause says all there is to say.
+fn closed<T>(cause: Cause) -> Result<T, Closed> {
+    closed_with(cause, cause.summary())
 }
 
-fn needs_approval<T>(case: &Case, detail: impl Into<String>) -> Result<T, Closed> {
-    let remedy = match &case.incident {
-        Some(incident) => format!("compute-ha approve {}", incident.id),
-        None => "an operator's approval".to_owned(),
-    };
-    closed(Opener::Approval, detail, remedy)
+fn closed_with<T>(cause: Cause, detail: impl Into<String>) -> Result<T, Closed> {
+    let detail = detail.into();
+    Err(Closed { cause, detail })
 }
 
 pub(super) fn check_all(case: &Case, verdict: Verdict) -> Vec<GateReport> {
     let report = |(gate, check): (Gate, Check)| {
-        let (detail, opened_by, remedy) = match (check(case, verdict), case.approval()) {
-            (Ok(detail), _) => (detail, None, String::new()),
-            (Err(closed), Some(approval)) if closed.opener == Opener::Approval => {
-                let detail = format!("{}; approved by {}", closed.detail, approval.by);
-                (detail, None, String::new())
+        let (detail, cause) = match (check(case, verdict), case.approver()) {
+            (Ok(detail), _) => (detail, None),
+            (Err(closed), Some(by)) if closed.cause.remedy().is_none() => {
+                (format!("{}; approved by {by}", closed.detail), None)
             }
-            (Err(closed), _) => (closed.detail, Some(closed.opener), closed.remedy),
+            (Err(closed), _) => (closed.detail, Some(closed.cause)),
         };
-        let is_open = opened_by.is_none();
+        let (opened_by, remedy) = cause.map(|cause| remedy(case, cause)).unzip();
         GateReport {
             gate,
-            is_open,
+            is_open: cause.is_none(),
             detail,
+            cause,
             opened_by,
-            remedy,
+            remedy: remedy.unwrap_or_default(),
         }
     };
     GATES.map(report).into()
 }
 
-fn startup(case: &Case, _: Verdict) -> Result<String, Closed> {
+fn remedy(case: &Case, cause: Cause) -> (Opener, String) {
+    match (cause.remedy(), &case.incident) {
+        (Some((opener, how)), _) if cause == Cause::IdentityUnverified => {
+            (opener, format!("{how} {}", case.name))
+        }
+        (Some((opener, how)), _) => (opener, how.to_owned()),
+        (None, Some(incident)) => (
+            Opener::Approval,
+            format!("compute-ha approve {}", incident.id),
+        ),
+        (None, None) => (Opener::Approval, "an operator's approval".to_owned()),
+    }
+}
+
+fn startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let held = case.timer().held(case.decider.continuous_since);
     let (have, need) = (held.as_secs(), case.policy.startup.as_secs());
-    let detail = format!("{have} s of continuous evidence, {need} s required");
-    if held < case.policy.startup {
-        return closed(Opener::Waiting, detail, "more evidence");
+    let mut detail = format!("{have} s of continuous evidence, {need} s required");
+    match held < case.policy.startup {
+        true if verdict == Verdict::FailedPoweredOff => detail += "; the host is already off",
+        true => return closed_with(Cause::StartupPeriod, detail),
+        false => {}
     }
     let failed_at = case.incident.as_ref().map(|incident| incident.failed_at);
     match failed_at.zip(case.auto_since) {
-        Some((failed_at, auto_since)) if failed_at < auto_since => {
-            needs_approval(case, "the host failed before auto mode was enabled")
-        }
+        Some((failed_at, auto_since)) if failed_at < auto_since => closed(Cause::FailedBeforeAuto),
         _ => Ok(detail),
     }
 }
 
 fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
     let timer = case.timer();
-    if let Some(reason) = case.inability() {
-        return closed(Opener::Waiting, reason, "the decider keeps retrying");
+    if let Some(cause) = case.inability() {
+        return closed(cause);
     }
     let witnesses = case.peers.witnesses.iter().map(|witness| witness.read_at);
     let mut reads = witnesses.chain([case.host.read_at]);
     if reads.any(|read_at| timer.age(read_at) > EVIDENCE_AGE_MAX) {
         let detail = "the evidence about the host or a witness is more than 3 s old";
-        return closed(Opener::Waiting, detail, "the next read of the database");
+        return closed_with(Cause::StaleEvidence, detail);
     }
     if case.is_own_host() {
-        let remedy = "a decider on another host";
-        return closed(Opener::Operator, "the decider runs on this host", remedy);
+        return closed(Cause::OwnHost);
     }
     if !case.decider.has_nova {
-        return without_nova();
+        return closed(Cause::NoCredentials);
     }
     match (&case.nova.error, case.nova.listing) {
         (None, Some(listing)) if listing.is_recent(timer, LISTING_AGE_MAX) => Ok(format!(
@@ -124,38 +127,25 @@ fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
         (error, _) => {
             let error = error.as_deref().unwrap_or("no answer yet");
             let detail = format!("OpenStack is unavailable: {error}");
-            closed(Opener::Waiting, detail, "an answer from Keystone and Nova")
+            closed_with(Cause::OpenStackUnavailable, detail)
         }
     }
-}
-
-fn without_nova<T>() -> Result<T, Closed> {
-    let remedy = "OpenStack credentials in clouds.yaml";
-    closed(Opener::Configuration, "Nova is not configured", remedy)
 }
 
 /// Closes a gate that needs Nova's service list until there is one.
 fn require_listing(case: &Case) -> Result<(), Closed> {
     match (case.decider.has_nova, case.nova.listing) {
-        (false, _) => without_nova(),
-        (true, None) => closed(
-            Opener::Waiting,
-            "no service list yet",
-            "an answer from Nova",
-        ),
+        (false, _) => closed(Cause::NoCredentials),
+        (true, None) => closed_with(Cause::AwaitingNova, "no service list yet"),
         (true, Some(_)) => Ok(()),
     }
 }
 
 fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
-    let (verified, all) = (case.levels().count(), case.devices.levels.len());
+    let levels = &case.devices.levels;
+    let (verified, all) = (case.levels().count(), levels.len());
     if all == 0 {
-        let remedy = "an entry in the fence devices file";
-        return closed(
-            Opener::Configuration,
-            "no fence device is configured",
-            remedy,
-        );
+        return closed(Cause::NoFenceDevice);
     }
     let problems = case.record.device_problems.iter();
     let problems = problems.map(|(level, problem)| format!("; {level}: {}", problem.message));
@@ -164,35 +154,24 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
         String::from_iter(problems)
     );
     if verified == 0 {
-        let remedy = match case
-            .devices
-            .levels
-            .iter()
-            .all(|level| case.record.is_wrong(level))
-        {
-            true => "a corrected entry in the fence devices file".to_owned(),
-            false => format!(
-                "a matching system UUID, or compute-ha confirm-identity {}",
-                case.name
-            ),
+        return match levels.iter().all(|level| case.record.is_wrong(level)) {
+            true => closed_with(Cause::WrongFenceDevice, detail),
+            false => closed_with(Cause::IdentityUnverified, detail),
         };
-        return closed(Opener::Operator, detail, remedy);
     }
     require_listing(case)?;
     match &case.nova.history {
         Some(history) => Ok(format!("Nova service {}; {detail}", history.service.host)),
-        None => {
-            let detail = "no single nova-compute service matches the agent's name";
-            closed(
-                Opener::Operator,
-                detail,
-                "the same host name in the agent and in Nova, and a working database in its cell",
-            )
-        }
+        None => closed(Cause::NoNovaService),
     }
 }
 
 fn mass_failure(case: &Case, _: Verdict) -> Result<String, Closed> {
+    if case.exceeds_power_off_limit() {
+        let count = case.decider.powered_off.len();
+        let detail = format!("this decider has powered off {count} hosts within an hour");
+        return closed_with(Cause::PowerOffLimit, detail);
+    }
     let (failed, size) = (case.peers.failed, case.peers.cluster_size);
     let [hosts, percent] = [
         case.policy.mass_failure_hosts,
@@ -207,7 +186,7 @@ fn mass_failure(case: &Case, _: Verdict) -> Result<String, Closed> {
     let detail =
         format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
     match failed > allowed {
-        true => needs_approval(case, detail),
+        true => closed_with(Cause::MassFailure, detail),
         false => Ok(detail),
     }
 }
@@ -216,8 +195,12 @@ fn converged_role(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     match &case.peers.role_down {
         _ if case.host.roles.is_empty() => Ok("the host has no storage or control role".to_owned()),
         _ if verdict == Verdict::FailedPoweredOff => Ok("the host is already off".to_owned()),
+        _ if verdict == Verdict::FailedDead => {
+            Ok("the host answers on no network, so it is in no quorum".to_owned())
+        }
         Some((role, other)) => {
-            needs_approval(case, format!("{other}, another {role} node, is down"))
+            let detail = format!("{other}, another {role} node, is down");
+            closed_with(Cause::RoleDown, detail)
         }
         None => Ok(format!(
             "no other {} node is down",
@@ -233,47 +216,47 @@ fn flapping(case: &Case, _: Verdict) -> Result<String, Closed> {
         .count();
     let detail = format!("{count} of {FENCES_MAX} automatic fences used in 24 h");
     match count >= FENCES_MAX {
-        true => needs_approval(case, detail),
+        true => closed_with(Cause::Flapping, detail),
         false => Ok(detail),
     }
 }
 
-fn foreign_change(case: &Case, _: Verdict) -> Result<String, Closed> {
+fn foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     require_listing(case)?;
-    let Some(service) = case.nova.history.as_ref().map(|history| &history.service) else {
+    let Some(history) = &case.nova.history else {
         return Ok("the host has no Nova service".to_owned());
     };
-    let incident = case.incident.as_ref();
+    let (service, incident) = (&history.service, case.incident.as_ref());
     if service.is_forced_down && !incident.is_some_and(|incident| incident.has_forced_down) {
-        return needs_approval(case, "someone else forced its Nova service down");
+        return closed(Cause::ForcedDown);
     }
-    if !service.is_open() && !incident.is_some_and(|incident| service.is_disabled_for(incident.id))
+    if service.is_open() || incident.is_some_and(|it| service.is_disabled_for(it.id)) {
+        return Ok("no one else disabled its Nova service or forced it down".to_owned());
+    }
+    let reason = service.disabled_reason.as_deref();
+    let reason = reason.unwrap_or("no reason given");
+    let failed_at = incident.map(|it| it.failed_at).or(case.trouble_since());
+    // A drill must disable the service itself.
+    if verdict == Verdict::Drill || failed_at.is_some_and(|at| history.disabled_no_later > Some(at))
     {
-        let reason = service
-            .disabled_reason
-            .as_deref()
-            .unwrap_or("no reason given");
-        return needs_approval(
-            case,
-            format!("someone else disabled its Nova service ({reason})"),
-        );
+        let detail = format!("{} ({reason})", Cause::Disabled.summary());
+        return closed_with(Cause::Disabled, detail);
     }
-    Ok("no one else disabled its Nova service or forced it down".to_owned())
+    Ok(format!(
+        "its Nova service was disabled before any failure ({reason})"
+    ))
 }
 
 fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     require_listing(case)?;
     let Some(stakes) = case.stakes else {
-        return closed(
-            Opener::Waiting,
-            "its instances have not been listed",
-            "an answer from Nova",
-        );
+        return closed_with(Cause::AwaitingNova, "its instances have not been listed");
     };
     // A host that is off loses nothing by the fence, and each request waits for the test anyway.
-    if stakes.is_unchecked && verdict != Verdict::FailedPoweredOff {
+    let is_off = verdict == Verdict::FailedPoweredOff;
+    if stakes.is_unchecked && !is_off {
         let detail = "the rights that its instances need have not been tested";
-        return closed(Opener::Waiting, detail, "an answer from Nova");
+        return closed_with(Cause::AwaitingNova, detail);
     }
     let (recoverable, targets) = (stakes.recoverable, case.nova.targets);
     let mut detail = format!(
@@ -283,104 +266,76 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if stakes.without_rights > 0 {
         detail += &format!("; without proven rights: {}", stakes.without_rights);
     }
-    if recoverable == 0 || targets == 0 {
-        return needs_approval(case, detail);
+    match recoverable {
+        0 if stakes.without_rights > 0 => closed_with(Cause::MissingRights, detail),
+        _ if targets == 0 && recoverable > 0 => closed_with(Cause::NoTarget, detail),
+        0 => closed_with(Cause::NothingEvacuable, detail),
+        _ if stakes.stopped == recoverable && !is_off => {
+            closed_with(Cause::NothingRunning, format!("{detail}; none was running"))
+        }
+        _ if verdict == Verdict::FailedStorage => weigh_storage_failure(case, stakes, detail),
+        _ => Ok(detail),
     }
-    let rescued = recoverable.saturating_sub(stakes.independent);
-    if verdict != Verdict::FailedStorage || (stakes.unaffected == 0 && rescued > 0) {
-        return Ok(detail);
+}
+
+/// After a storage failure, the fence also stops the guests that may still be working.
+fn weigh_storage_failure(case: &Case, stakes: Stakes, detail: String) -> Result<String, Closed> {
+    let rescued = (stakes.recoverable).saturating_sub(stakes.independent + stakes.stopped);
+    match (stakes.unaffected, rescued) {
+        (0, 0) => {
+            let detail = format!("{detail}; none needs the lost storage");
+            return closed_with(Cause::NothingAffected, detail);
+        }
+        (0, _) => return Ok(detail),
+        _ => {}
     }
-    if stakes.unaffected == 0 {
-        return needs_approval(case, format!("{detail}; none needs the lost storage"));
-    }
-    let detail = format!(
+    let mut detail = format!(
         "{detail}; running guests that may not need the lost storage: {}",
         stakes.unaffected
     );
     if stakes.never_stop > 0 {
-        return needs_approval(
-            case,
-            format!(
-                "{detail}, of which {} must never be stopped",
-                stakes.never_stop
-            ),
-        );
+        detail += &format!(", of which {} must never be stopped", stakes.never_stop);
+    } else if rescued > stakes.unaffected {
+        let held = case.timer().held(case.trouble_since().unwrap_or(case.at));
+        let wait = (case.policy.grace + case.policy.benefit_wait).saturating_sub(held);
+        if wait.is_zero() {
+            return Ok(format!("{detail}; more are recovered than stopped"));
+        }
+        detail += &format!("; proceeds without approval in {} s", wait.as_secs() + 1);
     }
-    if rescued <= stakes.unaffected {
-        return needs_approval(case, detail);
-    }
-    let held = case.timer().held(case.trouble_since().unwrap_or(case.at));
-    match (case.policy.grace + case.policy.benefit_wait).saturating_sub(held) {
-        Duration::ZERO => Ok(format!("{detail}; more are recovered than stopped")),
-        wait => needs_approval(
-            case,
-            format!(
-                "{detail}; proceeds without approval in {} s",
-                wait.as_secs() + 1
-            ),
-        ),
-    }
+    closed_with(Cause::UnaffectedGuests, detail)
 }
 
 fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.decider.is_stopped {
-        return closed(
-            Opener::Operator,
-            "the stop file exists",
-            "removing the stop file",
-        );
+        return closed(Cause::StopFile);
     }
-    match doubt(case, verdict) {
-        Some(doubt) => needs_approval(case, doubt),
-        None if case.mode() == Mode::Approve => {
-            needs_approval(case, "the cluster is in approve mode")
-        }
-        None => Ok("no approval is required".to_owned()),
+    doubt(case, verdict)?;
+    match case.mode() {
+        Mode::Approve => closed(Cause::ApproveMode),
+        Mode::Observe | Mode::Auto => Ok("no approval is required".to_owned()),
     }
 }
 
-/// Why the evidence for a verdict is too weak to act on without approval.
-fn doubt(case: &Case, verdict: Verdict) -> Option<String> {
-    let is_on_storage = |result| {
-        matches!(
-            result,
-            ProbeResult::Down {
-                on_storage: true,
-                ..
-            }
-        )
-    };
-    let (observers, required) = (
-        case.unreachable_since().len(),
-        case.peers.observers_required.max(1),
-    );
-    let doubt = match verdict {
-        Verdict::FailedStorage => match case.host.storage {
-            Storage::Lost {
-                is_doubtful: true, ..
-            } => "its readings still arrive over the storage network, so ICMP may be filtered",
-            _ => return None,
-        },
-        _ if !verdict.is_failure() => return None,
-        _ if case.host.is_agent_stopped => "its agent was stopped on purpose",
-        Verdict::Hung if !case.policy.fence_hung_hosts => {
-            "the host is silent but answers pings: it is hung, or only its management network is down"
+/// Fails if the evidence for a verdict is too weak to act on without approval.
+fn doubt(case: &Case, verdict: Verdict) -> Result<(), Closed> {
+    let (observers, required) = (case.unreachable_since().len(), case.observers_required());
+    let is_probed_on_storage = (case.host.probes.iter())
+        .any(|it| matches!(it.result, ProbeResult::Down { on_storage, .. } if on_storage));
+    match verdict {
+        Verdict::FailedStorage if case.host.may_have_filtered_pings() => {
+            closed(Cause::PingsFiltered)
         }
-        Verdict::FailedDead if observers < required => {
-            return Some(format!(
-                "only {observers} of {required} required observers confirm the failure"
-            ));
+        Verdict::FailedStorage => Ok(()),
+        _ if !verdict.is_failure() => Ok(()),
+        _ if case.host.is_agent_stopped => closed(Cause::AgentStopped),
+        Verdict::Hung if !case.policy.fence_hung_hosts => closed(Cause::Hung),
+        Verdict::FailedDead if observers < required && !case.has_lost_an_observer() => {
+            let detail =
+                format!("only {observers} of {required} required observers confirm the failure");
+            closed_with(Cause::TooFewObservers, detail)
         }
-        Verdict::FailedDead
-            if !case
-                .host
-                .probes
-                .iter()
-                .any(|probe| is_on_storage(probe.result)) =>
-        {
-            "no observer probes the host on the storage network"
-        }
-        _ => return None,
-    };
-    Some(doubt.to_owned())
+        Verdict::FailedDead if !is_probed_on_storage => closed(Cause::NoStorageObserver),
+        _ => Ok(()),
+    }
 }

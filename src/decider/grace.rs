@@ -17,8 +17,10 @@ const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
 /// The grace period of a failed host.
 pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
+    if verdict == Verdict::FailedPoweredOff || case.has_duplicates() {
+        return Some(report(Duration::ZERO, Duration::ZERO, &[]));
+    }
     let (mut starts, is_single) = match verdict {
-        Verdict::FailedPoweredOff => return Some(report(Duration::ZERO, Duration::ZERO, &[])),
         Verdict::FailedStorage => {
             let witnesses = &case.peers.witnesses;
             let single = (witnesses.len() == 1).then_some("doubled for a single witness");
@@ -37,16 +39,20 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     starts.extend(case.trouble_since());
     let mut period = case.policy.grace * if is_single.is_some() { 2 } else { 1 };
     let mut notes = Vec::from_iter(is_single.map(str::to_owned));
-    if let Some((domain, count @ 2..)) = &case.peers.worst_domain
-        && case.approval().is_none()
-    {
+    if let Some(why) = shared_cause(case, verdict).filter(|_| case.approver().is_none()) {
         period = period.max(case.policy.domain_grace);
-        notes = vec![format!(
-            "extended because {count} hosts in {domain} have failed"
-        )];
+        notes = vec![format!("extended because {why}")];
+        if let Some(at) = case
+            .peers
+            .returned_at
+            .filter(|at| Some(*at) > case.trouble_since())
+        {
+            starts.push(at);
+            notes.push("restarted when another host returned".to_owned());
+        }
     }
     let is_late = verdict == Verdict::FailedStorage && case.is_recovering_late();
-    if is_late && case.approval().is_none() && period < LATE_RECOVERY_GRACE {
+    if is_late && case.approver().is_none() && period < LATE_RECOVERY_GRACE {
         period = LATE_RECOVERY_GRACE;
         notes =
             vec!["extended because the storage has only just returned for other hosts".to_owned()];
@@ -61,6 +67,18 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         notes.push(note.to_owned());
     }
     Some(report(period, remaining, &notes))
+}
+
+/// What suggests that the host is only a victim of a larger outage.
+fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
+    match &case.peers.worst_domain {
+        Some((domain, count @ 2..)) => Some(format!("{count} hosts in {domain} have failed")),
+        _ if case.peers.has_companion => Some("another host failed at the same time".to_owned()),
+        _ if verdict == Verdict::FailedDead && case.has_lost_an_observer() => {
+            Some("an observer is silent too".to_owned())
+        }
+        _ => None,
+    }
 }
 
 /// The last ping reply, the last report to Nova, and since when the first two observers have agreed.

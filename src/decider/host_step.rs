@@ -2,6 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use super::actions::Request;
 use super::case::Case;
 use super::commands::{Command, Order, Response};
 use super::context::Context;
-use super::eligibility::Surroundings;
+use super::eligibility::{Fences, Surroundings};
 use super::explanation::{HostReport, Preview};
-use super::records::{Incident, Phase, Verdict, Write};
+use super::records::{Incident, Need, Phase, Verdict, Write};
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
 use super::state::State;
 use super::timer::seconds;
 use super::turn::{Pace, Turn};
-use super::{crashes, drill, incident, observing, orders, verdict};
+use super::{crashes, drill, incident, observing, orders, resuming, verdict};
 
 /// How long `explain` waits for the host's instances to be listed, and their rights to be tested.
 const EXPLAIN_WAIT: Duration = seconds(6);
@@ -38,7 +39,9 @@ pub(super) fn run(
     let before = state.stored.incidents.remove(name);
     let mut incident = before.clone();
     let crashes = Vec::from_iter(state.new_crashes().filter(|one| one.host == name).cloned());
-    let (watch, case) = context.prepare(state, name, incident.as_ref());
+    let (watch, mut case) = context.prepare(state, name, incident.as_ref());
+    (case.decider.powered_off).extend(output.report.powered_off.iter().cloned());
+    let is_inherited = (incident.as_ref()).is_some_and(|it| context.is_inherited(state, it));
     let (preflight, hosting) = (watch.preflight(), case.host.hosting.clone());
     let mut turn = Turn {
         finding: verdict::find(&case),
@@ -51,7 +54,15 @@ pub(super) fn run(
             preflight: preflight.as_deref(),
             targets: &state.services.targets,
             hosting: Some(&hosting),
+            fences: Some(Fences {
+                records: &state.stored.hosts,
+                incidents: &state.stored.incidents,
+            }),
         },
+        fleet: &mut state.stored.fleet,
+        is_inherited,
+        has_powered_off: false,
+        waits: BTreeSet::new(),
         other_incidents: &state.stored.incidents,
         requests: &mut state.requests,
         actions: &mut output.actions,
@@ -59,17 +70,21 @@ pub(super) fn run(
         needs: Vec::new(),
         listing_interval: output.listing_interval,
     };
+    turn.refresh(incident.as_ref());
     observing::note_verdict(&mut turn, incident.as_ref());
-    let last_incident = &mut state.stored.fleet.last_incident;
+    let next_id = turn.fleet.last_incident + 1;
     if incident.is_none() {
-        incident = incident::open(&mut turn, *last_incident + 1);
+        incident = incident::open(&mut turn, next_id);
+    }
+    if let Some(stopped) = resuming::stopped_guests(&mut turn) {
+        incident::resume(&mut turn, (&mut incident, next_id), stopped);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
-        let response = obey(&mut turn, (&mut incident, *last_incident + 1), command);
+        let response = obey(&mut turn, (&mut incident, next_id), command);
         output.responses.push((command.id, response));
     }
-    *last_incident += u64::from(before.is_none() && incident.is_some());
-    turn.case.refresh(incident.as_ref());
+    turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
+    turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
     let has_crashes =
         !crashes.is_empty() && incident.is_none() && turn.finding.verdict == Verdict::Healthy;
@@ -94,8 +109,10 @@ pub(super) fn run(
         watch,
         events,
         listing_interval,
+        has_powered_off,
         ..
     } = turn;
+    (output.report.powered_off).extend(has_powered_off.then(|| name.to_owned()));
     output.listing_interval = listing_interval;
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
     if is_watched && is_known {
@@ -127,10 +144,12 @@ fn summarize(
         .drill_since
         .take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
     let is_waiting = has_crashes
+        || turn.case.record.is_abandoned
         || turn
             .watch
             .explaining_since
             .or(turn.watch.drill_since)
+            .or(turn.watch.booted_at)
             .is_some();
     if is_troubled || is_waiting {
         let witnesses = turn.case.peers.witnesses.iter().map(|one| &one.host);
@@ -161,7 +180,16 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     } else {
         needs
     };
-    for need in needs.iter().filter(|need| !incident.needs.contains(need)) {
+    let waits = std::mem::take(&mut turn.waits);
+    for reason in turn.watch.waits.update(waits, turn.timer.now) {
+        turn.log(EventKind::Wait, format!("waiting: {reason}"));
+    }
+    // A need that an earlier release stored has no cause.
+    let is_known = |need: &Need| {
+        let mut known = incident.needs.iter();
+        known.any(|it| it.code == need.code && it.message == need.message)
+    };
+    for need in needs.iter().filter(|need| !is_known(need)) {
         turn.log(
             EventKind::NeedsOperator,
             format!("{}: {}", need.code, need.message),
@@ -254,6 +282,9 @@ fn store(
     if record.map_or(case.record != Default::default(), |record| {
         *record != case.record
     }) {
+        if case.record.is_fenced_or_abandoned() {
+            state.fenced_or_abandoned.insert(case.name.clone());
+        }
         state
             .stored
             .hosts

@@ -14,9 +14,29 @@ const CHECK_EVERY: Duration = seconds(3600);
 const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
 
 /// A host that has just lost power still counts as running for some seconds, so one such report proves nothing.
-const OFF_ONCE: &str = "reported power off while the host was running; checking again";
 const RECHECK_OFF_AFTER: Duration = seconds(30);
-pub(super) const OFF_WHILE_RUNNING: &str = "reports power off while the host is running";
+
+impl DeviceProblem {
+    fn new(message: String, is_wrong_device: bool) -> DeviceProblem {
+        DeviceProblem {
+            message,
+            is_wrong_device,
+            reports_off: false,
+        }
+    }
+
+    /// A device that reports off while its host runs.
+    pub(super) fn off(is_proven: bool) -> DeviceProblem {
+        let message = match is_proven {
+            true => "reports power off while the host is running",
+            false => "reported power off while the host was running; checking again",
+        };
+        DeviceProblem {
+            reports_off: true,
+            ..DeviceProblem::new(message.to_owned(), is_proven)
+        }
+    }
+}
 
 impl HostRecord {
     pub(super) fn is_verified(&self, level: &str, host: &Host) -> bool {
@@ -39,7 +59,7 @@ impl HostRecord {
         let mut problems = self.device_problems.values();
         let period = match problems.len() {
             0 => CHECK_EVERY,
-            _ if problems.any(|problem| problem.message == OFF_ONCE) => RECHECK_OFF_AFTER,
+            _ if problems.any(|it| it.reports_off && !it.is_wrong_device) => RECHECK_OFF_AFTER,
             _ => RECHECK_PROBLEM_EVERY,
         };
         self.checked_at.is_none_or(|at| timer.age(at) >= period)
@@ -105,10 +125,7 @@ impl HostRecord {
             }),
         };
         let is_sound = message.is_none();
-        let problem = message.map(|message| DeviceProblem {
-            message,
-            is_wrong_device: false,
-        });
+        let problem = message.map(|message| DeviceProblem::new(message, false));
         let mut changes = Vec::from_iter(self.set_problem(&level.id, problem));
         if self.unconfirmed(level, host).is_some() {
             self.verified.remove(&level.id);
@@ -121,26 +138,18 @@ impl HostRecord {
 
     fn problem(&self, check: &LevelCheck, host: &Host) -> Option<DeviceProblem> {
         let old = self.device_problems.get(&check.level);
-        let was_off = old.is_some_and(|old| [OFF_ONCE, OFF_WHILE_RUNNING].contains(&&*old.message));
-        let (message, is_wrong_device) = match &check.power {
+        match &check.power {
             _ if uuids_match(check, host) == Some(false) => {
                 let [theirs, ours] = [&check.system_uuid, &host.system_uuid]
                     .map(|uuid| uuid.as_deref().unwrap_or_default());
-                (
-                    format!("reports system UUID {theirs}, but the host has {ours}"),
-                    true,
-                )
+                let message = format!("reports system UUID {theirs}, but the host has {ours}");
+                Some(DeviceProblem::new(message, true))
             }
-            Err(_) if self.is_wrong(&check.level) => return old.cloned(),
-            Err(error) => (error.clone(), false),
-            Ok(Power::Off) if was_off => (OFF_WHILE_RUNNING.to_owned(), true),
-            Ok(Power::Off) => (OFF_ONCE.to_owned(), false),
-            Ok(Power::On) => return None,
-        };
-        Some(DeviceProblem {
-            message,
-            is_wrong_device,
-        })
+            Err(_) if self.is_wrong(&check.level) => old.cloned(),
+            Err(error) => Some(DeviceProblem::new(error.clone(), false)),
+            Ok(Power::Off) => Some(DeviceProblem::off(old.is_some_and(|it| it.reports_off))),
+            Ok(Power::On) => None,
+        }
     }
 
     /// Sets or clears a level's problem, and describes the change.

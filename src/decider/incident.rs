@@ -7,51 +7,50 @@
 //! ```
 //!
 //! - `failed` → `fencing`: the grace period has ended and all gates are open.
-//! - `failed` → `releasing`: the host came back by itself.
+//! - `failed` → `releasing`: the host came back by itself. An incident for a mere reboot begins there.
+//! - `fencing` → `failed`: no fence was confirmed, and the verdict or a gate has changed.
+//! - `fencing` → `releasing`: a host that was fenced is running, and has none of the evacuated guests.
 //! - `fencing` → `fenced`: a device or an operator confirmed that the host is off, or Ceph that it is blocklisted.
 //! - `fenced` → `evacuating`: its Nova service is forced down.
 //! - `evacuating` → `evacuated`: two surveys show nothing left to do.
 //! - back to `fencing`: there is a sign of a host that was off, or a blocklist entry is missing.
 //! - back to `fenced`: a host that was only blocklisted is confirmed off.
-//! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered.
+//! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered, or instances can run nowhere else.
 //! - `recovering` → `releasing`: the host has booted and passed its probation.
 //! - `releasing` → `failed`: it has failed again.
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::actions::Action;
 use super::policy::Mode;
-use super::records::{Incident, NeedCode, Phase, Verdict};
+use super::records::{Incident, InstanceState, NeedCode, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
-use super::{drill, evacuating, failed, fencing, grace, recovering, storage_fence};
+use super::{
+    drill, evacuating, failed, fencing, grace, justification, recovering, releasing, storage_fence,
+};
+use crate::model::UtcTime;
 
-/// Opens an incident if the host has failed, or has rebooted unannounced and left guests stopped.
+/// A host that has been down for this long without a fence needs an operator.
+const UNFENCED_MAX: Duration = seconds(300);
+
+/// How long after the end of a longer grace period that applies.
+const GRACE_SLACK: Duration = seconds(60);
+
+/// Opens an incident if the host has failed, or has been unreachable for long without a verdict.
 pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let case = &turn.case;
-    let has_crashed = turn.finding.verdict == Verdict::Healthy
-        && turn.has_rebooted(turn.watch.boot_id.as_ref())
-        && turn
-            .watch
-            .running
-            .as_ref()
-            .is_some_and(|running| !running.is_empty());
-    if case.record.is_abandoned || !(turn.finding.verdict.is_failure() || has_crashed) {
+    let is_unexplained = turn.is_unreachable() && turn.has_waited(UNFENCED_MAX);
+    if case.record.is_abandoned || !(turn.must_be_fenced() || is_unexplained) {
         return None;
     }
-    let verdict = if has_crashed {
-        Verdict::FailedDead
-    } else {
-        turn.finding.verdict
-    };
-    let incident = turn.new_incident(id, verdict);
-    let message = match has_crashed {
-        true => "the host rebooted without notice while guests were running".to_owned(),
-        false => format!("{}: {}", incident.verdict, turn.finding.evidence),
-    };
+    let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
+    let incident = turn.new_incident(id, verdict.unwrap_or(Verdict::Unknown));
+    let message = format!("{}: {}", incident.verdict, turn.finding.evidence);
     let grace = grace::grace(case, turn.finding.verdict).map(|grace| grace.remaining_seconds);
     let message = match grace {
         Some(seconds @ 1..) => format!("{message}; the grace period ends in {seconds} s"),
@@ -59,6 +58,27 @@ pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     };
     turn.log(EventKind::Opened, message);
     Some(incident)
+}
+
+/// Has the guests that a reboot has stopped started, by the host's incident or by a new one.
+pub(super) fn resume(
+    turn: &mut Turn<'_>,
+    (incident, id): (&mut Option<Incident>, u64),
+    stopped: BTreeSet<String>,
+) {
+    let incident = incident.get_or_insert_with(|| {
+        let message = format!("rebooted: guests that were running: {}", stopped.len());
+        turn.log(EventKind::Opened, message);
+        Incident {
+            phase: Phase::Releasing,
+            returned_at: Some(turn.timer.now),
+            ..turn.new_incident(id, Verdict::Rebooted)
+        }
+    });
+    incident.running.extend(stopped);
+    incident.needs_starts = true;
+    // An earlier survey may show them as running.
+    turn.watch.survey = None;
 }
 
 /// Runs the incident's phase, and the following ones as far as they need no reply.
@@ -71,6 +91,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     for _ in Phase::ALL {
         let phase = incident.phase;
         turn.needs.clear();
+        turn.waits.clear();
         run_phase(turn, incident);
         if incident.phase == phase {
             break;
@@ -78,6 +99,35 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     if !matches!(incident.phase, Phase::Failed | Phase::Evacuated) {
         turn.report_suspension();
+        if let Some(cause) = turn.case.inability() {
+            turn.waits = BTreeSet::from([cause.summary().to_owned()]);
+        }
+    }
+    report_missing_fence(turn, incident);
+}
+
+/// Calls an operator for a host that stays down unfenced, unless another need already does.
+fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
+    let is_down = turn.finding.verdict.is_failure() || turn.is_unreachable();
+    let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
+    if !is_down || !is_unfenced || !turn.needs.is_empty() || !turn.has_waited(UNFENCED_MAX) {
+        return;
+    }
+    let assessment = turn.case.assess();
+    let period = (assessment.grace.as_ref()).map_or(Duration::ZERO, |it| seconds(it.seconds));
+    let is_under_way = match incident.phase {
+        Phase::Fencing => turn.timer.is_within(incident.phase_since, UNFENCED_MAX),
+        _ if assessment.grace.is_none() => false,
+        _ if turn.timer.is_within(incident.phase_since, GRACE_SLACK) => true,
+        _ => assessment.is_due() && assessment.closed_gates().next().is_none(),
+    };
+    let was_reported = (incident.needs.iter()).any(|need| need.code == NeedCode::NotFenced);
+    if !is_under_way && (was_reported || turn.has_waited(period + GRACE_SLACK)) {
+        let message = format!(
+            "the host is down, but has not been fenced; `compute-ha explain {}` shows why",
+            incident.host
+        );
+        turn.need(NeedCode::NotFenced, message);
     }
 }
 
@@ -85,7 +135,9 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     let phase = incident.phase;
     let is_fenced = matches!(phase, Phase::Fenced | Phase::Evacuating | Phase::Evacuated);
     if is_fenced && incident.is_storage_fenced() {
-        storage_fence::maintain(turn, incident);
+        if storage_fence::maintain(turn, incident) && justification::holds(turn, incident) {
+            fencing::try_power(turn, incident);
+        }
         if incident.phase != phase {
             return;
         }
@@ -106,7 +158,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
             None => {
                 // A real failure takes over from a drill.
                 incident.drill = None;
-                turn.case.refresh(Some(incident));
+                turn.refresh(Some(incident));
                 failed::advance(turn, incident);
             }
         },
@@ -126,11 +178,14 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
                 turn.poll_power(&level, Pace::Routine(backoff(waited)));
             }
         }
-        Phase::Evacuating => evacuating::advance(turn, incident),
+        Phase::Evacuating => {
+            evacuating::advance(turn, incident);
+            recovering::return_if_stranded(turn, incident);
+        }
         Phase::Evacuated => keep_off(turn, incident),
         Phase::Recovering => recovering::advance(turn, incident),
         Phase::Releasing if turn.finding.verdict.is_failure() => fail_again(turn, incident),
-        Phase::Releasing => recovering::release(turn, incident),
+        Phase::Releasing => releasing::advance(turn, incident),
     }
 }
 
@@ -139,9 +194,11 @@ fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.is_own_host() {
         return turn.refer_own_host();
     }
-    match storage_fence::due_level(turn, incident) {
-        Some(level) => storage_fence::try_level(turn, incident, &level),
-        None => fencing::try_power(turn, incident),
+    if justification::holds(turn, incident) {
+        match storage_fence::due_level(turn, incident) {
+            Some(level) => storage_fence::try_level(turn, incident, &level),
+            None => fencing::try_power(turn, incident),
+        }
     }
     fencing::report_failure(turn, incident);
 }
@@ -172,14 +229,14 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Starts over in the same incident, so that the decider still recognises its own changes in Nova.
 fn fail_again(turn: &mut Turn<'_>, incident: &mut Incident) {
     incident.boot_id.clone_from(&turn.case.host.boot_id);
-    incident.instances.clear();
+    // Nova no longer shows that an instance in error had been stopped.
+    (incident.instances).retain(|_, one| one.was_stopped && one.state == InstanceState::NoCapacity);
+    incident.failed_at = turn.failed_at();
     incident.drill = None;
     (incident.approval, incident.fenced_at) = (None, None);
     (incident.kdump_at, incident.migration_floor) = (None, None);
-    turn.watch.running = None;
     turn.watch.survey = None;
     turn.case.stakes = None;
-    turn.case.refresh(Some(incident));
     turn.enter(incident, Phase::Failed, "the host has failed again");
 }
 
@@ -191,14 +248,16 @@ impl Turn<'_> {
             host: case.name.clone(),
             cluster: case.host.cluster.clone(),
             verdict,
-            failed_at: case.trouble_since().unwrap_or(self.watch.since).min(now),
+            failed_at: self.failed_at(),
             opened_at: now,
             phase: Phase::Failed,
             phase_since: now,
             needs: Vec::new(),
             approval: None,
             boot_id: self.watch.boot_id.clone(),
-            running: self.watch.running.clone().unwrap_or_default(),
+            running: BTreeSet::new(),
+            needs_starts: false,
+            tried_return_at: None,
             has_disabled: false,
             has_forced_down: false,
             would_fence_at: None,
@@ -213,6 +272,25 @@ impl Turn<'_> {
             drill: None,
             closed: None,
         }
+    }
+
+    fn failed_at(&self) -> UtcTime {
+        let since = self.case.trouble_since().unwrap_or(self.watch.since);
+        since.min(self.timer.now)
+    }
+
+    /// Whether nothing arrives from the host, and yet the evidence supports no verdict.
+    fn is_unreachable(&self) -> bool {
+        let host = &self.case.host;
+        self.finding.verdict == Verdict::Unknown && host.is_silent() && !host.answers_pings()
+    }
+
+    /// Whether instances may have been down for this long in a cluster that expects them to be recovered.
+    fn has_waited(&self, period: Duration) -> bool {
+        let since = self.watch.down_since;
+        since.is_some_and(|at| !self.timer.is_within(at, period))
+            && !self.watch.is_empty
+            && self.case.mode() != Mode::Observe
     }
 
     pub(super) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::records::{Incident, Instance, InstanceState as State, NeedCode};
+use super::records::{Hold, Incident, Instance, InstanceState as State, NeedCode};
 use super::timer::{between, seconds};
 use super::turn::Turn;
 
@@ -23,12 +23,8 @@ const NAMES_MAX: usize = 5;
 
 pub(super) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     let instances = || incident.instances.values();
-    // A restart begins all waits again, which must not withdraw a call for an operator.
-    let has_needs = !incident.needs.is_empty();
-    let held = |since| match has_needs {
-        true => between(since, turn.timer.now),
-        false => turn.timer.held(since),
-    };
+    // Gaps in the evidence restart other waits, but must not keep an operator from being called.
+    let held = |since| between(since, turn.timer.now);
     let was_blocked = incident
         .needs
         .iter()
@@ -62,9 +58,10 @@ pub(super) fn list(turn: &mut Turn<'_>, incident: &Incident) {
 }
 
 fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCode> {
-    let is_blocked = held >= BLOCKED_MAX && !instance.detail.is_empty();
+    let is_blocked = held >= BLOCKED_MAX && instance.hold.is_some();
     Some(match instance.state {
-        State::Planned if instance.is_withheld() => NeedCode::FenceFailed,
+        State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
+        State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
         State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
         State::Moving if instance.is_stuck(held) => NeedCode::InstanceBlocked,
         State::Moved if held >= NOT_RUNNING_MAX || instance.io_error_at.is_some() => {
@@ -90,6 +87,9 @@ fn advice(code: NeedCode, incident: &Incident) -> String {
         ),
         NeedCode::InstancesLeft if incident.is_storage_fenced() => format!(
             "not evacuated; repair the host and run `compute-ha recover {id}` (the host may be running, so do not evacuate by hand)"
+        ),
+        NeedCode::Approval => format!(
+            "may be what makes hosts fail; to evacuate again, run `compute-ha approve {id}`"
         ),
         NeedCode::InstanceBlocked => {
             format!("the evacuation is not progressing; see `compute-ha incidents {id}`")

@@ -20,7 +20,7 @@ use super::actions::{Failure, FailureKind};
 use super::cloud::{Migration, Server};
 use super::eligibility::{Exclusion, Tenancy};
 use super::policy::Policy;
-use super::records::{Instance, InstanceState as State};
+use super::records::{Hold, Instance, InstanceState as State};
 use super::targets::Fit;
 use super::timer::{Timer, between, seconds};
 use crate::model::UtcTime;
@@ -72,6 +72,8 @@ impl Instance {
             needs_stop: false,
             io_error_at: None,
             are_disks_accepted: false,
+            hold: None,
+            is_approved: false,
         }
     }
 
@@ -86,6 +88,11 @@ impl Instance {
 
     pub(super) fn is_in_flight(&self) -> bool {
         matches!(self.state, State::Requested | State::Moving)
+    }
+
+    /// Whether it is planned, and has this hold or none.
+    pub(super) fn is_held_by(&self, hold: Option<Hold>) -> bool {
+        self.state == State::Planned && self.hold == hold
     }
 
     /// Applies Nova's answer to the request.
@@ -122,6 +129,7 @@ impl Instance {
     pub fn is_retryable(&self, now: UtcTime) -> bool {
         use State::{Failed, NoCapacity, Refused, Unanswered};
         matches!(self.state, NoCapacity | Refused | Unanswered | Failed)
+            || self.is_held_by(Some(Hold::Repeated))
             || self.is_stuck(between(self.since, now))
     }
 
@@ -273,15 +281,27 @@ impl Instance {
 }
 
 /// What in Nova or on another host forbids a request now. Evacuations up to the ID `given_up` do not.
-pub(super) fn blocker(server: &Server, tenancy: Tenancy<'_>, given_up: u64) -> Option<String> {
+/// `ended_at` is a time by which the host's own guests had ended.
+pub(super) fn blocker(
+    server: &Server,
+    tenancy: Tenancy<'_>,
+    given_up: u64,
+    ended_at: Option<UtcTime>,
+) -> Option<String> {
     let is_given_up = |row: &&Migration| row.is_evacuation() && row.id <= given_up;
+    let is_cut_short = |row| ended_at.is_some_and(|at| tenancy.is_cut_short(row, server, at));
     // Nova leaves the task state of an evacuation that it has left open.
     let is_task_given_up = tenancy.open_migrations(server).any(|row| is_given_up(&row));
     if let Some(copy) = tenancy.copies(&server.id).next() {
-        Some(format!("{} reports it as {}", copy.host, copy.state))
+        let verb = if copy.is_current {
+            "reports"
+        } else {
+            "last reported"
+        };
+        Some(format!("{} {verb} it as {}", copy.host, copy.state))
     } else if let Some(row) = tenancy
         .open_migrations(server)
-        .find(|row| !is_given_up(row))
+        .find(|row| !is_given_up(row) && !is_cut_short(row))
     {
         Some(format!("migration {} is {}", row.id, row.status))
     } else if server.is_rebuilding() && !is_task_given_up || server.is_deleting() {

@@ -5,7 +5,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::cloud::{Migration, Server};
+use super::cloud::{Guest, GuestState, Migration, Server};
 use super::eligibility::Tenancy;
 use crate::model::UtcTime;
 
@@ -27,6 +27,10 @@ impl Migration {
 
     pub(super) fn is_evacuation(&self) -> bool {
         self.kind == "evacuation"
+    }
+
+    fn is_live(&self) -> bool {
+        self.kind == "live-migration"
     }
 
     /// Whether it is an evacuation that no host has begun.
@@ -51,6 +55,67 @@ impl<'a> Tenancy<'a> {
 
     pub(super) fn evacuations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
         self.evacuations().filter(move |row| row.instance == id)
+    }
+
+    /// An evacuation that Nova left `accepted` does not count once its instance is elsewhere.
+    pub(super) fn open_evacuation(self) -> Option<&'a Migration> {
+        self.evacuations().find(|row| {
+            let is_here = self
+                .server(&row.instance)
+                .is_some_and(|it| self.is_here(it));
+            row.is_open() && (is_here || !row.is_unclaimed())
+        })
+    }
+
+    /// Whether nova-compute has destroyed the old guest of every evacuation from the host.
+    pub(super) fn is_cleaned_up(self) -> bool {
+        self.open_evacuation().is_none() && !self.evacuations().any(|row| row.status == "done")
+    }
+
+    /// Whether the agent last saw a guest active that Nova has evacuated, or is evacuating.
+    pub(super) fn is_duplicated(self, guest: &Guest) -> bool {
+        let server = self.server(&guest.instance);
+        let is_under_way = |row: &Migration| match server.filter(|it| self.is_here(it)) {
+            Some(server) => server.is_rebuilding() && (row.is_open() || row.status == "done"),
+            // An unclaimed record may be left over from an earlier stay on the host.
+            None => row.is_open() && !row.is_unclaimed() || row.status == "done",
+        };
+        guest.state != GuestState::Stopped && self.evacuations_of(&guest.instance).any(is_under_way)
+    }
+
+    /// Whether a live migration can no longer produce a guest, given that the host's own guests had ended by this time.
+    pub(super) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
+        let target = row.destination.as_ref();
+        row.is_live()
+            && (server.task_state.is_none() || target.is_none_or(|it| self.has_listed(it, since)))
+    }
+
+    /// The destination of the instance's latest migration, if that was a live one that did not succeed, the guest was not
+    /// seen here, and the destination has not listed its guests since this time.
+    pub(super) fn unchecked_destination(
+        self,
+        server: &Server,
+        since: UtcTime,
+    ) -> Option<&'a String> {
+        let rows = self
+            .migrations
+            .iter()
+            .filter(|row| row.instance == server.id);
+        let row = rows.max_by_key(|row| row.id)?;
+        let was_here = self
+            .own_guest(&server.id)
+            .is_some_and(|it| it.state != GuestState::Stopped);
+        row.destination.as_ref().filter(|host| {
+            row.is_live()
+                && !row.has_succeeded()
+                && !was_here
+                && !self.is_host(Some(host))
+                && !self.has_listed(host, since)
+        })
+    }
+
+    fn has_listed(self, host: &str, since: UtcTime) -> bool {
+        self.polled_at.get(host).is_some_and(|at| *at > since)
     }
 
     /// Other migrations are left out, because one that came from another cell has that cell's ID.
@@ -107,8 +172,7 @@ impl<'a> Tenancy<'a> {
         let is_begun = |row: &&Migration| row.status == "failed" || row.is_open();
         let begun = self.evacuations_of(id).filter(is_begun);
         let mut targets = begun.filter_map(|row| row.destination.as_ref());
-        self.copies(id).next().is_none()
-            && targets.all(|host| self.polled_at.get(host).is_some_and(|at| *at > since))
+        self.copies(id).next().is_none() && targets.all(|host| self.has_listed(host, since))
     }
 }
 
@@ -154,6 +218,7 @@ mod tests {
                 preflight: None,
                 targets: &Targets::default(),
                 hosting: None,
+                fences: None,
             };
             let actual = tenancy.has_moved(&server, Some(&row));
             assert_eq!(actual, expected, "{status} {host} {task:?}");

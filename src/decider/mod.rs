@@ -9,10 +9,12 @@
 //! |---|---|
 //! | `step`, `host_step` | which hosts need attention, and what happens for each |
 //! | `context`, `case` | everything that is known about the host |
-//! | `census`, `storage_loss` | which storage it has lost, and who still reaches that |
-//! | `verdict`, `grace`, `gates` | whether it has failed, and whether it may be fenced |
+//! | `census`, `outages`, `storage_loss` | what it has lost, who failed with it, and who still reaches its storage |
+//! | `verdict`, `grace`, `gates`, `causes` | whether it has failed, and whether it may be fenced |
 //! | `eligibility`, `preflight`, `disks`, `targets` | what an evacuation needs: a state, rights, and a host with the disks |
-//! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, and `recovering` |
+//! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, `recovering` and `releasing` |
+//! | `justification` | whether the reason for a fence still holds |
+//! | `resuming` | which guests a reboot has stopped |
 //! | `storage_fence`, `blocklist`, `unblocking` | the fallback to a Ceph blocklist |
 //! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
 //! | `turn` | how a phase reads and acts; every effect passes through `Turn::act_for` |
@@ -21,6 +23,7 @@ mod actions;
 mod assessment;
 mod blocklist;
 mod case;
+mod causes;
 mod census;
 mod cloud;
 mod codes;
@@ -44,17 +47,22 @@ mod identity;
 mod incident;
 mod instance_needs;
 mod instances;
+mod justification;
+mod legacy;
 mod migrations;
 mod moved;
 mod observing;
 mod obstacle;
 mod orders;
+mod outages;
 mod policy;
 mod preflight;
 mod records;
 mod recovering;
+mod releasing;
 mod report;
 mod requests;
+mod resuming;
 mod sampling;
 mod services;
 mod sorted;
@@ -67,12 +75,14 @@ mod timer;
 mod turn;
 mod unblocking;
 mod verdict;
+mod waits;
 mod watch;
 
 use std::time::Duration;
 
 pub use self::actions::*;
 pub use self::case::{Case, IncidentView, KdumpWait, NovaView};
+pub use self::causes::{Cause, Opener};
 pub use self::census::{Peers, Witness};
 pub use self::cloud::*;
 pub use self::commands::*;
@@ -95,3 +105,9 @@ pub const CELL_WAIT: Duration = Duration::from_secs(60);
 
 /// How long one [`Action::AwaitKdump`] listens.
 pub const KDUMP_WAIT: Duration = Duration::from_secs(60);
+
+/// The period of [`Policy::power_offs_per_hour`].
+pub const POWER_OFF_PERIOD: Duration = Duration::from_secs(3600);
+
+/// A shutdown stops the agent and the guests at once, so the agent may still report some of them as stopped.
+pub const SHUTDOWN_SLACK: Duration = Duration::from_secs(10);

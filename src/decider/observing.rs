@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::actions::Action;
 use super::case::KdumpWait;
-use super::facts::{Devices, Host};
+use super::census::has_lost_storage;
+use super::cloud::Server;
+use super::facts::{Devices, Heartbeat, Host, Storage};
 use super::records::{Incident, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
@@ -32,6 +34,32 @@ impl Watch {
         if host.is_alive() {
             self.kdump = None;
         }
+    }
+
+    /// Keeps `down_since` up to date. If an outage has just ended by itself, returns when it began.
+    pub(super) fn follow_outage(
+        &mut self,
+        host: &Host,
+        incident: Option<&Incident>,
+    ) -> Option<UtcTime> {
+        let since = match (&host.heartbeat, host.storage) {
+            _ if host.excuse.is_some() || self.verdict() == Some(Verdict::AgentDown) => {
+                self.down_since = None;
+                return None;
+            }
+            _ if host.is_healthy() => {
+                let was_fenced = incident.is_some_and(|it| it.fenced_at.is_some());
+                return self.down_since.take().filter(|_| !was_fenced);
+            }
+            (Heartbeat::Silent { since }, _) => *since,
+            (_, Storage::Lost { since, .. }) if has_lost_storage(host) => since,
+            _ => return None,
+        };
+        // A new leader learns from the incident when the outage began.
+        let inherited = incident.filter(|it| self.verdict.is_none() && it.returned_at.is_none());
+        let began = inherited.map_or(since, |it| it.failed_at);
+        self.down_since.get_or_insert(began);
+        None
     }
 
     pub(super) fn kdump_wait(&self, devices: &Devices, incident: Option<&Incident>) -> KdumpWait {
@@ -81,27 +109,34 @@ pub(super) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 
 /// Reads what the verdict table and the gates need about a host that has not been fenced.
 pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
-    remember_guests(turn, incident.as_deref_mut());
+    if let Some(incident) = incident.as_deref_mut() {
+        remember_guests(turn, incident);
+    }
     if turn.case.host.excuse.is_some() && incident.is_none() {
-        // After a planned reboot, the operator decides which guests run.
-        turn.watch.running = None;
         turn.watch
             .survey
             .take_if(|_| turn.watch.explaining_since.is_none());
     }
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
-    if turn.case.record.is_abandoned || !(is_silent || verdict.is_failure()) {
+    if turn.case.record.is_abandoned || !(is_silent || verdict.is_failure() || incident.is_some()) {
         return;
     }
     let since = turn.case.trouble_since().unwrap_or(turn.watch.since);
+    let since = since.max(turn.case.nova.resumed_at.unwrap_or(since));
     let pace = Pace::Routine(backoff(turn.timer.held(since)));
     turn.poll_services(pace);
-    if incident.is_some() || turn.watch.running.is_none() {
-        turn.poll_survey(pace, Vec::new(), Vec::new());
+    if verdict == Verdict::Unknown && !turn.watch.is_empty {
+        // The next reports may decide the verdict.
+        turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
     }
-    if incident.is_some() {
+    // Nova lets anyone evacuate a host whose service is down.
+    let is_service_down = turn.service().is_some_and(|service| !service.is_up);
+    if let Some(incident) = &incident {
+        turn.poll_stops(pace, &incident.running);
         turn.poll_rights();
+    } else if is_service_down || turn.watch.survey().is_none() {
+        turn.poll_survey(pace, Vec::new(), Vec::new());
     }
     if is_silent {
         let level = turn.case.levels().next().cloned();
@@ -116,37 +151,23 @@ pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
 }
 
 /// Keeps the list of guests to start if the host reboots, and where its migrations stood.
-fn remember_guests(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
+fn remember_guests(turn: &Turn<'_>, incident: &mut Incident) {
     let survey = turn.watch.survey();
     let Some(tenancy) = survey.and_then(|survey| turn.tenancy(&turn.case.name, survey)) else {
         return;
     };
-    let boot_id = incident
-        .as_ref()
-        .map_or(&turn.watch.boot_id, |one| &one.boot_id);
-    let is_same_boot = !turn.has_rebooted(boot_id.as_ref());
-    let is_first = turn.watch.running.is_none();
-    let mut running = match &incident {
-        Some(incident) => incident.running.clone(),
-        None => turn.watch.running.clone().unwrap_or_default(),
-    };
-    if is_same_boot {
-        if is_first && !turn.case.host.is_agent_stopped {
-            running.extend(tenancy.running(&turn.case.policy));
+    if incident.migration_floor.is_none() {
+        incident.migration_floor = Some(tenancy.last_evacuation());
+        if !turn.case.host.is_agent_stopped {
+            incident.running.extend(tenancy.running());
         }
-        running.retain(|id| {
-            !tenancy
-                .server(id)
-                .is_some_and(|server| server.is_stopping())
-        });
     }
-    if let Some(incident) = incident {
-        incident
-            .migration_floor
-            .get_or_insert(tenancy.last_evacuation());
-        incident.running.clone_from(&running);
-    }
-    turn.watch.running = Some(running);
+    let is_unwanted = |id: &String| {
+        tenancy
+            .server(id)
+            .is_some_and(Server::is_stopped_on_request)
+    };
+    incident.running.retain(|id| !is_unwanted(id));
 }
 
 fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {

@@ -128,13 +128,14 @@ fn approve(
     for (id, instance) in &instances {
         if let Some(copy) = tenancy.copies(id).next() {
             return Err(format!(
-                "{} reports {} as {}; destroy that copy first",
+                "{} last reported {} as {}; destroy that copy first",
                 copy.host, instance.name, copy.state
             ));
         }
     }
     for (id, instance) in instances {
         (instance.refusals, instance.errors, instance.failures) = (0, 0, 0);
+        instance.is_approved = true;
         let change = instance.retry(id, tenancy);
         evacuating::apply(turn, (id, instance), change);
     }

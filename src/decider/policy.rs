@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub struct Policy {
     pub cluster_modes: BTreeMap<String, Mode>,
     /// How long a storage loss or a death must last before the host is fenced.
     pub grace: Duration,
-    /// The grace period when several hosts of one failure domain have failed.
+    /// The grace period when hosts fail together, or several of one failure domain have failed.
     pub domain_grace: Duration,
     /// How long evidence must have been continuous before the decider acts on it.
     pub startup: Duration,
@@ -45,6 +45,12 @@ pub struct Policy {
     /// More failed hosts than both this number and `mass_failure_percent` of the cluster need approval.
     pub mass_failure_hosts: u32,
     pub mass_failure_percent: u32,
+    /// The most running hosts that one decider powers off within an hour, even with approval.
+    pub power_offs_per_hour: u32,
+    /// The IDs of the projects whose instance metadata also counts against other projects' instances.
+    pub trusted_projects: BTreeSet<String>,
+    /// How long after its fence a host is powered on again, once, if instances can run nowhere else.
+    pub return_stranded_after: Option<Duration>,
     /// How long to wait for approval before stopping guests that a storage failure does not affect.
     pub benefit_wait: Duration,
     /// How long a kdump notice may delay the power-off.
@@ -83,6 +89,9 @@ impl Default for Policy {
             cancel_after: Duration::from_secs(60),
             mass_failure_hosts: 2,
             mass_failure_percent: 20,
+            power_offs_per_hour: 10,
+            trusted_projects: BTreeSet::new(),
+            return_stranded_after: Some(Duration::from_secs(360)),
             benefit_wait: Duration::from_secs(300),
             kdump_max: Duration::from_secs(600),
             nfs_lease: Duration::from_secs(90),

@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use super::causes::Cause;
 use super::codes::codes;
 use crate::model::UtcTime;
 
@@ -51,6 +52,8 @@ pub struct FleetRecord {
     pub last_incident: u64,
     /// Since when each cluster has been in `auto` mode.
     pub auto_since: BTreeMap<String, UtcTime>,
+    /// For each instance, when recent incidents requested its evacuation, by their IDs.
+    pub evacuations: BTreeMap<String, BTreeMap<u64, UtcTime>>,
 }
 
 /// What is remembered about a host between incidents.
@@ -71,6 +74,14 @@ pub struct HostRecord {
     pub is_abandoned: bool,
     /// The crashes of its guests that were decided on within the last hour.
     pub crashes: Vec<PastCrash>,
+    /// Its latest boot for which the guests to start are known.
+    pub boot_id: Option<String>,
+}
+
+impl HostRecord {
+    pub(super) fn is_fenced_or_abandoned(&self) -> bool {
+        self.is_abandoned || !self.fences.is_empty()
+    }
 }
 
 /// One crash of a guest.
@@ -97,6 +108,9 @@ pub struct DeviceProblem {
     pub message: String,
     /// The device evidently controls another machine, or misreports its state.
     pub is_wrong_device: bool,
+    /// It reported power off while the host was running.
+    #[serde(default)]
+    pub reports_off: bool,
 }
 
 /// One confirmed fence.
@@ -125,8 +139,14 @@ pub struct Incident {
     pub approval: Option<Approval>,
     /// The host's boot ID when it failed.
     pub boot_id: Option<String>,
-    /// The instances that were running when it failed, and have not been moved or started since.
+    /// The instances that were running when it failed or rebooted, and have not been moved or started since.
     pub running: BTreeSet<String>,
+    /// A reboot has stopped some of them.
+    #[serde(default)]
+    pub needs_starts: bool,
+    /// When the decider began to return it because instances could run nowhere else.
+    #[serde(default)]
+    pub tried_return_at: Option<UtcTime>,
     /// Whether a request to disable the Nova service may have been sent.
     pub has_disabled: bool,
     /// Whether a request to force the Nova service down may have been sent.
@@ -168,6 +188,9 @@ pub struct Blocklist {
     pub monitors: BTreeSet<SocketAddr>,
     /// The host's boot ID when the first entry was added.
     pub boot_id: Option<String>,
+    /// An attempt to remove the entries has failed.
+    #[serde(default)]
+    pub has_removal_failed: bool,
 }
 
 /// A rehearsal.
@@ -205,6 +228,9 @@ pub struct Need {
     pub code: NeedCode,
     /// Why, and what to do. It does not change while the cause stays the same.
     pub message: String,
+    /// What closes the gate, if the need is about a single one.
+    #[serde(default)]
+    pub cause: Option<Cause>,
 }
 
 /// An operator's permission to fence.
@@ -289,6 +315,12 @@ pub struct Instance {
     /// Its new host has its original disks, or an operator has accepted what it has.
     #[serde(default)]
     pub are_disks_accepted: bool,
+    /// What keeps it from being requested, where that matters to a decision. `detail` describes it.
+    #[serde(default)]
+    pub hold: Option<Hold>,
+    /// An operator has approved its evacuation.
+    #[serde(default)]
+    pub is_approved: bool,
 }
 
 codes! {
@@ -306,6 +338,21 @@ codes! {
         AgentDown = "agent_down",
         /// No row gives this: an operator opened the incident.
         Drill = "drill",
+        /// Nor this: a reboot has left guests stopped.
+        Rebooted = "rebooted",
+    }
+
+    /// Why an instance is not requested.
+    Hold {
+        /// It has a disk that the storage fence does not cover.
+        Withheld = "withheld",
+        /// The agent reported its guest, but Nova does not list it.
+        Unlisted = "unlisted",
+        /// A copy, a migration or a task forbids the request.
+        Busy = "busy",
+        /// It was evacuated from other hosts a short while ago, and may be what makes them fail.
+        Repeated = "repeated",
+        NoTarget = "no_target",
     }
 
     /// How far an incident has come.
@@ -377,6 +424,7 @@ codes! {
         RecoveryStalled = "recovery_stalled",
         Suspended = "suspended",
         DiskReplaced = "disk_replaced",
+        NotFenced = "not_fenced",
     }
 }
 

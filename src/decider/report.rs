@@ -25,6 +25,8 @@ pub struct Report {
     pub verdicts: Vec<(String, Verdict)>,
     /// The hosts whose evidence the next step needs fresh: those in `verdicts`, and their witnesses.
     pub relied_on: BTreeSet<String>,
+    /// The hosts that may be running, and that the step's actions fence.
+    pub powered_off: BTreeSet<String>,
     /// The incidents in the `failed` phase, up to [`PREVIEWS_MAX`].
     pub previews: Vec<Preview>,
 }
@@ -75,5 +77,7 @@ codes! {
         /// A crashed guest was not restarted.
         Crash = "crash",
         Closed = "closed",
+        /// An incident has waited for something for a few seconds.
+        Wait = "wait",
     }
 }

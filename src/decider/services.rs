@@ -2,7 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::cloud::Service;
 use super::facts::Host;
 use super::requests::Finished;
+use super::sorted::seek;
 use super::targets::Targets;
 use super::timer::{Timer, between};
 use crate::model::UtcTime;
@@ -27,6 +29,12 @@ pub(super) struct Services {
     pub(super) attempt: Option<(UtcTime, Option<String>)>,
     /// Listings up to this request ID may predate one of our changes.
     pub(super) changed: u64,
+    /// The compute agents without a service, and the number of all agents at that time.
+    unknown: (BTreeSet<String>, usize),
+    /// When a listing last showed a report of any service.
+    reported_at: Option<UtcTime>,
+    /// When reports were first seen again after a period without any.
+    pub(super) resumed_at: Option<UtcTime>,
     /// The two services whose reports were seen last.
     reporters: Vec<(String, ServiceReport)>,
     pub(super) targets: Targets,
@@ -48,6 +56,9 @@ pub struct History {
     pub still_since: UtcTime,
     /// Its latest report, if one was seen.
     pub report: Option<ServiceReport>,
+    /// If it is disabled, the latest time at which that can have happened.
+    #[serde(default)]
+    pub disabled_no_later: Option<UtcTime>,
 }
 
 /// A report that a service made between two listings.
@@ -71,6 +82,7 @@ impl Services {
         &mut self,
         finished: Finished<&BTreeMap<String, Service>>,
         hosts: &BTreeMap<String, Host>,
+        report_interval: Duration,
     ) {
         let Finished {
             id,
@@ -78,7 +90,9 @@ impl Services {
             at,
             result,
         } = finished;
-        self.attempt = Some((at, result.as_ref().err().map(ToString::to_string)));
+        let error = result.as_ref().err().map(ToString::to_string);
+        let attempted_at = self.attempt.replace((at, error)).map_or(at, |(at, _)| at);
+        let quiet_for = between(*self.reported_at.get_or_insert(at), attempted_at);
         let Ok(services) = result else { return };
         let previous = self.listing.replace(Listing { id, sent_at, at });
         if !self.by_host.keys().eq(services.keys()) {
@@ -93,7 +107,32 @@ impl Services {
             history.update(service, previous, at);
         }
         self.targets = Targets::new(services.iter(), hosts);
+        self.unknown = (self.find_unknown(hosts), hosts.len());
         self.summarize();
+        if self.reporters.iter().any(|(_, it)| it.seen_at == at) {
+            self.reported_at = Some(at);
+            if quiet_for >= 2 * report_interval {
+                self.resumed_at = Some(at);
+            }
+        }
+    }
+
+    /// The compute agents that Nova does not know. Before the first listing, there are none.
+    pub(super) fn unknown_agents(
+        &self,
+        hosts: &BTreeMap<String, Host>,
+    ) -> Cow<'_, BTreeSet<String>> {
+        match self.listing.is_none() || self.unknown.1 == hosts.len() {
+            true => Cow::Borrowed(&self.unknown.0),
+            false => Cow::Owned(self.find_unknown(hosts)),
+        }
+    }
+
+    fn find_unknown(&self, hosts: &BTreeMap<String, Host>) -> BTreeSet<String> {
+        let mut services = self.by_host.iter().peekable();
+        let unknown = (hosts.iter())
+            .filter(|(name, host)| seek(&mut services, name).is_none() && host.is_compute);
+        unknown.map(|(name, _)| name.clone()).collect()
     }
 
     fn summarize(&mut self) {
@@ -128,6 +167,7 @@ impl History {
             service: service.clone(),
             still_since: now,
             report: None,
+            disabled_no_later: None,
         }
     }
 
@@ -143,6 +183,10 @@ impl History {
                 seen_at: now,
             });
         }
+        // The change that disabled it also moved `updated_at`.
+        let changed_at = service.updated_at.map_or(now, |at| at.min(now));
+        self.disabled_no_later =
+            (!service.is_open()).then(|| self.disabled_no_later.unwrap_or(changed_at));
         self.service.updated_at = service.updated_at;
         if self.service != *service {
             self.service = service.clone();

@@ -2,9 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cloud::Crash;
+use super::legacy;
+use super::outages::Returns;
 use super::records::Stored;
 use super::requests::Requests;
 use super::services::Services;
@@ -19,9 +21,16 @@ pub struct State {
     pub(super) inherited: u64,
     /// The time of the first step.
     pub(super) started_at: Option<UtcTime>,
+    /// The boot IDs of hosts that were read before this time have been checked.
+    pub(super) read_at: Option<UtcTime>,
     pub(super) requests: Requests,
     pub(super) services: Services,
     pub(super) watches: BTreeMap<String, Watch>,
+    /// The hosts whose records matter to a census, which is much faster without reading the others.
+    pub(super) fenced_or_abandoned: BTreeSet<String>,
+    /// Which part of the hosts in a mass outage the last step assessed.
+    pub(super) rotation: usize,
+    pub(super) returns: Returns,
     /// When crashed guests were last listed, and the result.
     pub(super) crashes: Option<(UtcTime, Vec<Crash>)>,
     /// When a search last found no device check due.
@@ -30,8 +39,11 @@ pub struct State {
 
 impl State {
     /// The state of a new leader.
-    pub fn restore(stored: Stored) -> State {
+    pub fn restore(mut stored: Stored) -> State {
+        legacy::upgrade(&mut stored);
+        let marked = (stored.hosts.iter()).filter(|(_, it)| it.is_fenced_or_abandoned());
         State {
+            fenced_or_abandoned: marked.map(|(name, _)| name.clone()).collect(),
             inherited: stored.fleet.last_incident,
             stored,
             ..State::default()

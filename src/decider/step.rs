@@ -9,16 +9,18 @@ use super::actions::{Action, LevelCheck, Outcome, Request};
 use super::census::Census;
 use super::commands::{Answer, Command, Response};
 use super::context::Context;
-use super::facts::{Decider, Facts};
+use super::facts::{Decider, Facts, Host};
 use super::host_step::{self, Output};
 use super::orders;
 use super::policy::{Mode, Policy};
 use super::records::Write;
 use super::report::{Event, EventKind, Report};
 use super::requests::Finished;
+use super::resuming;
 use super::sorted::seek;
 use super::state::State;
 use super::timer::{Timer, seconds};
+use super::watch::Watch;
 use crate::model::{UtcTime, is_same_host};
 
 /// How often Nova's services are listed while no host needs it more often.
@@ -35,6 +37,9 @@ const DEVICE_CHECKS_MAX: usize = 4;
 
 /// How often to look for device checks that are due.
 const DEVICE_SEARCH_INTERVAL: Duration = seconds(5);
+
+/// The most hosts without an incident or a command that one step assesses.
+const TURNS_MAX: usize = 1000;
 
 /// The result of a step.
 #[derive(Debug, Clone)]
@@ -59,17 +64,38 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     };
     state.started_at.get_or_insert(now);
     let fleet = state.stored.fleet.clone();
-    track_modes(policy, &mut state, facts, now);
+    let notable = notable_hosts(facts, state.read_at);
+    track_modes(policy, &mut state, &notable, now);
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
-        receive(&mut state, facts, (request, finished), &mut output.report);
+        receive(
+            policy,
+            &mut state,
+            facts,
+            (request, finished),
+            &mut output.report,
+        );
     }
-    let agenda = agenda(policy, &state, facts, now, &mut output);
+    state.returns.expire(policy.domain_grace, timer);
+    let boots = resuming::track_boots(
+        policy,
+        &mut state.stored,
+        (facts, &notable),
+        &mut output.report,
+    );
+    if !boots.has_backlog {
+        state.read_at = Some(facts.decider.read_at);
+    }
+    let mut agenda = agenda(policy, &state, (facts, &notable), now, &mut output);
+    defer_surplus(&mut state, &mut agenda, &mut output.report);
+    for name in boots.rebooted {
+        agenda.entry(name).or_default();
+    }
     if !agenda.is_empty() {
         let context = Context {
             policy,
             facts,
             decider: with_usable_standbys(facts),
-            census: Census::take(facts, &state.stored, &state.watches, timer),
+            census: Census::take(facts, &state, timer),
             timer,
         };
         for (name, commands) in &agenda {
@@ -97,8 +123,23 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     }
 }
 
+/// The hosts that are not healthy or were read since this time, and one of each cluster. Visiting all hosts takes most of
+/// a quiet step, so it is done once.
+fn notable_hosts(facts: &Facts, since: Option<UtcTime>) -> Vec<(&String, &Host)> {
+    // The clock may have been set back.
+    let since = since.map(|at| at.min(facts.decider.read_at));
+    let mut clusters = BTreeSet::new();
+    let notable = facts.hosts.iter().filter(|(_, host)| {
+        clusters.insert(host.cluster_key())
+            || Some(host.read_at) >= since
+            || !host.is_healthy()
+            || host.excuse.is_some()
+    });
+    notable.collect()
+}
+
 /// Records since when each cluster has been in `auto` mode.
-fn track_modes(policy: &Policy, state: &mut State, facts: &Facts, now: UtcTime) {
+fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], now: UtcTime) {
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
     // The clock may have been set back.
@@ -106,7 +147,7 @@ fn track_modes(policy: &Policy, state: &mut State, facts: &Facts, now: UtcTime) 
         .values_mut()
         .for_each(|since| *since = now.min(*since));
     let mut seen = BTreeSet::new();
-    for host in facts.hosts.values() {
+    for (_, host) in hosts {
         if seen.insert(host.cluster_key()) && policy.mode_of(&host.cluster) == Mode::Auto {
             auto_since.entry(host.cluster.clone()).or_insert(now);
         }
@@ -114,6 +155,7 @@ fn track_modes(policy: &Policy, state: &mut State, facts: &Facts, now: UtcTime) 
 }
 
 fn receive(
+    policy: &Policy,
     state: &mut State,
     facts: &Facts,
     (request, finished): (Request, Finished<&Outcome>),
@@ -144,6 +186,7 @@ fn receive(
                     _ => None,
                 }),
                 &facts.hosts,
+                policy.nova_report_interval,
             );
         }
         Action::ListCrashes => {
@@ -192,21 +235,20 @@ fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Ev
 fn agenda<'a>(
     policy: &Policy,
     state: &State,
-    facts: &'a Facts,
+    (facts, notable): (&'a Facts, &[(&String, &Host)]),
     now: UtcTime,
     output: &mut Output,
 ) -> BTreeMap<String, Vec<&'a Command>> {
-    let hosts = facts.hosts.iter();
-    let troubled =
-        hosts.filter(|(_, host)| host.is_compute && (!host.is_healthy() || host.excuse.is_some()));
-    let abandoned = state
-        .stored
-        .hosts
-        .iter()
-        .filter(|(name, record)| record.is_abandoned && facts.hosts.contains_key(*name));
-    let names = troubled
-        .map(|(name, _)| name)
-        .chain(abandoned.map(|(name, _)| name));
+    let needs_turn = |(name, host): &&(&String, &Host)| {
+        host.is_compute && (!host.is_healthy() || host.excuse.is_some())
+            || state.fenced_or_abandoned.contains(*name)
+                && state
+                    .stored
+                    .hosts
+                    .get(*name)
+                    .is_some_and(|it| it.is_abandoned)
+    };
+    let names = notable.iter().filter(needs_turn).map(|(name, _)| *name);
     let names = names
         .chain(state.watches.keys())
         .chain(state.stored.incidents.keys());
@@ -229,6 +271,31 @@ fn agenda<'a>(
         }
     }
     agenda
+}
+
+/// Keeps a mass outage from slowing the step: its hosts take turns, and the others keep their verdicts.
+fn defer_surplus(
+    state: &mut State,
+    agenda: &mut BTreeMap<String, Vec<&Command>>,
+    report: &mut Report,
+) {
+    let steps = agenda.len().div_ceil(TURNS_MAX);
+    if steps < 2 {
+        return;
+    }
+    state.rotation = (state.rotation + 1) % steps;
+    let mut incidents = state.stored.incidents.iter().peekable();
+    let mut watches = state.watches.iter().peekable();
+    let (all, mut kept) = (std::mem::take(agenda), Vec::new());
+    for (index, (name, commands)) in all.into_iter().enumerate() {
+        let is_urgent = !commands.is_empty() || seek(&mut incidents, &name).is_some();
+        if is_urgent || index / TURNS_MAX == state.rotation {
+            kept.push((name, commands));
+        } else if let Some(verdict) = seek(&mut watches, &name).and_then(Watch::verdict) {
+            report.verdicts.push((name, verdict));
+        }
+    }
+    *agenda = BTreeMap::from_iter(kept);
 }
 
 /// Handing the lease to a decider on the same host, or on another failed one, would gain nothing.

@@ -14,26 +14,17 @@ use super::case::EVIDENCE_AGE_MAX;
 use super::eligibility::Tenancy;
 use super::facts::{Heartbeat, StorageLevel};
 use super::fencing::{self, CONFIRM_TIMEOUT};
-use super::records::{Blocklist, FencedBy, Incident, Instance, InstanceState, NeedCode, Phase};
+use super::records::{Blocklist, FencedBy, Hold, Incident, NeedCode, Phase};
 use super::report::EventKind;
 use super::timer::{backoff, between, seconds};
 use super::turn::{POWER_AGE_MAX, Pace, Turn};
 use super::watch::Attempt;
-
-/// How the detail of an instance that the fence does not release begins.
-const WITHHELD: &str = "not released by the storage fence";
+use crate::model::UnknownReason;
 
 impl Incident {
     /// Whether only the blocklist fences the host.
     pub fn is_storage_fenced(&self) -> bool {
         matches!(&self.fence, Some(fence) if matches!(fence.by, FencedBy::Storage(_)))
-    }
-}
-
-impl Instance {
-    /// Whether it waits for the host to be confirmed off.
-    pub(super) fn is_withheld(&self) -> bool {
-        self.state == InstanceState::Planned && self.detail.starts_with(WITHHELD)
     }
 }
 
@@ -113,8 +104,8 @@ fn refusal(
             "{address} is not verified as an address of the host"
         ));
     }
-    let why = match (&incident.blocklist, &case.host.heartbeat) {
-        (_, Heartbeat::Unusable { reason }) if reason == "identity_conflict" => {
+    let why = match (&incident.blocklist, case.host.heartbeat.unknown_reason()) {
+        (_, Some(UnknownReason::IdentityConflict)) => {
             "several machines report under the host's name"
         }
         (Some(earlier), _) if earlier.cluster != level.cluster => {
@@ -181,10 +172,10 @@ fn read_back(
     Ok(())
 }
 
-/// Repeats the fence if it has lapsed, and keeps trying the power levels while that would help.
-pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) {
+/// Repeats the fence if it has lapsed. Returns whether a power-off would still help.
+pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let Some(blocklist) = &incident.blocklist else {
-        return;
+        return false;
     };
     if let Some(address) = unblocked_address(turn, blocklist) {
         let why = format!(
@@ -194,11 +185,13 @@ pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) {
         fencing::repeat(turn, incident, &why);
         // The host may be writing, and the power levels have failed before.
         turn.watch.round.is_storage_first = true;
-        return;
+        return false;
+    }
+    if turn.fresh_blocklist().is_some() {
+        turn.watch.confirmed_at = Some(turn.timer.now);
     }
     let instances = || incident.instances.values();
-    let is_waiting =
-        instances().any(|one| one.state == InstanceState::Planned && one.detail.is_empty());
+    let is_waiting = instances().any(|one| one.is_held_by(None));
     let interval = match is_waiting {
         true => seconds(2),
         false => backoff(turn.timer.age(incident.changed_at())).max(seconds(10)),
@@ -209,16 +202,14 @@ pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) {
     let mut attempts = turn.watch.attempts.keys();
     let needs_power_off = attempts.any(|action| matches!(action, Action::PowerOff { .. }))
         || fencing::sign_of_life(turn, incident).is_some()
-        || instances().any(Instance::is_withheld)
+        || instances().any(|one| one.is_held_by(Some(Hold::Withheld)))
         || is_waiting && is_unreadable;
-    if needs_power_off && !turn.case.is_own_host() {
-        fencing::try_power(turn, incident);
-    }
     let is_running = turn.case.host.is_alive() || turn.case.host.answers_pings();
     if incident.phase == Phase::Evacuated && is_running && turn.watch.round.has_failed {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
         turn.need(NeedCode::FenceFailed, message);
     }
+    needs_power_off && !turn.case.is_own_host()
 }
 
 /// An address of the host that is not blocklisted: someone removed it, or it is new.
@@ -248,5 +239,5 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 /// Why the fence does not release an instance.
 pub(super) fn withholds(blocklist: &Blocklist, tenancy: Tenancy<'_>, id: &str) -> Option<String> {
     let why = unfenced_disk(tenancy.own_guest(id), &blocklist.monitors)?;
-    Some(format!("{WITHHELD}: {why}"))
+    Some(format!("not released by the storage fence: {why}"))
 }

@@ -70,6 +70,13 @@ impl Host {
         responding.find(|one| self.lost_storage.is_empty() && !is_ping(&one.address))
     }
 
+    /// Whether its loss rests on pings, although its readings or an observer's pings pass over the storage network.
+    pub(super) fn may_have_filtered_pings(&self) -> bool {
+        let is_reached = self.probes.iter().any(|it| it.answers_on_storage);
+        matches!(self.storage, Storage::Lost { is_doubtful, .. }
+            if is_doubtful || is_reached && self.lost_storage.is_empty())
+    }
+
     /// The failed probes that a verdict of "lost" rests on.
     pub(super) fn lost_gateways(&self) -> impl Iterator<Item = &Gateway> {
         self.gateways.iter().filter(|one| match one.kind() {

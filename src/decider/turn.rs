@@ -6,20 +6,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::actions::{Action, Power, Request, Survey};
-use super::case::Case;
+use super::actions::{Action, GuestList, Power, Request, Survey};
+use super::case::{Case, IncidentView};
+use super::causes::Cause;
 use super::cloud::Service;
 use super::eligibility::{Surroundings, Tenancy};
 use super::facts::Facts;
 use super::policy::Mode;
 use super::preflight::Access;
-use super::records::{Closure, Ending, Incident, Need, NeedCode, Phase};
+use super::records::{Closure, Ending, FleetRecord, Incident, Need, NeedCode, Phase};
 use super::report::EventKind;
 use super::requests::{Finished, Requests};
 use super::services::Services;
 use super::timer::{Timer, seconds, service_retry};
 use super::verdict::Finding;
+use super::waits::Waits;
 use super::watch::{Attempt, FenceRound, Watch};
+use crate::model::UtcTime;
 
 /// The most concurrent reads of one kind, so that a mass outage floods neither Nova nor this machine. Further reads
 /// wait for a later step.
@@ -72,10 +75,16 @@ pub(super) struct Turn<'a> {
     pub(super) surroundings: Surroundings<'a>,
     /// The open incidents of all other hosts.
     pub(super) other_incidents: &'a BTreeMap<String, Incident>,
+    pub(super) fleet: &'a mut FleetRecord,
+    /// A previous leader handled the incident, and its last request may still be running.
+    pub(super) is_inherited: bool,
+    /// The step has fenced the host, which may have been running.
+    pub(super) has_powered_off: bool,
     pub(super) requests: &'a mut Requests,
     pub(super) actions: &'a mut Vec<Request>,
     pub(super) events: Vec<(EventKind, String)>,
     pub(super) needs: Vec<Need>,
+    pub(super) waits: BTreeSet<String>,
     /// How often this host needs Nova's service list.
     pub(super) listing_interval: Duration,
 }
@@ -86,8 +95,34 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn need(&mut self, code: NeedCode, message: impl Into<String>) {
-        let message = message.into();
-        self.needs.push(Need { code, message });
+        self.need_for(code, None, message.into());
+    }
+
+    pub(super) fn need_for(&mut self, code: NeedCode, cause: Option<Cause>, message: String) {
+        self.needs.push(Need {
+            code,
+            message,
+            cause,
+        });
+    }
+
+    /// Notes why the incident makes no progress in this step. The reason must hold no changing numbers.
+    pub(super) fn wait(&mut self, reason: impl Into<String>) {
+        self.waits.insert(reason.into());
+    }
+
+    /// Shows the gates an incident that has just been opened or changed.
+    pub(super) fn refresh(&mut self, incident: Option<&Incident>) {
+        self.case.incident = incident.map(|incident| IncidentView {
+            id: incident.id,
+            failed_at: incident.failed_at,
+            approval: incident.approval.clone(),
+            has_forced_down: incident.has_forced_down,
+            // A late `off`, force-down or journalled evacuation cannot harm a failover, only a return to service.
+            is_unsettled: self.is_inherited
+                && matches!(incident.phase, Phase::Recovering | Phase::Releasing),
+            drill_level: incident.drill.as_ref().map(|drill| drill.level.clone()),
+        });
     }
 
     pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
@@ -95,6 +130,8 @@ impl<'a> Turn<'a> {
         self.watch.phase_mark = self.requests.mark();
         self.watch.round = FenceRound::default();
         self.watch.settled_survey = None;
+        self.watch.waits = Waits::default();
+        self.refresh(Some(incident));
         // The answer to an evacuation decides whether it may be repeated, so it outlives the phase.
         self.watch.attempts.retain(|action, attempt| {
             *attempt == Attempt::Pending || matches!(action, Action::Evacuate { .. })
@@ -129,10 +166,26 @@ impl<'a> Turn<'a> {
         if !self.may_act() || self.watch.attempts.get(&action) == Some(&Attempt::Pending) {
             return false;
         }
+        if matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. }) {
+            if self.case.exceeds_power_off_limit() {
+                self.report_power_off_limit();
+                return false;
+            }
+            self.has_powered_off |= self.case.power != Some(Power::Off);
+        }
         self.log(EventKind::Action, what);
         self.watch.attempts.insert(action.clone(), Attempt::Pending);
         self.send(incident, action);
         true
+    }
+
+    pub(super) fn report_power_off_limit(&mut self) {
+        let cause = Cause::PowerOffLimit;
+        let message = format!(
+            "{}; if the failures are real, raise [decider] power_offs_per_hour and reload",
+            cause.summary()
+        );
+        self.need_for(NeedCode::Suspended, Some(cause), message);
     }
 
     /// Like [`Turn::act`] for an effect that is safe to repeat, which it is `retry` after the last attempt ended.
@@ -244,6 +297,31 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Asks for a survey that shows who has stopped any of these instances.
+    pub(super) fn poll_stops(&mut self, pace: Pace, running: &BTreeSet<String>) {
+        let known = self.watch.survey().and_then(|it| it.nova.as_ref());
+        let stopped = (known.iter().flat_map(|it| &it.servers))
+            .filter(|it| it.is_stopped_or_stopping() && running.contains(&it.id));
+        let traced = stopped.map(|it| it.id.clone()).collect();
+        self.poll_survey(pace, Vec::new(), traced);
+    }
+
+    pub(super) fn poll_guests(&mut self) {
+        if self.is_due(self.watch.guests.as_ref(), Pace::URGENT) {
+            self.read(Action::ListGuests, Pace::URGENT);
+        }
+    }
+
+    /// The host's guests, if they were read recently and no earlier than `since`.
+    pub(super) fn guests_since(&self, since: UtcTime) -> Option<&GuestList> {
+        let read = self
+            .watch
+            .guests
+            .as_ref()
+            .filter(|it| self.timer.age(it.sent_at) <= self.timer.age(since).min(NOVA_AGE_MAX));
+        read?.result.as_ref().ok()
+    }
+
     /// A copy of the latest survey, if it is recent enough to act on.
     pub(super) fn fresh_survey(&self) -> Option<Survey> {
         self.fresh(self.watch.survey.as_ref(), NOVA_AGE_MAX)
@@ -297,6 +375,10 @@ impl<'a> Turn<'a> {
     pub(super) fn service(&self) -> Option<&'a Service> {
         let history = self.services.by_host.get(&self.case.name);
         history.map(|history| &history.service)
+    }
+
+    pub(super) fn is_unknown_to_nova(&self) -> bool {
+        self.services.listing.is_some() && self.service().is_none()
     }
 
     /// The host's service, if the listing is recent and shows all our changes.

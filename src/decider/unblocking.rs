@@ -11,9 +11,6 @@ use super::timer::seconds;
 use super::turn::Turn;
 use super::watch::Attempt;
 
-/// How the need begins that reports a failed removal.
-const NOT_REMOVED: &str = "failed to remove";
-
 /// The pause before a failed removal is repeated.
 const UNBLOCK_RETRY: Duration = seconds(60);
 
@@ -33,7 +30,9 @@ pub(super) fn lift(
         incident.blocklist = None;
         return None;
     }
-    let host = &turn.case.host;
+    let is_failing = result.is_some() || blocklist.has_removal_failed;
+    incident.blocklist.as_mut()?.has_removal_failed = is_failing;
+    let (host, blocklist) = (&turn.case.host, incident.blocklist.as_ref()?);
     if !host.is_alive() {
         return None;
     }
@@ -55,14 +54,8 @@ pub(super) fn lift(
         let what = format!("removing {entries} from the blocklist");
         turn.ensure(incident, action, UNBLOCK_RETRY, what);
     }
-    let is_failing = result.is_some() || is_reported(incident);
-    is_failing.then(|| format!("{NOT_REMOVED} {entries} from the blocklist; retrying every minute"))
-}
-
-/// Keeps the need while the removal is retried.
-fn is_reported(incident: &Incident) -> bool {
-    let mut needs = incident.needs.iter();
-    needs.any(|need| need.message.starts_with(NOT_REMOVED))
+    is_failing
+        .then(|| format!("failed to remove {entries} from the blocklist; retrying every minute"))
 }
 
 /// The domains on the host, running or not, whose instances are no longer there. A stopped one could start on boot.

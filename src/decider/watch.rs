@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::actions::{Action, CephCluster, Outcome, Power, Survey};
+use super::actions::{Action, CephCluster, GuestList, Outcome, Power, Survey};
 use super::explanation::Gate;
 use super::preflight::Preflight;
 use super::records::Verdict;
 use super::requests::Finished;
 use super::storage_loss::Losses;
+use super::waits::Waits;
 use crate::model::UtcTime;
 
 /// The volatile state of one host.
@@ -20,8 +21,15 @@ pub(super) struct Watch {
     pub(super) since: UtcTime,
     /// The boot ID when the trouble began.
     pub(super) boot_id: Option<String>,
-    /// The instances that were running then, once a survey has shown them.
-    pub(super) running: Option<BTreeSet<String>>,
+    /// When its current outage began. A gap in the evidence does not end one.
+    pub(super) down_since: Option<UtcTime>,
+    /// Whether a survey has shown that it has no instances.
+    pub(super) is_empty: bool,
+    /// When it was first seen in a boot for which the guests to start are not known yet.
+    pub(super) booted_at: Option<UtcTime>,
+    /// When a device, Ceph or an operator last showed this leader that the host is fenced.
+    pub(super) confirmed_at: Option<UtcTime>,
+    pub(super) waits: Waits,
     /// The latest verdict, and since when it has held.
     pub(super) verdict: Option<(Verdict, UtcTime)>,
     /// The latest verdict in the journal.
@@ -38,6 +46,7 @@ pub(super) struct Watch {
     pub(super) survey: Option<Finished<Survey>>,
     /// The further instances that `survey` asked for.
     pub(super) surveyed: Vec<String>,
+    pub(super) guests: Option<Finished<GuestList>>,
     pub(super) kdump: Option<Finished<bool>>,
     /// The latest attempt at each effect.
     pub(super) attempts: BTreeMap<Action, Attempt>,
@@ -50,8 +59,6 @@ pub(super) struct Watch {
     pub(super) targets: Option<usize>,
     /// Since when `explain` has waited for a survey.
     pub(super) explaining_since: Option<UtcTime>,
-    /// When Nova or the host last kept guests from being started. Such time does not count towards giving up.
-    pub(super) unready_at: Option<UtcTime>,
     /// Since when the checks of a drill have been running.
     pub(super) drill_since: Option<UtcTime>,
     pub(super) rights: Option<Finished<Arc<Preflight>>>,
@@ -85,7 +92,11 @@ impl Watch {
         Watch {
             since: now,
             boot_id,
-            running: None,
+            down_since: None,
+            is_empty: false,
+            booted_at: None,
+            confirmed_at: None,
+            waits: Waits::default(),
             verdict: None,
             logged: Verdict::Healthy,
             held_by: Vec::new(),
@@ -97,6 +108,7 @@ impl Watch {
             blocked: None,
             survey: None,
             surveyed: Vec::new(),
+            guests: None,
             kdump: None,
             attempts: BTreeMap::new(),
             phase_mark: 0,
@@ -104,7 +116,6 @@ impl Watch {
             settled_survey: None,
             targets: None,
             explaining_since: None,
-            unready_at: None,
             drill_since: None,
             rights: None,
         }
@@ -120,11 +131,20 @@ impl Watch {
                     _ => None,
                 }));
             }
+            Action::ListGuests => {
+                self.guests = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Guests(list) => Some(list),
+                    _ => None,
+                }));
+            }
             Action::PowerStatus { level } => {
                 let reading = finished.narrow(|outcome| match outcome {
                     Outcome::Power(power) => Some(power),
                     _ => None,
                 });
+                if reading.result == Ok(Power::Off) {
+                    self.confirmed_at = Some(reading.at);
+                }
                 self.power.insert(level, reading);
             }
             Action::InspectCeph { .. } => {

@@ -132,6 +132,7 @@ impl Event {
         let (id, host, mode) = (self.incident, name(&self.host), self.mode);
         let what = match self.kind {
             Kind::Opened if self.verdict == Some(Verdict::Drill) => "is in a drill",
+            Kind::Opened if self.verdict == Some(Verdict::Rebooted) => "has rebooted",
             Kind::Opened => "has failed",
             Kind::NeedsOperator => "needs an operator",
             Kind::Evacuated => "has been evacuated",

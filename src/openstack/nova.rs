@@ -239,15 +239,20 @@ impl Nova {
 
     async fn trace(&self, server: &mut Server, deadline: Instant) -> Result<(), Failure> {
         let path = ["servers", &server.id, "os-instance-actions"];
-        let actions = self.list(&path, &[], "instanceActions", records::evacuation, deadline);
+        let actions = self.list(&path, &[], "instanceActions", records::action, deadline);
         let actions = match actions.await {
             // The coverage report names the missing right. It must not hide the instances.
             Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
             actions => actions?,
         };
-        let newest = actions.into_iter().flatten().max_by_key(|it| it.started_at);
-        server.evacuation_started_at = newest.as_ref().map(|it| it.started_at);
-        if let Some(request) = newest.and_then(|it| it.failed_request) {
+        let newest = |name: &str| {
+            let named = actions.iter().filter(|it| it.name == name);
+            named.max_by_key(|it| it.started_at)
+        };
+        server.is_stopped_by_user = Some(newest("stop").is_some_and(|it| it.has_user));
+        let newest = newest("evacuate");
+        server.evacuation_started_at = newest.map(|it| it.started_at);
+        if let Some(request) = newest.and_then(|it| it.failed_request.clone()) {
             let path = ["servers", &server.id, "os-instance-actions", &request];
             let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
             // An older Nova or a narrower policy loses only the message.
@@ -325,7 +330,9 @@ impl From<Error> for Failure {
             Error::Status { .. } | Error::NoResponse { .. } => FailureKind::Unknown,
         };
         let mut message = harmless(&Chain(&error).to_string());
-        if is_not_found(&error) && message.contains("/servers/") {
+        let is_about_a_server =
+            matches!(&error, Error::Status { url, .. } if url.contains("/servers/"));
+        if is_not_found(&error) && is_about_a_server {
             message += " (if it exists, the user lacks the policy rule context_is_admin)";
         }
         Failure { kind, message }

@@ -137,6 +137,7 @@ impl ServerFields {
             metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
             evacuation_started_at: None,
             evacuation_error: None,
+            is_stopped_by_user: None,
             fault: self.fault.and_then(|it| it.message).map(|it| one_line(&it)),
             project: self.tenant_id,
             image: match self.image {
@@ -199,31 +200,33 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
     })
 }
 
-/// An `evacuate` action of an instance.
-pub(super) struct Evacuation {
+/// A row of `os-instance-actions`.
+pub(super) struct InstanceAction {
+    pub(super) name: String,
     pub(super) started_at: UtcTime,
+    /// False for an action of Nova's own periodic tasks.
+    pub(super) has_user: bool,
     /// The ID of its request, if one of its steps has failed.
     pub(super) failed_request: Option<String>,
 }
 
-/// None for another action.
-pub(super) fn evacuation(value: &Value) -> Result<Option<Evacuation>, RecordError> {
+pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
     #[derive(Deserialize)]
     struct Fields {
         action: Option<String>,
         start_time: String,
         request_id: Option<String>,
+        user_id: Option<String>,
         /// `Error`, or null.
         message: Option<String>,
     }
     let fields: Fields = parse("instance action", value)?;
-    if fields.action.as_deref() != Some("evacuate") {
-        return Ok(None);
-    }
-    Ok(Some(Evacuation {
+    Ok(InstanceAction {
+        name: fields.action.unwrap_or_default(),
         started_at: time(&fields.start_time)?,
+        has_user: fields.user_id.is_some(),
         failed_request: fields.message.and(fields.request_id),
-    }))
+    })
 }
 
 /// Describes a failed action by its details, which may be null, and names the log that has more.

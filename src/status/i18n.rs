@@ -174,7 +174,7 @@ mod tests {
         use crate::decider::coverage::Protection;
         use crate::decider::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
         let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
-        let causes = failures.chain([Verdict::Drill]);
+        let causes = failures.chain([Verdict::Drill, Verdict::Rebooted, Verdict::Unknown]);
         let keys = causes.map(|name| format!("verdict-{name}"));
         keys.chain(Mode::ALL.map(|name| format!("mode-{name}")))
             .chain(Phase::ALL.map(|name| format!("phase-{name}")))

@@ -47,6 +47,7 @@ fn healthy_host(_: &str) -> Host {
     let probe = |observer: &str| Probe {
         observer: observer.to_owned(),
         result: ProbeResult::Answers,
+        answers_on_storage: false,
     };
     Host {
         read_at: UtcTime::from_unix_micros(now().unix_micros() - 40_000_000),
@@ -148,6 +149,7 @@ impl Site {
             continuous_since: now(),
             is_stopped: false,
             has_nova: true,
+            powered_off: Default::default(),
         };
         let devices = |_: &str| Devices {
             levels: vec!["bmc".to_owned()],
@@ -259,6 +261,7 @@ impl Site {
         let problem = DeviceProblem {
             message: "wrong password".to_owned(),
             is_wrong_device,
+            reports_off: false,
         };
         self.record().device_problems.insert("bmc".into(), problem);
     }
@@ -364,7 +367,14 @@ const GAPS: &[(Protection, &str, Plant)] = &[
     (NeedsApproval, "too_few_observers:", |site| site.host("a").probes.clear()),
     (NeedsApproval, "too_few_observers:", |site| site.host("a").probes[0].result = ProbeResult::Unknown),
     (NeedsApproval, "no_storage_observer:", |site| site.input.storage_observers.clear()),
-    (NeedsApproval, "disabled_in_nova:", |site| site.input.cloud.services[0].is_enabled = false),
+    (Protected, ":", |site| site.input.cloud.services[0].is_enabled = false),
+    (Protected, "observer_silent:", |site| {
+        site.input.facts.hosts.insert("ctl-1".into(), Host { is_compute: false, ..healthy_host("ctl-1") });
+        site.silence("ctl-1");
+        site.host("a").probes[0].result = ProbeResult::Unknown;
+    }),
+    (Unprotected, "power_off_limit:", |site| site.input.facts.decider.powered_off = (0..10).map(|it| it.to_string()).collect()),
+    (NeedsApproval, "nothing_running:", |site| site.input.cloud.workloads.iter_mut().for_each(|it| it.server.vm_state = "stopped".into())),
     (NeedsApproval, "disabled_in_nova:", |site| site.input.cloud.services[0].is_forced_down = true),
     (Protected, ":", |site| {
         site.input.cloud.services[0].is_enabled = false;
@@ -499,7 +509,7 @@ fn a_gap_leaves_other_instances_and_hosts_protected() {
     let coverage = report(|site| {
         site.tag("evacuable", "false");
         site.input.facts.devices.remove("b");
-        site.input.cloud.services[2].is_enabled = false;
+        site.input.cloud.services[2].is_forced_down = true;
         site.input.cloud.workloads[7].server.host = None;
     });
     let summary = &coverage.summary;

@@ -5,7 +5,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::decider::{Incident, InstanceState, NeedCode, Phase};
+use crate::decider::{Cause, Incident, InstanceState, NeedCode, Phase};
 use crate::status::text::is_unprintable;
 
 /// The most instances that get a command of their own.
@@ -49,11 +49,7 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
         add("approve", "command-approve", command);
     }
     // The other causes of this need, such as a missing device, make the decider refuse the command.
-    let mut identity = incident
-        .needs
-        .iter()
-        .filter(|it| it.code == NeedCode::Identity);
-    if identity.any(|need| need.message.contains("compute-ha confirm-identity")) {
+    if (incident.needs.iter()).any(|need| need.cause == Some(Cause::IdentityUnverified)) {
         let command = format!("compute-ha confirm-identity {host}");
         add("confirm_identity", "command-confirm-identity", command);
     }
@@ -109,10 +105,10 @@ mod tests {
 
     use super::*;
 
-    fn commands(phase: &str, needs: &[(&str, &str)], state: &str) -> Vec<String> {
+    fn commands(phase: &str, needs: &[(&str, Option<Cause>)], state: &str) -> Vec<String> {
         let needs = needs
             .iter()
-            .map(|it| json!({"code": it.0, "message": it.1}));
+            .map(|it| json!({"code": it.0, "message": "", "cause": it.1}));
         let incident = json!({
             "id": 7, "host": "-a b", "cluster": "", "verdict": "failed_dead", "phase": phase,
             "failed_at": 0, "opened_at": 0, "phase_since": 0, "has_disabled": true, "has_forced_down": false,
@@ -130,7 +126,7 @@ mod tests {
     #[test]
     fn each_need_gets_the_commands_that_resolve_it() {
         let confirm_off = "compute-ha confirm-off 7 --reason 'powered off by hand'";
-        let unverified = [("identity", "or compute-ha confirm-identity -a b")];
+        let unverified = [("identity", Some(Cause::IdentityUnverified))];
         assert_eq!(
             commands("failed", &unverified, "planned"),
             ["compute-ha confirm-identity -- '-a b'", confirm_off]
@@ -155,7 +151,7 @@ mod tests {
                 "compute-ha recover 7",
             ),
         ] {
-            assert_eq!(commands(phase, &[(need, "")], state).join("\n"), expected);
+            assert_eq!(commands(phase, &[(need, None)], state).join("\n"), expected);
         }
         assert_eq!(
             commands("evacuated", &[], "recovered"),

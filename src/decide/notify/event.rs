@@ -46,6 +46,9 @@ fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
             ("once the host is repaired", recover)
         }
         (Kind::NeedsOperator, Some(code)) => match code {
+            NeedCode::Approval if incident.phase == Phase::Evacuating => {
+                ("to evacuate them once more", approve)
+            }
             NeedCode::Approval => ("to power the host off and evacuate it", approve),
             NeedCode::Identity | NeedCode::FenceFailed => (
                 "only after you have seen that the host is off",

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use super::input::{Cloud, Resources};
 use super::instance::Resident;
 use super::reasons::{Finding, Protection, Reason, worst};
+use crate::decider::eligibility::ranks;
 use crate::decider::instance_needs::name_list;
-use crate::decider::{Host, Service};
+use crate::decider::{Host, Policy, Service};
 use crate::model::{HostNames, Resolved};
 
 /// How many of the emptiest hosts are considered, which bounds the work per instance. Room on the others is ignored.
@@ -62,12 +63,13 @@ impl<'a> Spare<'a> {
     }
 
     /// Places the instances that would be evacuated, in the order of a failover, and marks those that do not fit.
-    pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>]) {
+    pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
         let others = self.0.iter().filter(|(name, _)| *name != host);
         let mut free = Vec::from_iter(others.map(|(_, free)| *free));
+        let ranks = ranks(residents.iter().map(|one| &one.workload.server), policy);
         residents.sort_by_cached_key(|one| {
-            let server = &one.workload.server;
-            (Reverse(server.priority()), server.id.as_str())
+            let id = one.workload.server.id.as_str();
+            (ranks.get(id), id)
         });
         for resident in residents {
             let size = resident.workload.size;

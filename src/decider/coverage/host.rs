@@ -7,7 +7,7 @@
 use super::reasons::{Finding, Reason};
 use super::rehearsal::Rehearsal;
 use crate::decider::{
-    Case, Gate, GateReport, Host, Mode, Stakes, Storage, Verdict, gates, verdict,
+    Case, Cause, Gate, GateReport, Host, Mode, Stakes, Storage, Verdict, gates, verdict,
 };
 
 pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) -> Vec<Finding> {
@@ -37,6 +37,10 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
     let closed = closed_gates(&case, Verdict::FailedDead);
     findings.extend(closed.iter().filter_map(|gate| of_gate(&case, gate)));
     findings.extend(unusable_levels(&case));
+    if case.has_lost_an_observer() {
+        let message = "an observer is silent, so a dead host gets the long grace period";
+        findings.push(Reason::ObserverSilent.because(message));
+    }
     findings.extend(storage_failure(&case, host, &closed));
     if host.relies_on_ping() {
         let message = "the storage is only pinged, so a hung server goes unnoticed and filtered pings look like a loss";
@@ -64,56 +68,36 @@ fn no_incident(case: &Case) -> Option<Finding> {
 }
 
 fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
-    let reason = match gate.gate {
-        // A rehearsal starts after the startup period.
-        Gate::Startup => return None,
-        Gate::SelfCheck => {
-            let message = "the only decider runs on this host and never fences it";
-            return case.is_own_host().then(|| Reason::OwnHost.because(message));
+    let (levels, problems) = (&case.devices.levels, &case.record.device_problems);
+    let detail = gate.detail.as_str();
+    Some(match gate.cause? {
+        Cause::OwnHost => {
+            Reason::OwnHost.because("the only decider runs on this host and never fences it")
         }
-        Gate::Identity => identity(case)?,
-        Gate::MassFailure => {
-            let message = format!("with this one, {}", gate.detail);
-            return Some(Reason::MassFailure.because(message));
+        Cause::NoFenceDevice => Reason::NoFenceDevice.because(detail),
+        Cause::WrongFenceDevice => Reason::WrongFenceDevice.because(detail),
+        Cause::IdentityUnverified if levels.iter().all(|it| problems.contains_key(it)) => {
+            Reason::FenceDeviceFailing.because(detail)
         }
-        Gate::ConvergedRole => Reason::ConvergedRole,
-        Gate::Flapping => Reason::Flapping,
-        Gate::ForeignChange => Reason::DisabledInNova,
-        // It also closes if no instance can be evacuated, which the instances' own findings explain.
-        Gate::Benefit => {
-            let message = "no other compute host is up and enabled in its cell";
-            return (case.nova.targets == 0).then(|| Reason::NoTargetHost.because(message));
+        Cause::IdentityUnverified => Reason::IdentityUnverified.because(detail),
+        Cause::PowerOffLimit => Reason::PowerOffLimit.because(detail),
+        Cause::MassFailure => Reason::MassFailure.because(format!("with this one, {detail}")),
+        Cause::Flapping => Reason::Flapping.because(detail),
+        Cause::ForcedDown => Reason::DisabledInNova.because(detail),
+        _ if gate.gate == Gate::Benefit && case.nova.targets == 0 => {
+            Reason::NoTargetHost.because("no other compute host is up and enabled in its cell")
         }
-        Gate::Operator if case.host.is_agent_stopped => Reason::AgentStopped,
-        Gate::Operator => {
-            let observers = case.unreachable_since().len();
-            let required = case.peers.observers_required.max(1);
-            if observers < required {
-                let message =
-                    format!("{observers} of {required} required observers probe the host");
-                return Some(Reason::TooFewObservers.because(message));
-            }
-            Reason::NoStorageObserver
+        cause @ Cause::NothingRunning => Reason::NothingRunning.because(cause.summary()),
+        Cause::AgentStopped => Reason::AgentStopped.because(detail),
+        Cause::TooFewObservers => {
+            let (found, required) = (case.unreachable_since().len(), case.observers_required());
+            let message = format!("{found} of {required} required observers probe the host");
+            Reason::TooFewObservers.because(message)
         }
-    };
-    Some(reason.because(&gate.detail))
-}
-
-/// None if the gate is closed only for lack of a Nova service.
-fn identity(case: &Case) -> Option<Reason> {
-    let (levels, record) = (&case.devices.levels, &case.record);
-    let has_problem = |level| record.device_problems.contains_key(level);
-    if case.levels().next().is_some() {
-        None
-    } else if levels.is_empty() {
-        Some(Reason::NoFenceDevice)
-    } else if levels.iter().all(|level| record.is_wrong(level)) {
-        Some(Reason::WrongFenceDevice)
-    } else if levels.iter().all(has_problem) {
-        Some(Reason::FenceDeviceFailing)
-    } else {
-        Some(Reason::IdentityUnverified)
-    }
+        Cause::NoStorageObserver => Reason::NoStorageObserver.because(detail),
+        // The other causes end by waiting, have a finding of their own, or do not apply to a dead host.
+        _ => return None,
+    })
 }
 
 /// The identity gate is open once one level is verified. The fence then fails unless such a level still works.
@@ -138,13 +122,22 @@ fn unusable_levels(case: &Case) -> Vec<Finding> {
 /// Warns if a loss of storage would be handled worse than a death. `host` is the host as it is now.
 fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
     let has_benefit = |closed: &[GateReport]| closed.iter().all(|it| it.gate != Gate::Benefit);
+    let for_storage = closed_gates(case, Verdict::FailedStorage);
+    let role_gate = for_storage
+        .iter()
+        .find(|it| it.cause == Some(Cause::RoleDown));
     if host.is_silent() && !host.is_agent_stopped && host.excuse.is_none() {
         let message = "the agent is silent, so a loss of storage would go unnoticed";
         Some(Reason::AgentSilent.because(message))
     } else if host.is_alive() && host.storage == Storage::Unknown {
         let message = "the agent has no storage reading, so a loss of storage would go unnoticed";
         Some(Reason::NoStorageReading.because(message))
-    } else if has_benefit(closed) && !has_benefit(&closed_gates(case, Verdict::FailedStorage)) {
+    } else if let Some(gate) = role_gate {
+        Some(Reason::ConvergedRole.because(format!(
+            "a loss of storage would need approval: {}",
+            gate.detail
+        )))
+    } else if has_benefit(closed) && !has_benefit(&for_storage) {
         let message = "a loss of storage would need approval, because fencing stops guests that may not need it";
         Some(Reason::UnaffectedGuests.because(message))
     } else {

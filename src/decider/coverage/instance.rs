@@ -9,7 +9,7 @@ use std::slice;
 
 use super::input::{Input, Workload};
 use super::reasons::{Finding, Reason};
-use crate::decider::eligibility::{Exclusion, Tenancy};
+use crate::decider::eligibility::{Exclusion, Fences, Tenancy};
 use crate::decider::instances::blocker;
 use crate::decider::obstacle::Obstacle;
 use crate::decider::storage_loss::LostDisks;
@@ -66,6 +66,7 @@ impl<'a> Reports<'a> {
             preflight: Some(&self.input.preflight),
             targets: self.targets,
             hosting: self.input.facts.hosts.get(host).map(|it| &it.hosting),
+            fences: Some(Fences::of(&self.input.state.stored)),
         };
         for workload in workloads {
             let server = &workload.server;
@@ -77,7 +78,7 @@ impl<'a> Reports<'a> {
                 guests: &Vec::from_iter(guests.copied().cloned()),
                 ..empty
             };
-            add(&mut stakes, tenancy.stakes(self.policy, &self.lost));
+            add(&mut stakes, tenancy.stakes(self.policy, &self.lost, None));
             strays.remove(&*server.id);
             let findings = self.findings(workload, tenancy);
             residents.push(Resident { workload, findings });
@@ -87,7 +88,7 @@ impl<'a> Reports<'a> {
                 guests: slice::from_ref(guest),
                 ..empty
             };
-            add(&mut stakes, tenancy.stakes(self.policy, &self.lost));
+            add(&mut stakes, tenancy.stakes(self.policy, &self.lost, None));
         }
         (residents, stakes)
     }
@@ -110,8 +111,20 @@ impl<'a> Reports<'a> {
             Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
             None => self.doubts(server, tenancy),
         };
-        let blocked = blocker(server, tenancy, 0).map(|why| Reason::InstanceBlocked.because(why));
-        let further = [blocked, never_started(workload), autostart(server, tenancy)];
+        let blocked =
+            blocker(server, tenancy, 0, None).map(|why| Reason::InstanceBlocked.because(why));
+        let (fleet, now) = (
+            &self.input.state.stored.fleet,
+            self.input.facts.decider.read_at,
+        );
+        let repeated = (fleet.is_repeated(&server.id, None, now))
+            .then(|| Reason::Flapping.because("it was evacuated twice within an hour"));
+        let further = [
+            blocked,
+            repeated,
+            never_started(workload),
+            autostart(server, tenancy),
+        ];
         findings.extend(further.into_iter().flatten());
         findings
     }
@@ -201,6 +214,9 @@ fn add(total: &mut Stakes, part: Stakes) {
         io_errors,
         without_rights,
         is_unchecked,
+        stopped,
+        // A rehearsal assumes a failure of its own, which no evacuation has approved.
+        duplicates: _,
     } = part;
     total.instances += instances;
     total.recoverable += recoverable;
@@ -209,6 +225,7 @@ fn add(total: &mut Stakes, part: Stakes) {
     total.independent += independent;
     total.io_errors += io_errors;
     total.without_rights += without_rights;
+    total.stopped += stopped;
     total.is_unchecked |= is_unchecked;
 }
 

@@ -70,7 +70,7 @@ pub fn assess(input: &Input) -> Coverage {
         let workloads = workloads.remove(&name).unwrap_or_default();
         let (mut residents, stakes) = reports.review(&name, &workloads);
         if let Some(spare) = &spare {
-            spare.place(&name, &mut residents);
+            spare.place(&name, &mut residents, &input.policy);
         }
         let findings = host::findings(&rehearsal, &name, stakes);
         host_row(input, name, findings, residents)

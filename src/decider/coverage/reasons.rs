@@ -31,6 +31,7 @@ codes! {
         IdentityUnverified = "identity_unverified",
         OwnHost = "own_host",
         NoTargetHost = "no_target_host",
+        PowerOffLimit = "power_off_limit",
 
         OptedOut = "opted_out",
         LocalDisk = "local_disk",
@@ -51,6 +52,7 @@ codes! {
         MassFailure = "mass_failure",
         ConvergedRole = "converged_role",
         Flapping = "flapping",
+        NothingRunning = "nothing_running",
 
         RightUnverified = "right_unverified",
         TargetsUnverified = "targets_unverified",
@@ -58,6 +60,7 @@ codes! {
 
         ObserveMode = "observe_mode",
         AgentSilent = "agent_silent",
+        ObserverSilent = "observer_silent",
         NoStorageReading = "no_storage_reading",
         PingOnly = "ping_only",
         UnaffectedGuests = "unaffected_guests",
@@ -134,10 +137,11 @@ impl Reason {
             Reason::AgentStopped => (NeedsApproval, "start ceilometer-polling-ha on the host"),
             Reason::TooFewObservers => (NeedsApproval, "run ceilometer-ha-observer on two controllers, and let the host answer their pings"),
             Reason::NoStorageObserver => (NeedsApproval, "connect an observer to the storage network, or set [decider] storage_networks"),
-            Reason::DisabledInNova => (NeedsApproval, "enable the service and clear forced_down, or move the instances away"),
+            Reason::DisabledInNova => (NeedsApproval, "clear forced_down, or move the instances away"),
             Reason::MassFailure => (NeedsApproval, "repair any failed host, and wait: a host counts for 30 min after its fence, even if it is healthy again"),
-            Reason::ConvergedRole => (NeedsApproval, "repair the other host"),
-            Reason::Flapping => (NeedsApproval, "find out why the host keeps failing; a fence counts for 24 h"),
+            Reason::NothingRunning => (NeedsApproval, "nothing, unless stopped instances must move when their host fails"),
+            Reason::PowerOffLimit => (Unprotected, "wait, or raise [decider] power_offs_per_hour"),
+            Reason::Flapping => (NeedsApproval, "find out why hosts keep failing; a fence counts for 24 h, and an evacuation for 1 h"),
 
             Reason::RightUnverified => (Unverified, "fix the error or the decider's credential; an instance with a port or a volume is not evacuated meanwhile"),
             Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
@@ -145,6 +149,8 @@ impl Reason {
 
             Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),
             Reason::AgentSilent => (Protected, "check the host and restart ceilometer-polling-ha"),
+            Reason::ObserverSilent => (Protected, "repair the observer, or run a third one"),
+            Reason::ConvergedRole => (Protected, "repair the other host"),
             Reason::NoStorageReading => (Protected, "set [compute] storage_server_address on the host, and check its agent's log"),
             Reason::PingOnly => (Protected, "add a ceph://, nfs:// or iscsi:// entry to [compute] storage_server_address, or set storage_paths"),
             Reason::UnaffectedGuests => (Protected, "keep instances without shared disks on hosts of their own"),

@@ -12,8 +12,8 @@ use crate::decider::step::with_usable_standbys;
 use crate::decider::targets::Targets;
 use crate::decider::timer::Timer;
 use crate::decider::{
-    Case, Decider, Facts, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers,
-    Policy, ProbeResult, Service, Stakes, Stored,
+    Case, Decider, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers, Policy,
+    ProbeResult, Service, Stakes,
 };
 use crate::model::{UtcTime, is_same_host};
 
@@ -51,7 +51,7 @@ impl<'a> Rehearsal<'a> {
                 is_stopped: false,
                 ..with_usable_standbys(facts)
             },
-            census: Census::take(facts, &state.stored, &state.watches, timer),
+            census: Census::take(facts, state, timer),
             targets,
             input,
             services,
@@ -104,27 +104,8 @@ impl<'a> Rehearsal<'a> {
 
     fn peers(&self, name: &str, host: &Host) -> Peers {
         let mut peers = self.census.peers(name, host);
-        peers.failed += usize::from(!self.is_counted_as_failed(name, host));
+        peers.failed += usize::from(!self.census.counts_as_failed(name));
         peers
-    }
-
-    /// Takes a census of this host alone.
-    fn is_counted_as_failed(&self, name: &str, host: &Host) -> bool {
-        let state = &self.input.state;
-        let alone = Facts {
-            decider: self.decider.clone(),
-            hosts: [(name.to_owned(), host.clone())].into(),
-            devices: BTreeMap::new(),
-            replies: Vec::new(),
-            commands: Vec::new(),
-        };
-        let mut stored = Stored::default();
-        let record = state.stored.hosts.get_key_value(name);
-        stored
-            .hosts
-            .extend(record.map(|(name, record)| (name.clone(), record.clone())));
-        let census = Census::take(&alone, &stored, &state.watches, self.timer);
-        census.peers(name, host).failed > 0
     }
 
     fn nova(&self, name: &str, host: &Host) -> NovaView {
@@ -140,8 +121,10 @@ impl<'a> Rehearsal<'a> {
                 service: service.clone(),
                 still_since: long_ago(),
                 report: None,
+                disabled_no_later: None,
             }),
             other_report: None,
+            resumed_at: None,
             targets: self.targets.count(&host.hosting, service),
         }
     }

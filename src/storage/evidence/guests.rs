@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::rows::or_default;
-use crate::decider::{Guest, GuestDevices, GuestState};
+use crate::decider::{Guest, GuestDevices, GuestList, GuestState, SHUTDOWN_SLACK};
 use crate::model::{UtcTime, as_count, instance_state_name};
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
 use crate::storage::queries::name_lists::ask_for;
-use crate::storage::session::{DbSession, FromRow, SqlRow};
+use crate::storage::session::{DbSession, FromRow, SqlRow, values};
 
 pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone'";
@@ -19,6 +19,14 @@ const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS 
      JOIN ha_instance_round AS numbers ON numbers.observer = poll.observer \
      AND numbers.epoch = poll.epoch AND numbers.seq = poll.seq \
      WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND numbers.missing = 0 AND poll.observer IN (*)";
+
+/// The guests that stopped after the agent's previous run was last heard, less a slack. The first heartbeat of the
+/// current run records when that was.
+const INTERRUPTED: &str = "SELECT DISTINCT resource_id FROM ha_change WHERE observer = ? \
+     AND meter = 'instance.state' AND volume IN (5, 6) AND before_volume NOT IN (5, 6) \
+     AND since + ? >= (SELECT min(coalesce(pulse.before_until, pulse.since)) FROM ha_change AS pulse \
+     JOIN ha_observer AS who ON who.observer = pulse.observer AND who.epoch = pulse.epoch \
+     WHERE pulse.observer = ? AND pulse.meter = 'compute.heartbeat')";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -50,6 +58,12 @@ impl Database {
         with_reader!(self, |session| read(session, host, instances))
     }
 
+    /// What a host's agent last reported about its guests.
+    #[doc(hidden)]
+    pub async fn guest_list(&self, host: &str) -> Result<GuestList, StoreError> {
+        with_reader!(self, |session| read_list(session, host))
+    }
+
     /// When the latest list of these hosts' guests arrived, for those whose list is complete and current.
     #[doc(hidden)]
     pub async fn complete_polls(
@@ -58,6 +72,22 @@ impl Database {
     ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
         with_reader!(self, |session| read_polls(session, hosts))
     }
+}
+
+async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
+    // Before the guests, which are then at least as new as this poll.
+    let polls = read_polls(session, &[host.to_owned()]).await?;
+    let guests = read(session, host, &[]).await?;
+    let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
+    let operation = "failed to read which guests have stopped";
+    let stopped: Vec<String> = session
+        .ask(operation, INTERRUPTED, values![host, slack, host])
+        .await?;
+    Ok(GuestList {
+        guests,
+        is_complete: !polls.is_empty(),
+        interrupted: stopped.iter().map(|id| id.to_ascii_lowercase()).collect(),
+    })
 }
 
 async fn read_polls(

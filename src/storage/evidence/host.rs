@@ -185,6 +185,8 @@ impl HostRows {
         let ignores_pings = self.ignores_pings();
         let mut probes = Vec::from_iter(self.probes.iter().map(|probe| Probe {
             observer: probe.observer.clone(),
+            answers_on_storage: matches!(self.storage(), Storage::Lost { .. })
+                && self.finds_on_storage(&probe.observer, true, topology),
             result: match answers(probe) {
                 Some(true) => ProbeResult::Answers,
                 Some(false) if !ignores_pings => ProbeResult::Down {
@@ -215,9 +217,14 @@ impl HostRows {
     }
 
     pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
-        let is_down = |it: &&Reading| it.observer == observer && answers(it) == Some(false);
-        let down = self.networks.iter().filter(is_down);
-        let mut addresses = down.filter_map(|probe| ip(probe.metadata.address.as_ref()));
+        self.finds_on_storage(observer, false, topology)
+    }
+
+    /// Whether an observer's probe of an address on the storage network has this result.
+    fn finds_on_storage(&self, observer: &str, is_answered: bool, topology: &Topology) -> bool {
+        let fits = |it: &&Reading| it.observer == observer && answers(it) == Some(is_answered);
+        let probes = self.networks.iter().filter(fits);
+        let mut addresses = probes.filter_map(|probe| ip(probe.metadata.address.as_ref()));
         addresses.any(|address| {
             let configured = topology.storage_networks.iter().copied();
             let mut subnets = self.gateway_subnets().chain(configured);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::model::UtcTime;
+use crate::model::{UtcTime, meters};
 use crate::storage::error::StoreError;
 use crate::storage::queries::name_lists::ask_for;
 use crate::storage::session::{DbSession, FromRow, SqlRow};
@@ -41,7 +41,7 @@ pub(super) struct HostRows {
     pub(super) own: Vec<Reading>,
     /// Other hosts' `host.connectivity` of it.
     pub(super) probes: Vec<Reading>,
-    /// Their `host_network.connectivity`, if one of them finds it down.
+    /// Their `host_network.connectivity`, if one of them finds it down or it has lost its storage.
     pub(super) networks: Vec<Reading>,
 }
 
@@ -164,7 +164,10 @@ async fn add_probes(
     let mut down = Vec::new();
     for probe in readings(session, PROBES, &spellings).await? {
         if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
-            down.extend(needs_networks(&probe).then(|| probe.host.clone()));
+            let is_lost =
+                |it: &Reading| it.meter == meters::STORAGE_CONNECTIVITY.name && it.value == 0.0;
+            let is_needed = needs_networks(&probe) || rows.own.iter().any(is_lost);
+            down.extend(is_needed.then(|| probe.host.clone()));
             rows.probes.push(probe);
         }
     }

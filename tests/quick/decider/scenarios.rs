@@ -63,7 +63,7 @@ fn every_row_gate_and_state_is_expected_somewhere() {
     let expected = Vec::from_iter(positive.filter_map(|line| line.splitn(3, ' ').nth(2)));
     let mut wanted = Vec::from_iter((1..=10).map(|row| format!("row {row}")));
     wanted.extend(Verdict::ALL.map(|verdict| match verdict {
-        Verdict::Drill => "opened drill".to_owned(),
+        Verdict::Drill | Verdict::Rebooted => format!("opened {verdict}"),
         _ => format!("verdict {verdict}"),
     }));
     wanted.extend(Gate::ALL.map(|gate| format!("gate {gate}")));

@@ -36,6 +36,7 @@ fn name(node: u8) -> String {
 impl Cloud {
     pub(crate) async fn start(scratch: &Scratch, mode: Mode) -> Cloud {
         let policy = Policy {
+            domain_grace: Policy::default().grace,
             mode,
             grace: Duration::ZERO,
             startup: Duration::ZERO,
@@ -167,6 +168,7 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
             continuous_since,
             is_stopped: false,
             has_nova: true,
+            powered_off: Default::default(),
         };
         let facts = Facts {
             decider,

@@ -361,15 +361,19 @@ async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
 
 #[test]
 fn an_open_incident_of_b795a27f_keeps_every_field() {
-    let mut stored: serde_json::Value = fixture("", "b795a27f-incident.json").parse().unwrap();
-    let incident: ceilometer_ha::decider::Incident =
-        serde_json::from_value(stored.clone()).unwrap();
-    let mut rewritten = serde_json::to_value(incident).unwrap();
-    let (before, after) = (stored["instances"].take(), rewritten["instances"].take());
-    assert_eq!(rewritten, stored);
-    for (id, instance) in before.as_object().unwrap() {
-        for (field, value) in instance.as_object().unwrap() {
-            assert_eq!(after[id][field], *value, "{id} {field}");
+    fn assert_kept(before: &serde_json::Value, after: &serde_json::Value) {
+        match (before.as_object(), before.as_array()) {
+            (Some(fields), _) => {
+                (fields.iter()).for_each(|(name, it)| assert_kept(it, &after[name]));
+            }
+            (_, Some(items)) => {
+                (items.iter().enumerate()).for_each(|(at, it)| assert_kept(it, &after[at]));
+            }
+            _ => assert_eq!(after, before),
         }
     }
+    let stored: serde_json::Value = fixture("", "b795a27f-incident.json").parse().unwrap();
+    let incident: ceilometer_ha::decider::Incident =
+        serde_json::from_value(stored.clone()).unwrap();
+    assert_kept(&stored, &serde_json::to_value(incident).unwrap());
 }

@@ -1,179 +1,174 @@
-//! Runs one burst of faults until the cloud is at rest, and judges the decider by ground truth.
+//! Runs one burst of faults until the cloud is repaired, and judges the decider by ground truth.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::decider::{NeedCode, Phase};
+use ceilometer_ha::decider::{Incident, Phase};
+use fastrand::Rng;
 
-use super::super::world::faults::CloudFault;
-use super::super::world::machine::Run;
 use super::super::world::trace::Trace;
 use super::super::world::{Seconds, World, seconds};
 use super::mix::Fault;
+use super::operator::{self, Operator};
 use super::tally::Tally;
 
-/// How long the operator takes to follow a runbook.
-const OPERATOR_DELAY: Seconds = 600;
-/// How long after the last change the cloud must be at rest.
-const DEADLINE: Seconds = 2400;
-/// The evidence cannot show a recovery sooner than this.
-const DETECTION_LAG: Seconds = 2;
+/// How long after the last fault every guest must run, or an operator have been called about it.
+const RECOVERY_DEADLINE: Seconds = 1800;
+/// How long the operator tries to repair the cloud.
+const REPAIR_DEADLINE: Seconds = 4 * 3600;
+/// The evidence cannot show the end of an outage sooner than this.
+const DETECTION_LAG: Seconds = 3;
 
 pub(super) struct Episode<'a> {
     world: &'a mut World,
     trace: Trace,
     faults: Vec<(Seconds, Fault)>,
-    /// Each host's latest unannounced stretch in which its guests could not work.
+    operator: Operator,
+    /// Each host's latest stretch in which its guests could not work.
     outages: BTreeMap<String, (Seconds, Seconds)>,
-    /// How long each host that really failed took to have all its instances running again.
-    recovery_time: BTreeMap<String, Seconds>,
-    /// What each incident has needed from the operator, and since when.
-    needs: BTreeMap<(u64, NeedCode), Seconds>,
-    /// The hosts for which the operator acted, and why.
-    assisted: BTreeMap<String, NeedCode>,
+    /// The instances of each host that really failed, until they all run again.
+    victims: BTreeMap<String, Vec<String>>,
+    /// The incidents that have begun a fence.
     fenced: BTreeSet<u64>,
-    /// The hosts that were booting while the decider was not running or could not see them.
-    unwatched: BTreeSet<String>,
-    homes: Vec<(String, String)>,
+    /// The number of problems that earlier episodes found.
+    known_problems: usize,
 }
 
 impl<'a> Episode<'a> {
     pub(super) fn new(world: &'a mut World, faults: Vec<(Seconds, Fault)>) -> Self {
+        let mut victims = BTreeMap::new();
         for (at, fault) in &faults {
-            fault
-                .lines
-                .iter()
-                .for_each(|line| world.schedule(*at, line));
+            for (delay, line) in &fault.lines {
+                world.schedule(at + delay, line);
+            }
+            for host in &fault.failed {
+                let instances = world.cloud.nova.instances.iter();
+                let own = instances.filter(|(_, it)| it.host() == host);
+                let own = Vec::from_iter(own.map(|(id, _)| id.clone()));
+                victims.extend((!own.is_empty()).then(|| (host.clone(), own)));
+            }
         }
-        let instances = world.cloud.nova.instances.iter();
-        let homes = instances
-            .map(|(id, it)| (id.clone(), it.host().to_owned()))
-            .collect();
         Episode {
             world,
             trace: Trace::default(),
             faults,
+            operator: Operator::default(),
             outages: BTreeMap::new(),
-            recovery_time: BTreeMap::new(),
-            needs: BTreeMap::new(),
-            assisted: BTreeMap::new(),
+            victims,
             fenced: BTreeSet::new(),
-            unwatched: BTreeSet::new(),
-            homes,
+            known_problems: 0,
         }
     }
 
-    /// Returns whether the cloud is as it was before.
-    pub(super) fn run(mut self, tally: &mut Tally) -> bool {
-        let mut changed_at = self.world.now();
-        loop {
-            let is_restarting = self
-                .world
-                .daemons
-                .iter()
-                .any(|it| it.idle_until > self.world.now());
-            if is_restarting || !self.world.timeline.is_empty() {
-                changed_at = self.world.now();
-            }
-            self.world.tick(&mut self.trace);
-            tally.steps += 1;
-            self.observe(tally);
-            self.operate();
-            let is_late = self.world.now() > changed_at + DEADLINE;
-            if is_late || (self.world.timeline.is_empty() && self.is_at_rest()) {
-                self.judge(is_late, tally);
-                return !is_late && self.fenced.is_empty();
-            }
+    /// Returns whether the cloud is whole again, without a problem.
+    pub(super) fn run(mut self, rng: &mut Rng, tally: &mut Tally) -> bool {
+        self.known_problems = tally.problems.len();
+        self.await_recovery(tally);
+        tally.outages_referred += u64::from(
+            !self.operator.called.is_empty() && self.faults.iter().all(|it| it.1.failed.is_empty()),
+        );
+        self.operator.repair(self.world, rng);
+        let mut is_repaired = self.await_repair(tally);
+        if is_repaired && self.operator.restore(self.world) {
+            tally.restores += 1;
+            is_repaired = self.await_repair(tally);
         }
+        for (rule, problem) in &self.world.auditor.violations {
+            tally.problem(format!("{rule:?}: {problem}"), &self.trace);
+        }
+        self.world.auditor.duplicated.clear();
+        is_repaired && tally.problems.len() == self.known_problems
     }
 
-    /// The failure that a host has suffered by now, and when.
-    fn failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
-        let has_hit = |(at, fault): &&(Seconds, Fault)| {
-            *at <= self.world.now() && fault.failed.contains(host)
+    fn tick(&mut self, tally: &mut Tally) {
+        self.world.tick(&mut self.trace);
+        tally.steps += 1;
+        self.observe_outages();
+        self.judge_fences(tally);
+        self.count_recoveries(tally);
+        self.operator.answer(self.world);
+    }
+
+    /// Runs until the faults are over and every guest runs. One that does not must have caused a call.
+    fn await_recovery(&mut self, tally: &mut Tally) {
+        let mut deadline = Seconds::MAX;
+        while self.world.now() < deadline {
+            self.tick(tally);
+            if deadline == Seconds::MAX && !self.is_disturbed() {
+                deadline = self.world.now() + RECOVERY_DEADLINE;
+            }
+            let incidents = &self.world.database.stored.incidents;
+            let is_busy = |it: &Incident| it.phase == Phase::Evacuating && it.needs.is_empty();
+            if !self.is_disturbed()
+                && self.down().next().is_none()
+                && !incidents.values().any(is_busy)
+            {
+                return;
+            }
+        }
+        let strays = &self.world.auditor.strays;
+        let called = &self.operator.called;
+        let is_unnoticed = |id: &&String| {
+            !called.contains_key(self.world.cloud.nova.instances[*id].host())
+                && !strays.contains(*id)
         };
-        self.faults.iter().find(has_hit)
+        if let Some(id) = self.down().find(is_unnoticed) {
+            let problem = format!("Unnoticed: {id} is down, and no operator was called");
+            tally.problem(problem, &self.trace);
+        }
     }
 
-    fn works(&self, instance: &str) -> bool {
+    /// Runs until the cloud is whole, and returns false if the operator gives up.
+    fn await_repair(&mut self, tally: &mut Tally) -> bool {
+        let began = self.world.now();
+        while !self.is_whole() {
+            let age = self.world.now() - began;
+            let has_problem = !self.world.auditor.violations.is_empty()
+                || tally.problems.len() > self.known_problems;
+            if has_problem {
+                return false;
+            }
+            if age >= REPAIR_DEADLINE {
+                let mut incidents = self.world.database.stored.incidents.values();
+                match incidents.any(|it| !it.needs.is_empty()) {
+                    true => tally.left_with_operator += 1,
+                    false => tally.problem(
+                        "Unnoticed: the cloud is not whole, and no operator is called".to_owned(),
+                        &self.trace,
+                    ),
+                }
+                return false;
+            }
+            if age % operator::DELAY == 10 && self.world.timeline.is_empty() {
+                Operator::bring_back(self.world);
+            }
+            self.tick(tally);
+        }
+        true
+    }
+
+    fn is_disturbed(&self) -> bool {
+        let mut daemons = self.world.daemons.iter();
+        !self.world.timeline.is_empty() || daemons.any(|it| it.idle_until > self.world.now())
+    }
+
+    fn works(&self, id: &str) -> bool {
         let cloud = &self.world.cloud;
-        let machine = &cloud.machines[cloud.nova.instances[instance].host()];
-        machine.is_working() && machine.may_run(instance)
+        let machine = &cloud.machines[cloud.nova.instances[id].host()];
+        machine.is_working() && machine.may_run(id)
     }
 
-    fn observe(&mut self, tally: &mut Tally) {
-        let now = self.world.now();
-        for (host, machine) in &self.world.cloud.machines {
-            if matches!(machine.run, Run::Booting { .. }) && !is_watching(self.world) {
-                self.unwatched.insert(host.clone());
-            }
-            if !machine.is_working() && machine.announced.is_none() {
-                let outage = self.outages.entry(host.clone()).or_insert((now, now));
-                *outage = (if outage.1 + 1 < now { now } else { outage.0 }, now);
-            }
-        }
-        for (at, fault) in self.faults.iter().filter(|(at, _)| *at <= now) {
-            for host in &fault.failed {
-                let mut instances = self.homes.iter().filter(|(_, home)| home == host);
-                if !self.recovery_time.contains_key(host) && instances.all(|(id, _)| self.works(id))
-                {
-                    self.recovery_time.insert(host.clone(), now - at);
-                }
-            }
-        }
-        for (host, incident) in &self.world.database.stored.incidents {
-            let is_fenced = !incident.levels_off.is_empty() || incident.fence.is_some();
-            if !is_fenced || !self.fenced.insert(incident.id) {
-                continue;
-            }
-            let grace = seconds(self.world.policy.grace);
-            let outlasted = |(from, to): &(Seconds, Seconds)| {
-                to + 1 - from >= grace && now - to <= DETECTION_LAG
-            };
-            if self.failure_of(host).is_some() {
-                tally.fences_of_failed_hosts += 1;
-            } else if self.outages.get(host).is_some_and(outlasted) {
-                tally.fences_in_long_outages += 1;
-            } else {
-                tally.false_fences += 1;
-                tally.problem(format!("the healthy host {host} was fenced"), &self.trace);
-            }
-        }
+    fn down(&self) -> impl Iterator<Item = &String> {
+        let cloud = &self.world.cloud;
+        let is_down = |(id, host): &(&String, &str)| {
+            let machine = &cloud.machines[*host];
+            !(machine.is_working() && machine.may_run(id))
+        };
+        let instances = cloud.nova.instances.iter().map(|(id, it)| (id, it.host()));
+        instances.filter(is_down).map(|(id, _)| id)
     }
 
-    /// Follows the runbook for hosts that have really failed.
-    fn operate(&mut self) {
-        let (now, mut lines) = (self.world.now(), Vec::new());
-        for (host, incident) in &self.world.database.stored.incidents {
-            for need in &incident.needs {
-                let since = *self.needs.entry((incident.id, need.code)).or_insert(now);
-                let is_down = self.failure_of(host).is_some() || self.fenced.contains(&incident.id);
-                if now == since || (now - since) % OPERATOR_DELAY != 0 || !is_down {
-                    continue;
-                }
-                self.assisted.entry(host.clone()).or_insert(need.code);
-                if need.code == NeedCode::FenceFailed {
-                    lines.push((1, format!("{host} power-loss")));
-                    lines.push((10, format!("operator confirm-off {}", incident.id)));
-                } else if [
-                    NeedCode::Approval,
-                    NeedCode::NoCapacity,
-                    NeedCode::NovaRefuses,
-                ]
-                .contains(&need.code)
-                {
-                    lines.push((1, format!("operator approve {}", incident.id)));
-                }
-            }
-        }
-        // The operator gives up eventually, so that the episode ends.
-        if self.world.database.last_command < self.world.cloud.machines.len() as u64 + 20 {
-            lines
-                .iter()
-                .for_each(|(delay, line)| self.world.schedule(now + delay, line));
-        }
-    }
-
-    fn is_at_rest(&self) -> bool {
+    /// Whether every host is in service, every instance runs once, and the decider is idle.
+    fn is_whole(&self) -> bool {
         let World {
             cloud,
             database,
@@ -181,93 +176,105 @@ impl<'a> Episode<'a> {
             calls,
             ..
         } = &*self.world;
-        let is_done = |host: &String| match database.stored.incidents.get(host) {
-            Some(incident) => {
-                incident.phase == Phase::Evacuated && cloud.machines[host].run == Run::Off
-            }
-            None => cloud.is_in_service(host),
+        let guests = || {
+            let machines = cloud.machines.values();
+            machines.flat_map(|it| it.guests.keys().filter(|id| it.may_run(id)))
         };
-        let has_leader =
-            self.world.leader().is_some() && daemons.iter().all(|it| it.is_working(cloud));
-        let is_idle = calls.is_empty()
+        !self.is_disturbed()
+            && calls.is_empty()
+            && database.stored.incidents.is_empty()
+            && self.world.leader().is_some()
             && daemons
                 .iter()
-                .all(|it| it.relied_on.is_empty() || !self.fenced.is_empty());
-        has_leader
-            && is_idle
-            && cloud.nova.services.keys().all(is_done)
-            && self.homes.iter().all(|(id, _)| self.works(id))
+                .all(|it| it.is_working(cloud) && it.relied_on.is_empty())
+            && cloud
+                .nova
+                .services
+                .keys()
+                .all(|host| cloud.is_in_service(host))
+            && self.down().next().is_none()
+            && guests().count() == cloud.nova.instances.len()
     }
 
-    /// The limit that the scenario `limit-unseen-reboot` shows.
-    fn is_unseen_reboot(&self, host: &String) -> bool {
-        let mut instances = self.homes.iter().filter(|(_, home)| home == host);
-        let is_stopped = |id| self.world.cloud.nova.instances[id].server.vm_state == "stopped";
-        self.unwatched.contains(host) && instances.all(|(id, _)| is_stopped(id))
+    /// The failure that a host has suffered by now, and when.
+    fn failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
+        let has_hit = |(at, fault): &&(Seconds, Fault)| {
+            at + fault.lines[0].0 <= self.world.now() && fault.failed.contains(host)
+        };
+        self.faults.iter().find(has_hit)
     }
 
-    fn judge(&self, is_late: bool, tally: &mut Tally) {
-        let incidents = &self.world.database.stored.incidents;
-        let open_need = incidents
-            .values()
-            .flat_map(|it| &it.needs)
-            .next()
-            .map(|need| need.code);
-        let failed = BTreeSet::from_iter(self.faults.iter().flat_map(|(_, fault)| &fault.failed));
-        for host in &failed {
-            let kind = self.failure_of(host).unwrap().1.kind;
-            let recovery_time = self.recovery_time.get(*host);
-            // An instance can be stuck in the incident of a second host.
-            let need = self
-                .assisted
-                .get(*host)
-                .copied()
-                .or(open_need.filter(|_| recovery_time.is_none()));
-            match (recovery_time, need) {
-                (Some(time), None) => tally.recovered.entry(kind.name).or_default().push(*time),
-                (_, Some(need)) => {
-                    *tally
-                        .referred
-                        .entry((kind.name, need, recovery_time.is_some()))
-                        .or_default() += 1;
-                    if self.faults.len() == 1 && !kind.needs_operator {
-                        tally.problem(
-                            format!("a lone {} was referred to an operator", kind.name),
-                            &self.trace,
-                        );
-                    }
-                }
-                (None, None) if self.is_unseen_reboot(host) => tally.unseen_reboots += 1,
-                (None, None) => {
-                    tally.unrecovered += 1;
-                    tally.problem(
-                        format!("{host} was neither recovered nor referred"),
-                        &self.trace,
-                    );
-                }
+    fn observe_outages(&mut self) {
+        let now = self.world.now();
+        for (host, machine) in &self.world.cloud.machines {
+            if !machine.is_working() {
+                let outage = self.outages.entry(host.clone()).or_insert((now, now));
+                *outage = (if outage.1 + 1 < now { now } else { outage.0 }, now);
             }
         }
-        if failed.is_empty() && !self.needs.is_empty() {
-            tally.outages_referred += 1;
-        }
-        let has_known_limit = failed.iter().any(|host| self.is_unseen_reboot(host));
-        if is_late && open_need.is_none() && !has_known_limit {
-            tally.problem(
-                "the cloud did not come to rest, and no operator was called".to_owned(),
-                &self.trace,
-            );
-        }
-        tally.left_with_operator += u64::from(is_late && open_need.is_some());
-        for (rule, problem) in &self.world.auditor.violations {
-            tally.problem(format!("{rule:?}: {problem}"), &self.trace);
+    }
+
+    /// Checks each incident's first `off` against the grace period that its host's outage deserves.
+    fn judge_fences(&mut self, tally: &mut Tally) {
+        let (world, now) = (&*self.world, self.world.now());
+        for (host, incident) in &world.database.stored.incidents {
+            let is_new = incident.phase == Phase::Fencing && incident.fenced_at.is_none();
+            if !is_new || incident.levels_off.is_empty() || !self.fenced.insert(incident.id) {
+                continue;
+            }
+            let machine = &world.cloud.machines[host];
+            let outage = self
+                .outages
+                .get(host)
+                .filter(|(_, to)| now - to <= DETECTION_LAG);
+            let is_shared = outage.is_some_and(|(from, _)| {
+                let others = self
+                    .outages
+                    .iter()
+                    .filter(|(other, _)| *other != host && other.starts_with('n'));
+                others
+                    .clone()
+                    .any(|(_, it)| it.0 == *from && now - it.1 <= DETECTION_LAG)
+            });
+            let grace = match is_shared && incident.approval.is_none() {
+                true => world.policy.domain_grace,
+                false => world.policy.grace,
+            };
+            let is_duplicated = machine
+                .guests
+                .keys()
+                .any(|id| world.auditor.duplicated.contains(id));
+            if self.failure_of(host).is_some() || machine.was_off_at >= Some(now - 20) {
+                tally.fences_of_failed_hosts += 1;
+            } else if is_duplicated {
+                tally.fences_of_duplicates += 1;
+            } else if outage.is_some_and(|(from, _)| now + 1 - from >= seconds(grace)) {
+                tally.fences_in_long_outages += 1;
+            } else {
+                let problem = format!("Grace: {host} was fenced within its grace period");
+                tally.problem(problem, &self.trace);
+            }
         }
     }
-}
 
-fn is_watching(world: &World) -> bool {
-    let blinding = [CloudFault::CollectorDown, CloudFault::NovaDown];
-    let has_leader = world
-        .leader()
-        .is_some_and(|leader| world.daemons[leader].is_working(&world.cloud));
-    has_leader && !world.cloud.faults.has_any(&blinding)
+    fn count_recoveries(&mut self, tally: &mut Tally) {
+        let is_recovered = |(host, ids): &(&String, &Vec<String>)| {
+            self.failure_of(host).is_some() && ids.iter().all(|id| self.works(id))
+        };
+        let Some(host) = self
+            .victims
+            .iter()
+            .find(is_recovered)
+            .map(|it| it.0.clone())
+        else {
+            return;
+        };
+        self.victims.remove(&host);
+        let (at, fault) = self.failure_of(&host).unwrap();
+        let kind = fault.kind.name;
+        match self.operator.called.get(&host) {
+            Some(need) => *tally.referred.entry((kind, *need)).or_default() += 1,
+            None => (tally.recovered.entry(kind).or_default()).push(self.world.now() - at),
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use fastrand::Rng;
 
 use super::super::world::Seconds;
+use super::super::world::cloud::Cloud;
 
 /// Hosts per rack. A rack shares a switch, and two neighbours share a power feed.
 pub(super) const RACK: usize = 4;
@@ -48,108 +49,51 @@ pub(super) enum Rate {
     Failure(u32),
 }
 
-/// A kind of fault. In its script lines, `HOST`, `PAIR`, `RACK` and `HALF` stand for random hosts; `SHORT` and `LONG`
-/// for the duration of a host's or a shared outage; `BOOT` for a boot time; and `JUMP` for a clock step.
+/// A kind of fault. A script line may begin with `+SECONDS` to run later. In the lines:
+///
+/// - `HOST`, `PAIR`, `RACK`, `HALF` and `ALL` stand for a random host and the groups that it is in, and `OTHER` for a
+///   host of the next rack;
+/// - `GUEST` stands for one of its instances;
+/// - `SHORT` and `LONG` stand for the duration of a host's or a shared outage, and `EXTENDED` for more than `LONG`;
+/// - `BOOT` stands for a boot time, and `JUMP` for a clock step.
 #[derive(Debug)]
 pub(super) struct Kind {
     pub name: &'static str,
     pub rate: Rate,
     pub lines: &'static [&'static str],
-    /// Whether the specification refers it to an operator even when nothing else is wrong.
-    pub needs_operator: bool,
 }
 
 const fn kind(name: &'static str, rate: Rate, lines: &'static [&'static str]) -> Kind {
-    Kind {
-        name,
-        rate,
-        lines,
-        needs_operator: false,
-    }
+    Kind { name, rate, lines }
 }
 
-const fn manual(name: &'static str, rate: Rate, lines: &'static [&'static str]) -> Kind {
-    Kind {
-        name,
-        rate,
-        lines,
-        needs_operator: true,
-    }
-}
-
+#[rustfmt::skip]
 pub(super) const KINDS: &[Kind] = &[
-    kind(
-        "storage network outage",
-        Rate::Host(6),
-        &["HOST storage-cut for SHORT"],
-    ),
-    kind(
-        "management network outage",
-        Rate::Host(3),
-        &["HOST management-cut for SHORT"],
-    ),
-    kind(
-        "outage of all networks",
-        Rate::Host(3),
-        &["HOST isolated for SHORT"],
-    ),
-    kind(
-        "agent crash",
-        Rate::Host(1),
-        &["HOST agent-crashed for LONG"],
-    ),
-    kind(
-        "announced reboot",
-        Rate::Host(1),
-        &["HOST guests-start-on-boot", "HOST reboots BOOT"],
-    ),
+    kind("storage network outage", Rate::Host(6), &["HOST storage-cut for SHORT"]),
+    kind("management network outage", Rate::Host(3), &["HOST management-cut for SHORT"]),
+    kind("outage of all networks", Rate::Host(3), &["HOST isolated for SHORT"]),
+    kind("agent crash", Rate::Host(1), &["HOST agent-crashed for LONG"]),
+    kind("announced reboot", Rate::Host(1), &["HOST reboots BOOT"]),
     kind("BMC outage", Rate::Host(1), &["HOST bmc-dead for LONG"]),
-    kind(
-        "shared storage outage",
-        Rate::Cloud(4),
-        &["cloud storage-down for LONG"],
-    ),
-    kind(
-        "rack switch outage",
-        Rate::Cloud(2),
-        &["RACK isolated for LONG"],
-    ),
-    kind(
-        "partition of half the hosts",
-        Rate::Cloud(1),
-        &["HALF isolated for LONG"],
-    ),
-    kind(
-        "controller isolated",
-        Rate::Cloud(2),
-        &["c1 isolated for LONG"],
-    ),
-    kind(
-        "observer off the storage network",
-        Rate::Cloud(2),
-        &["c2 storage-cut for LONG"],
-    ),
-    kind(
-        "collector outage",
-        Rate::Cloud(4),
-        &["cloud collector-down for LONG"],
-    ),
-    kind(
-        "database outage",
-        Rate::Cloud(4),
-        &["cloud database-down for LONG"],
-    ),
+    kind("outage of a host and its fence devices", Rate::Cloud(4),
+        &["HOST isolated for LONG", "HOST bmc-dead for EXTENDED", "HOST pdu-dead for EXTENDED"]),
+    kind("filtered pings", Rate::Cloud(4), &["HOST loses:ping for LONG"]),
+    kind("shared storage outage", Rate::Cloud(4), &["cloud storage-down for LONG"]),
+    kind("rack switch outage", Rate::Cloud(2), &["RACK isolated for LONG"]),
+    kind("rack switch reboot", Rate::Cloud(2), &["RACK isolated for 180"]),
+    kind("rack outage with an evacuation by hand", Rate::Cloud(1), &["RACK isolated for 280", "+150 HOST admin-evacuates"]),
+    kind("partition of half the hosts", Rate::Cloud(1), &["HALF isolated for LONG"]),
+    kind("site power failure", Rate::Cloud(1), &["ALL,c1,c2 feed-dead for LONG"]),
+    kind("upgrade of all agents", Rate::Cloud(12), &["ALL agent-stopped for 40"]),
+    kind("full cloud", Rate::Cloud(4), &["ALL full for 1200"]),
+    kind("controller isolated", Rate::Cloud(2), &["c1 isolated for LONG"]),
+    kind("observer off the storage network", Rate::Cloud(2), &["c2 storage-cut for LONG"]),
+    kind("collector outage", Rate::Cloud(4), &["cloud collector-down for LONG"]),
+    kind("database outage", Rate::Cloud(4), &["cloud database-down for LONG"]),
+    kind("failing commits", Rate::Cloud(12), &["cloud commits-fail for LONG"]),
     kind("Nova outage", Rate::Cloud(4), &["cloud nova-down for LONG"]),
-    kind(
-        "Nova conductor outage",
-        Rate::Cloud(2),
-        &["cloud conductor-down for LONG"],
-    ),
-    kind(
-        "Keystone outage",
-        Rate::Cloud(2),
-        &["cloud keystone-down for LONG"],
-    ),
+    kind("Nova conductor outage", Rate::Cloud(2), &["cloud conductor-down for LONG"]),
+    kind("Keystone outage", Rate::Cloud(2), &["cloud keystone-down for LONG"]),
     kind("decider crash", Rate::Cloud(4), &["decider crashes LONG"]),
     kind("clock jump", Rate::Cloud(2), &["cloud clock-jumps JUMP"]),
     kind("power loss", Rate::Failure(5), &["HOST power-loss"]),
@@ -157,18 +101,16 @@ pub(super) const KINDS: &[Kind] = &[
     kind("storage failure", Rate::Failure(5), &["HOST storage-cut"]),
     kind("crash and reboot", Rate::Failure(5), &["HOST resets BOOT"]),
     kind("dead power feed", Rate::Failure(1), &["PAIR feed-dead"]),
-    manual(
-        "dead power feed and PDU",
-        Rate::Failure(1),
-        &["HOST feed-dead", "HOST pdu-dead"],
-    ),
-    manual("hung host", Rate::Failure(2), &["HOST hung"]),
+    kind("dead power feed and PDU", Rate::Failure(1), &["HOST feed-dead", "HOST pdu-dead"]),
+    kind("hung host", Rate::Failure(2), &["HOST hung"]),
+    kind("power loss after a failed live migration", Rate::Failure(2), &["+10 HOST power-loss", "GUEST strays-to OTHER"]),
 ];
 
 /// One drawn fault.
 pub(super) struct Fault {
     pub kind: &'static Kind,
-    pub lines: Vec<String>,
+    /// Each with its delay.
+    pub lines: Vec<(Seconds, String)>,
     /// The hosts that really fail.
     pub failed: Vec<String>,
 }
@@ -187,7 +129,7 @@ impl Mix {
         KINDS.iter().map(|kind| self.per_year(kind, hosts)).sum()
     }
 
-    pub(super) fn draw(&self, rng: &mut Rng, hosts: &[String]) -> Fault {
+    pub(super) fn draw(&self, rng: &mut Rng, hosts: &[String], cloud: &Cloud) -> Fault {
         let mut left = rng.f64() * self.total_per_year(hosts.len());
         let reached = |kind: &&Kind| {
             left -= self.per_year(kind, hosts.len());
@@ -197,25 +139,35 @@ impl Mix {
         let host = rng.usize(..hosts.len());
         let group = |size: usize| hosts.chunks(size).nth(host / size).unwrap().join(",");
         let sign = if rng.bool() { 1 } else { -1 };
+        let mut guests = cloud.nova.instances.iter();
+        let guest = guests.find(|(_, it)| it.host() == hosts[host] && it.is_on_ceph());
+        let long = duration(rng, self.mean_outage * 30.0);
         let values = [
             ("HOST", group(1)),
             ("PAIR", group(2)),
             ("RACK", group(RACK)),
             ("HALF", group(hosts.len() / 2)),
+            ("ALL", group(hosts.len())),
+            ("OTHER", hosts[(host + RACK) % hosts.len()].clone()),
+            ("GUEST", guest.map_or("GUEST", |(id, _)| id).to_owned()),
             ("SHORT", duration(rng, self.mean_outage).to_string()),
-            ("LONG", duration(rng, self.mean_outage * 30.0).to_string()),
+            ("LONG", long.to_string()),
+            ("EXTENDED", (long + rng.i64(0..=600)).to_string()),
             ("BOOT", rng.i64(20..=240).to_string()),
             ("JUMP", (sign * duration(rng, 100.0)).to_string()),
         ];
         let fill = |line: &&str| {
-            values
-                .iter()
-                .fold((*line).to_owned(), |line, (key, value)| {
-                    line.replace(key, value)
-                })
+            let delayed = line.strip_prefix('+').and_then(|it| it.split_once(' '));
+            let (delay, line) = delayed.unwrap_or(("0", line));
+            let fill = |line: String, (key, value): &(&str, String)| line.replace(key, value);
+            (
+                delay.parse().unwrap(),
+                values.iter().fold(line.to_owned(), fill),
+            )
         };
-        let lines = Vec::from_iter(kind.lines.iter().map(fill));
-        let subjects = lines[0].split(' ').next().unwrap().split(',');
+        let mut lines = Vec::from_iter(kind.lines.iter().map(fill));
+        lines.retain(|(_, line)| !line.starts_with("GUEST"));
+        let subjects = lines[0].1.split(' ').next().unwrap().split(',');
         let failed = subjects.filter(|_| matches!(kind.rate, Rate::Failure(_)));
         let failed = failed.map(str::to_owned).collect();
         Fault {

@@ -1,10 +1,11 @@
-//! Simulates years of random outages and failures in small clouds, with the default policy in `auto` mode.
+//! Simulates clouds of 40 hosts that live through years of outages and failures, with the default policy in `auto` mode.
 //!
-//! Faults arrive in bursts. Each burst runs second by second until the cloud is at rest, and the time until the next
-//! one is skipped. A cloud in which a host was fenced is replaced by a new one.
+//! Faults arrive in bursts. Each burst runs second by second until an operator has repaired the cloud, and the time
+//! until the next one is skipped. Each cloud keeps its records through about a hundred failures.
 
 mod episode;
 mod mix;
+mod operator;
 mod tally;
 
 use std::ops::RangeInclusive;
@@ -13,14 +14,16 @@ use fastrand::Rng;
 
 use self::episode::Episode;
 pub(crate) use self::mix::Mix;
-use self::mix::{RACK, whole_seconds};
+use self::mix::whole_seconds;
 pub(crate) use self::tally::Tally;
 use super::world::trace::Trace;
 use super::world::{Seconds, World};
 
 const YEAR: f64 = 365.25 * 86_400.0;
-/// The numbers of compute hosts. Each cloud also has two controllers, which probe and run a decider each.
-const SIZES: [usize; 2] = [8, 16];
+/// The number of compute hosts. Two controllers probe them, and run a decider each.
+const HOSTS: usize = 40;
+/// A cloud is replaced after the failures of this many ordinary years, since Nova's records slow the simulation down.
+const LIFE_YEARS: f64 = 10.0;
 /// How long a cloud runs before a burst, so that the burst meets every phase of the decider's polling of Nova.
 const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 
@@ -28,42 +31,44 @@ const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
     println!("seed {seed}, {} mix: {mix:?}", mix.name);
     let (mut rng, mut tally) = (Rng::with_seed(seed), Tally::default());
-    for size in SIZES {
-        let hosts = Vec::from_iter((1..=size).map(|number| format!("n{number:02}")));
-        let (new, end) = (
-            new_cloud(&hosts),
-            tally.host_years + host_years / SIZES.len() as f64,
-        );
-        let bursts_per_year = mix.total_per_year(size) * (1.0 - mix.coincidence);
-        let mut world = new.clone();
-        while tally.host_years < end {
-            let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
-            tally.host_years += years * size as f64;
-            world.skip(whole_seconds(years * YEAR));
-            let mut at = world.now() + rng.i64(LEAD_IN);
-            let mut faults = vec![(at, mix.draw(&mut rng, &hosts))];
-            while rng.f64() < mix.coincidence {
-                at += rng.i64(0..=60);
-                faults.push((at, mix.draw(&mut rng, &hosts)));
-            }
-            for (_, fault) in &faults {
-                *tally.faults.entry(fault.kind.name).or_default() += 1;
-            }
-            if !Episode::new(&mut world, faults).run(&mut tally) {
-                world = new.clone();
-            }
+    let hosts = Vec::from_iter((1..=HOSTS).map(|number| format!("n{number:02}")));
+    let bursts_per_year = mix.total_per_year(HOSTS) * (1.0 - mix.coincidence);
+    let new = new_cloud(&hosts);
+    let (mut world, mut age) = (new.clone(), 0.0);
+    while tally.host_years < host_years {
+        let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
+        tally.host_years += years * HOSTS as f64;
+        age += years * mix.failure_factor;
+        world.skip(whole_seconds(years * YEAR));
+        let mut at = world.now() + rng.i64(LEAD_IN);
+        let mut faults = vec![(at, mix.draw(&mut rng, &hosts, &world.cloud))];
+        while rng.f64() < mix.coincidence {
+            // Half of them come while an incident may be waiting.
+            let span = if rng.bool() { 60 } else { 600 };
+            at += rng.i64(0..=span);
+            faults.push((at, mix.draw(&mut rng, &hosts, &world.cloud)));
+        }
+        for (_, fault) in &faults {
+            *tally.faults.entry(fault.kind.name).or_default() += 1;
+        }
+        let is_repaired = Episode::new(&mut world, faults).run(&mut rng, &mut tally);
+        if !is_repaired || age >= LIFE_YEARS {
+            (world, age) = (new.clone(), 0.0);
         }
     }
     tally
 }
 
+/// No host has a tag. Every fifth has a guest with a local disk, and every seventh a slow BMC.
 fn new_cloud(hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
     for (index, host) in hosts.iter().enumerate() {
         lines.push(format!("{host} compute"));
-        lines.push(format!("{host} domains rack=r{}", index / RACK));
         lines.push(format!("{host} levels bmc,pdu"));
+        lines.push(format!("{host} slots 3"));
         lines.push(format!("vm-{host}-a,vm-{host}-b on {host}"));
+        lines.extend((index % 5 == 0).then(|| format!("vm-{host}-b disks local:sda")));
+        lines.extend((index % 7 == 0).then(|| format!("{host} bmc-slow")));
     }
     let mut trace = Trace::default();
     let mut world = World::new(lines.iter().map(String::as_str), &mut trace);

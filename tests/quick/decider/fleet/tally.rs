@@ -20,16 +20,14 @@ pub(crate) struct Tally {
     pub fences_of_failed_hosts: u64,
     /// Fences during a transient outage that had kept the host's guests from working for the whole grace period.
     pub fences_in_long_outages: u64,
-    /// All other fences.
-    pub false_fences: u64,
+    /// Fences of hosts whose guests an administrator had evacuated.
+    pub fences_of_duplicates: u64,
     /// By kind of failure, the seconds until all instances ran again without an operator.
     pub recovered: BTreeMap<&'static str, Vec<Seconds>>,
-    /// By kind of failure, reason, and whether `approve` or `confirm-off` was enough.
-    pub referred: BTreeMap<(&'static str, NeedCode, bool), u64>,
-    /// Hosts that crashed and returned while the decider could not see them. Their guests stay down without an alert.
-    pub unseen_reboots: u64,
-    /// All other failed hosts whose instances stayed down without a call for an operator.
-    pub unrecovered: u64,
+    /// By kind of failure and the first call, the hosts whose instances ran again after a call for an operator.
+    pub referred: BTreeMap<(&'static str, NeedCode), u64>,
+    /// Backups with an open incident that were restored after it had ended.
+    pub restores: u64,
     /// Bursts without a real failure in which an operator was called.
     pub outages_referred: u64,
     /// Bursts that ended with a call that the simulated operator could not resolve.
@@ -62,13 +60,21 @@ impl fmt::Display for Tally {
             )?;
         }
         writeln!(f, "hosts fenced:")?;
-        writeln!(f, "{:>9} had failed", self.fences_of_failed_hosts)?;
+        writeln!(
+            f,
+            "{:>9} had failed or were off",
+            self.fences_of_failed_hosts
+        )?;
         writeln!(
             f,
             "{:>9} were in a transient outage that had outlasted the grace period",
             self.fences_in_long_outages
         )?;
-        writeln!(f, "{:>9} were healthy (false fences)", self.false_fences)?;
+        writeln!(
+            f,
+            "{:>9} had guests that were evacuated by hand",
+            self.fences_of_duplicates
+        )?;
         writeln!(f, "failed hosts recovered without an operator:")?;
         for (kind, times) in &self.recovered {
             let mut times = times.clone();
@@ -81,25 +87,11 @@ impl fmt::Display for Tally {
             )?;
         }
         writeln!(f, "failed hosts referred to an operator:")?;
-        for ((kind, need, is_recovered), count) in &self.referred {
-            let result = if *is_recovered {
-                "then recovered"
-            } else {
-                "needs manual repair"
-            };
-            writeln!(f, "{count:>9} {kind}: {need}, {result}")?;
+        for ((kind, need), count) in &self.referred {
+            writeln!(f, "{count:>9} {kind}: {need}")?;
         }
         writeln!(f, "other results:")?;
-        writeln!(
-            f,
-            "{:>9} hosts rebooted while the decider could not see them, and their guests stayed down",
-            self.unseen_reboots
-        )?;
-        writeln!(
-            f,
-            "{:>9} other failed hosts were neither recovered nor referred",
-            self.unrecovered
-        )?;
+        writeln!(f, "{:>9} outdated backups were restored", self.restores)?;
         writeln!(
             f,
             "{:>9} transient outages called an operator",

@@ -16,6 +16,7 @@ use super::{Machines, Seconds, failure, seconds, utc};
 
 /// How long a fence agent tries to reach a device.
 const CONNECT_TIMEOUT: Seconds = 5;
+pub(super) const SLOW_BMC: Seconds = 15;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Cloud {
@@ -90,6 +91,7 @@ impl Cloud {
                 is_over.then_some((Ok(Outcome::Kdump(has_notice)), 0))?
             }
             Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
+            Action::ListGuests => (Ok(Outcome::Guests(self.collector.guest_list(host))), 0),
             Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
             Action::PowerStatus { level } => {
                 let (power, delay) = power_status(policy, &self.machines[host], level);
@@ -271,6 +273,9 @@ fn power_status(
 ) -> (Result<Power, Failure>, Seconds) {
     let fail = |message| Err(failure(FailureKind::Unknown, message));
     match machine.power_at(level) {
+        Some(power) if level == "bmc" && machine.faults.has(HostFault::BmcSlow) => {
+            (Ok(power), SLOW_BMC - 1)
+        }
         Some(power) => (Ok(power), 0),
         None if level == "bmc" && machine.faults.has(HostFault::BmcHangs) => (
             fail("fence agent timed out"),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use ceilometer_ha::decider::{
-    Excuse, Gateway, Guest, GuestDevices, GuestState, Heartbeat, Host, Hosting, Probe, ProbeResult,
-    Storage,
+    Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host, Hosting, Probe,
+    ProbeResult, SHUTDOWN_SLACK, Storage,
 };
 use ceilometer_ha::model::UtcTime;
 
@@ -37,6 +37,8 @@ pub(crate) struct Record {
     missed: Vec<Seconds>,
     guests: BTreeMap<String, (GuestState, UtcTime)>,
     are_guests_current: bool,
+    /// When the agent was last heard before the current boot.
+    previous_run_ended: UtcTime,
 }
 
 /// One second as the collector experiences it.
@@ -103,6 +105,20 @@ impl Collector {
         found
     }
 
+    pub(crate) fn guest_list(&self, host: &str) -> GuestList {
+        let (record, guests) = (&self.hosts[host], self.guests(host, &[]));
+        let earliest = record
+            .previous_run_ended
+            .before(SHUTDOWN_SLACK.as_secs_f64());
+        let stopped =
+            (guests.iter()).filter(|it| it.state == GuestState::Stopped && it.since >= earliest);
+        GuestList {
+            is_complete: record.are_guests_current,
+            interrupted: stopped.map(|it| it.instance.clone()).collect(),
+            guests,
+        }
+    }
+
     /// When each agent last listed all its guests, which it does every 30 s.
     pub(crate) fn polled_at(&self, now: Seconds) -> BTreeMap<String, UtcTime> {
         let at = utc(now - now.rem_euclid(30) + self.clock_offset);
@@ -124,6 +140,7 @@ impl Record {
         let probes = Vec::from_iter(others.map(|(observer, _)| Probe {
             observer: (*observer).clone(),
             result: ProbeResult::Unknown,
+            answers_on_storage: false,
         }));
         let gateway = machine.is_compute.then(|| Gateway {
             address: "192.0.2.1".to_owned(),
@@ -137,6 +154,7 @@ impl Record {
             missed: vec![0; probes.len()],
             guests: BTreeMap::new(),
             are_guests_current: false,
+            previous_run_ended: moment.clock,
             evidence: Host {
                 read_at: utc(0),
                 cluster: machine.cluster.clone(),
@@ -204,6 +222,9 @@ impl Record {
     }
 
     fn receive(&mut self, machine: &Machine, moment: &Moment) {
+        if self.boots != machine.boots {
+            self.previous_run_ended = moment.clock.before((moment.now - self.received_at) as f64);
+        }
         (self.received_at, self.quiet_since) = (moment.now, moment.now);
         (self.evidence.heartbeat, self.announced) = (Heartbeat::Alive, None);
         if self.boots != machine.boots {
@@ -270,6 +291,9 @@ impl Record {
         let has_witness = |at: usize| moment.responders[at] > 1 || moment.is_storage_up;
         let is_witnessed = networks.into_iter().all(|at| from[at] && has_witness(at));
         let is_reported = moment.is_collecting && observer.sends_readings();
+        let is_lost = matches!(self.evidence.storage, Storage::Lost { .. });
+        self.evidence.probes[index].answers_on_storage =
+            is_lost && is_reported && !is_blocked && from[1] && to[1];
         let (missed, result) = (
             &mut self.missed[index],
             &mut self.evidence.probes[index].result,

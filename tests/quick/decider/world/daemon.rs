@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use ceilometer_ha::decider::{
-    Command, Decider, Facts, Lease, Policy, Report, Request, State, Stored,
+    Command, Decider, Facts, Lease, POWER_OFF_PERIOD, Policy, Report, Request, State, Stored,
 };
 
 use super::cloud::Cloud;
@@ -21,6 +21,7 @@ pub(crate) struct Database {
     /// The commands that have not been answered.
     pub commands: Vec<Command>,
     pub last_command: u64,
+    pub backup: Option<Stored>,
     /// The newest lease; 0 if there has been none.
     pub token: u64,
     pub expires_at: Seconds,
@@ -41,6 +42,8 @@ pub(crate) struct Daemon {
     /// After a handover, it leaves the lease to the others until this time.
     pub abstains_until: Seconds,
     pub relied_on: BTreeSet<String>,
+    /// When this process last powered each host off.
+    pub powered_off: BTreeMap<String, Seconds>,
     /// The time and clock offset of its last read of the evidence.
     last_read: Option<(Seconds, Seconds)>,
 }
@@ -100,6 +103,7 @@ impl Daemon {
             continuous_since: utc(now),
             is_stopped: false,
             has_nova: true,
+            powered_off: BTreeSet::new(),
         };
         Daemon {
             facts: Facts {
@@ -116,6 +120,7 @@ impl Daemon {
             idle_until: now,
             abstains_until: now,
             relied_on: BTreeSet::new(),
+            powered_off: BTreeMap::new(),
             last_read: None,
         }
     }
@@ -133,6 +138,7 @@ impl Daemon {
     /// Loses everything that it has in memory.
     pub(crate) fn crash(&mut self, until: Seconds) {
         self.discard();
+        self.powered_off.clear();
         (self.token, self.last_read, self.idle_until) = (None, None, until);
     }
 
@@ -177,6 +183,8 @@ impl Daemon {
         let settled_at = utc(database.settled_at + offset);
         decider.lease = self.token.map(|token| Lease { token, settled_at });
         decider.standbys = standbys;
+        (self.powered_off).retain(|_, at| now - *at < seconds(POWER_OFF_PERIOD));
+        decider.powered_off = self.powered_off.keys().cloned().collect();
         decider.is_stopped = cloud.faults.has(CloudFault::StopFile);
         decider.has_nova = !cloud.faults.has(CloudFault::NoCredentials);
         decider.continuous_since = decider.continuous_since.min(clock);

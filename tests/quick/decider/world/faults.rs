@@ -45,6 +45,8 @@ faults! {
         CinderDown = "cinder-down",
         /// The database of another cell hangs, and Nova waits 60 s for it in every listing.
         CellHangs = "cell-hangs",
+        /// The deciders can read and hold the lease, but a commit fails and ends their term.
+        CommitsFail = "commits-fail",
         NoCredentials = "no-credentials",
         StopFile = "stop-file",
     }
@@ -85,6 +87,8 @@ faults! {
         KdumpAnswersPings = "kdump-answers-pings",
         BmcDead = "bmc-dead",
         BmcHangs = "bmc-hangs",
+        /// Each request takes 15 s.
+        BmcSlow = "bmc-slow",
         /// It accepts `off` and then reports off, while the host keeps running.
         BmcLies = "bmc-lies",
         /// It accepts `off` and goes on reporting on.

@@ -13,12 +13,14 @@ use serde::de::DeserializeOwned;
 
 use super::Seconds;
 use super::ceph::daemons;
-use super::cloud::Cloud;
-use super::faults::CloudFault;
+use super::cloud::{Cloud, SLOW_BMC};
+use super::faults::{CloudFault, HostFault};
 use super::nova::is_open;
 
 /// How long before an evacuation request the source must have been without power.
 const FENCE_AGE_MAX: Seconds = 15;
+/// How long a host must have worked to count as healthy.
+const HEALTHY_AFTER: Seconds = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Rule {
@@ -28,7 +30,8 @@ pub(crate) enum Rule {
     OneCopy,
     /// No evacuation is requested while Nova works on one, or an earlier request may still arrive.
     OneRequest,
-    /// No effect without a settled lease, with the stop file, or in `observe` mode.
+    /// No effect without the lease, with the stop file or in `observe` mode, and no return to service while a previous
+    /// leader may still act.
     Permission,
     /// Every effect is journalled first, every command is answered, and the journal replays.
     Journal,
@@ -36,6 +39,9 @@ pub(crate) enum Rule {
     PowerOn,
     /// The decider does not fence its own host, blocklist another, lose a local disk, damage a volume or enable a failed host.
     Harm,
+    /// No `off` reaches a host that has worked for 60 s, unless it holds evacuated guests, is in a drill, or an operator
+    /// has approved.
+    Healthy,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -49,6 +55,8 @@ pub(crate) struct Auditor {
     blocklisted_in: BTreeMap<String, u32>,
     /// The instances of which a test started a second copy itself.
     pub duplicated: BTreeSet<String>,
+    /// The instances that run on another host than Nova believes.
+    pub strays: BTreeSet<String>,
 }
 
 /// The value as the database returns it.
@@ -84,7 +92,16 @@ impl Auditor {
             // A previous leader can only be acting on an incident that it knew.
             let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
             let is_settled = decider.lease.is_some_and(|it| {
-                it.settled_at <= now || opened_under.is_none_or(|token| *token == it.token)
+                let returns_host = matches!(
+                    request.action,
+                    Action::PowerOn { .. }
+                        | Action::Unblocklist { .. }
+                        | Action::Enable { .. }
+                        | Action::ForceDown { is_down: false, .. }
+                );
+                it.settled_at <= now
+                    || opened_under.is_none_or(|token| *token == it.token)
+                    || !returns_host
             });
             let mode = policy.mode_of(&facts.hosts[&request.host].cluster);
             let is_allowed = is_settled && !decider.is_stopped && mode != Mode::Observe;
@@ -176,7 +193,7 @@ impl Auditor {
         stored: &Stored,
         request: &Request,
     ) {
-        if let Action::Reboot { instance } = &request.action {
+        if let (Action::Reboot { instance }, None) = (&request.action, request.incident) {
             let mut crashes = stored
                 .hosts
                 .get(&request.host)
@@ -259,6 +276,34 @@ impl Auditor {
         }
     }
 
+    /// Checks an `off` when it reaches its device.
+    pub(crate) fn switching_off(&mut self, cloud: &Cloud, stored: &Stored, request: &Request) {
+        let (Action::PowerOff { level }, host) = (&request.action, &request.host) else {
+            return;
+        };
+        let (machine, incident) = (&cloud.machines[host], stored.incidents.get(host));
+        let is_evacuated = |id: &String| {
+            let mut rows = cloud.nova.migrations.iter();
+            rows.any(|row| {
+                let is_pending = is_open(row) || row.status == "done";
+                row.instance == *id
+                    && row.source.as_ref() == Some(host)
+                    && row.kind == "evacuation"
+                    && is_pending
+            })
+        };
+        let is_approved = |it: &Incident| it.approval.is_some() && it.fenced_at.is_none();
+        let worked_for = cloud.now - machine.troubled_at;
+        let is_allowed = worked_for < HEALTHY_AFTER
+            || machine.power_at(level).is_none()
+            || cloud.is_blocklisted(host)
+            || machine.guests.keys().any(is_evacuated)
+            || incident.is_some_and(|it| it.drill.is_some() || is_approved(it));
+        self.require(is_allowed, Rule::Healthy, || {
+            format!("{host} is powered off after it has worked for {worked_for} s")
+        });
+    }
+
     /// Notes the true result of an action, whether or not the decider receives it.
     pub(crate) fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
         if let (Action::Evacuate { instance, .. }, Err(failure)) = (&request.action, result)
@@ -281,6 +326,7 @@ impl Auditor {
 
     fn fenced(&mut self, cloud: &Cloud, incident: &Incident, request: &Request) {
         let machine = &cloud.machines[&incident.host];
+        let delay = SLOW_BMC * Seconds::from(machine.faults.has(HostFault::BmcSlow));
         let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
             None => false,
             // Without a device, the decider cannot notice returning power before the host answers.
@@ -288,7 +334,7 @@ impl Auditor {
             Some(FencedBy::Storage(_)) => cloud.is_blocklisted(&incident.host),
             Some(FencedBy::Level(_)) => machine
                 .was_off_at
-                .is_some_and(|at| cloud.now - at <= FENCE_AGE_MAX),
+                .is_some_and(|at| cloud.now - at <= FENCE_AGE_MAX + delay),
         };
         self.require(is_off, Rule::Fence, || {
             format!(

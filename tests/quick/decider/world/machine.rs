@@ -45,6 +45,10 @@ pub(crate) struct Machine {
     pub boots: u32,
     /// The last second in which it had no power.
     pub was_off_at: Option<Seconds>,
+    /// The last second in which its guests could not have worked.
+    pub troubled_at: Seconds,
+    /// How many guests the scheduler lets it have.
+    pub slots: usize,
     /// What its agent announced before the current downtime, and when.
     pub announced: Option<(Excuse, Seconds)>,
     /// The libvirt domains by instance.
@@ -78,6 +82,8 @@ impl Machine {
             run: Run::Up { since: now },
             boots: 1,
             was_off_at: None,
+            troubled_at: now,
+            slots: usize::MAX,
             announced: None,
             guests: BTreeMap::new(),
             is_nova_compute_starting: false,
@@ -177,6 +183,9 @@ impl Machine {
 
     /// Advances one second, and returns whether the host has just booted.
     pub(crate) fn tick(&mut self, now: Seconds) -> bool {
+        if !self.is_working() || self.storage_probes.loses_a_service() {
+            self.troubled_at = now;
+        }
         match self.run {
             Run::Off => self.was_off_at = Some(now),
             Run::Dumping { until, .. } if now >= until => {

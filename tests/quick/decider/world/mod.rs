@@ -26,6 +26,7 @@ use ceilometer_ha::model::UtcTime;
 
 use self::cloud::Cloud;
 use self::daemon::{Daemon, Database, LEASE_TIME, Pending};
+use self::faults::CloudFault;
 use self::invariants::{Auditor, effects, through_json};
 use self::machine::Machine;
 use self::trace::Trace;
@@ -208,12 +209,20 @@ impl World {
             if self.cloud.now < daemon.idle_until {
                 continue;
             }
+            let has_writes = daemon.pending.as_ref().is_some_and(Pending::is_journalled);
+            let has_failed = has_writes && self.cloud.faults.has(CloudFault::CommitsFail);
+            if has_failed && daemon.token == Some(self.database.token) {
+                trace.note(self.cloud.now, "a commit fails");
+                (daemon.token, self.database.expires_at) = (None, self.cloud.now);
+            }
             if daemon.token != Some(self.database.token) {
                 daemon.token = None;
                 if daemon.state.is_some() {
                     daemon.discard();
                 }
             } else if let Some(report) = daemon.pending.as_mut().and_then(|it| it.report.take()) {
+                let hosts = report.powered_off.iter();
+                (daemon.powered_off).extend(hosts.map(|host| (host.clone(), self.cloud.now)));
                 self.store(report, trace);
             }
         }
@@ -326,6 +335,7 @@ impl World {
         for mut call in std::mem::take(&mut self.calls) {
             if call.result.is_none() && call.due_at <= now {
                 self.auditor.arriving(&self.cloud, &call.request);
+                (self.auditor).switching_off(&self.cloud, &self.database.stored, &call.request);
                 if let Some((result, delay)) =
                     self.cloud
                         .perform(&self.policy, &call.request, now - call.sent_at)

@@ -17,6 +17,8 @@ const COMPUTE_START: Seconds = 5;
 const POWER_SYNC: Seconds = 15;
 /// From scheduling an evacuation until the guest runs.
 const SPAWN_TIME: Seconds = 4;
+/// No more evacuations than this are in progress at once.
+const RECENT_MIGRATIONS: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Nova {
@@ -72,6 +74,10 @@ impl ComputeService {
 }
 
 impl Instance {
+    pub(crate) fn is_on_ceph(&self) -> bool {
+        self.disks.iter().flatten().all(|it| it.starts_with("rbd:"))
+    }
+
     pub(crate) fn host(&self) -> &str {
         self.server.host.as_deref().unwrap_or_default()
     }
@@ -114,8 +120,9 @@ impl Nova {
     /// Advances from `before` to `now`.
     pub(crate) fn tick(&mut self, machines: &mut Machines, before: Seconds, now: Seconds) {
         let mut restarted = Vec::new();
-        let computes = machines.iter_mut().filter(|(_, it)| it.is_compute);
-        for ((host, machine), service) in computes.zip(self.services.values_mut()) {
+        let mut all = machines.iter();
+        for (host, service) in &mut self.services {
+            let (_, machine) = all.find(|(name, _)| *name == host).unwrap();
             let Run::Up { since } = machine.run else {
                 continue;
             };
@@ -168,6 +175,7 @@ impl Nova {
                 instance.server.vm_state == "active" && instance.server.task_state.is_none();
             if instance.host() == host && is_idle && !machine.may_run(id) {
                 instance.server.vm_state = "stopped".to_owned();
+                instance.server.is_stopped_by_user.get_or_insert(false);
             }
         }
     }
@@ -180,7 +188,9 @@ impl Nova {
         machines: &mut Machines,
         now: Seconds,
     ) -> bool {
-        let target = self.schedule(&self.migrations[index], machines, now);
+        let is_unscheduled = self.migrations[index].status == "accepted";
+        let target = is_unscheduled.then(|| self.schedule(&self.migrations[index], machines, now));
+        let target = target.flatten();
         let has_rival = self.has_rival(&self.migrations[index].instance);
         let migration = &mut self.migrations[index];
         let Some(Instance {
@@ -260,14 +270,22 @@ impl Nova {
         true
     }
 
+    fn moving_to(&self, host: &str) -> usize {
+        let rows = self.migrations.iter().rev().take(RECENT_MIGRATIONS);
+        rows.filter(|it| it.status == "pre-migrating" && it.destination.as_deref() == Some(host))
+            .count()
+    }
+
     /// The least loaded host of the cluster that Nova believes to be usable. It may have failed a moment ago.
     fn schedule(&self, migration: &Migration, machines: &Machines, now: Seconds) -> Option<String> {
         let source = &machines[migration.source.as_ref()?];
         let named = self.instances.get(&migration.instance)?.target.as_ref();
         let usable = self.services.iter().filter(|(host, service)| {
             let machine = &machines[*host];
-            let has_room =
-                machine.cluster == source.cluster && !machine.faults.has(HostFault::Full);
+            let arriving = self.moving_to(host);
+            let has_room = machine.cluster == source.cluster
+                && !machine.faults.has(HostFault::Full)
+                && machine.guests.len() + arriving < machine.slots;
             let is_allowed =
                 machine.hosting.cell == source.hosting.cell && named.is_none_or(|it| it == *host);
             service.is_up(now) && service.disabled.is_none() && has_room && is_allowed
@@ -298,6 +316,8 @@ impl Nova {
                     .evacuation_started_at
                     .take_if(|_| !traced.contains(id));
                 server.evacuation_error.take_if(|_| !traced.contains(id));
+                let is_by_user = server.is_stopped_by_user == Some(true);
+                server.is_stopped_by_user = traced.contains(id).then_some(is_by_user);
                 servers.push(server);
             }
         }
@@ -396,6 +416,7 @@ impl Nova {
         let guests = &mut machines.get_mut(instance.host()).unwrap().guests;
         guests.insert(id.to_owned(), GuestState::Stopped);
         instance.server.vm_state = "stopped".to_owned();
+        instance.server.is_stopped_by_user = Some(true);
         Ok(())
     }
 
@@ -406,6 +427,7 @@ impl Nova {
         if machine.reaches_nova() {
             machine.guests.insert(id.to_owned(), GuestState::Running);
             instance.server.vm_state = "active".to_owned();
+            instance.server.is_stopped_by_user = None;
         }
         Ok(())
     }

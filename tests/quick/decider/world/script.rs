@@ -39,6 +39,12 @@ impl World {
             ["operator", ..] => self.command(&words[1..]),
             ["cloud", "clock-jumps", by] => self.cloud.collector.clock_offset += time(by),
             ["cloud", "blocklist-cleared"] => self.cloud.blocklist.clear(),
+            ["cloud", "backup"] => self.database.backup = Some(self.database.stored.clone()),
+            ["cloud", "restore"] => {
+                self.database.stored = self.database.backup.take().expect("a backup");
+                self.database.expires_at = self.now();
+                self.daemons.iter_mut().for_each(|it| it.token = None);
+            }
             ["cloud", ..] => {
                 let (fault, is_active) = fault(&words[1..], CloudFault::parse);
                 self.cloud.faults.set(fault, is_active);
@@ -146,6 +152,24 @@ impl World {
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
             ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
+            // Nova refuses while the service is up. The administrator leaves instances with local disks alone.
+            ["admin-evacuates"] => {
+                let is_movable = |it: &Instance| {
+                    it.host() == host && it.server.task_state.is_none() && it.is_on_ceph()
+                };
+                let movable = nova.instances.iter().filter(|(_, it)| is_movable(it));
+                for id in Vec::from_iter(movable.map(|(id, _)| id.clone())) {
+                    if nova.evacuate(&id, None, now).is_ok() {
+                        self.auditor.duplicated.insert(id);
+                    }
+                }
+            }
+            ["no-nova-service"] => drop(nova.services.remove(host)),
+            ["admin-returns"] => {
+                if nova.force_down(host, false, now).is_ok() {
+                    nova.set_disabled(host, None, now);
+                }
+            }
             ["isolated", ref rest @ ..] => {
                 for fault in ["management-cut", "storage-cut"] {
                     self.change_host(host, &[&[fault], rest].concat());
@@ -199,8 +223,53 @@ impl World {
             ),
             ["task", task] => {
                 instance.server.task_state = (task != "none").then(|| task.to_owned());
+                if task == "powering-off" {
+                    instance.server.is_stopped_by_user = Some(true);
+                }
             }
-            ["vm-state", state] => instance.server.vm_state = state.to_owned(),
+            ["vm-state", state] => {
+                instance.server.vm_state = state.to_owned();
+                instance.server.is_stopped_by_user = Some(state == "stopped");
+            }
+            ["sync-stops"] => instance.server.task_state = Some("powering-off".to_owned()),
+            ["project", project] => instance.server.project = project.to_owned(),
+            // A live migration fails after the switch-over, and Nova keeps the instance on its source.
+            ["strays-to", host] => {
+                let is_running = |it: &Machine| it.is_connected() && it.is_working();
+                let source = &machines[instance.host()];
+                if !(source.may_run(id) && is_running(source) && is_running(&machines[host]))
+                    || instance.host() == host
+                {
+                    return;
+                }
+                for (host, state) in [
+                    (instance.host(), GuestState::Stopped),
+                    (host, GuestState::Running),
+                ] {
+                    machines
+                        .get_mut(host)
+                        .unwrap()
+                        .guests
+                        .insert(id.to_owned(), state);
+                }
+                instance.server.vm_state = "error".to_owned();
+                nova.add_migration(id, "live-migration", "error");
+                nova.migrations.last_mut().unwrap().destination = Some(host.to_owned());
+                self.auditor.strays.insert(id.to_owned());
+            }
+            // The administrator corrects Nova's record, and reboots the instance there.
+            ["admin-assigns", host] => {
+                set_guest(host, GuestState::Running);
+                machines.get_mut(instance.host()).unwrap().guests.remove(id);
+                instance.server.host = Some(host.to_owned());
+                instance.server.vm_state = "active".to_owned();
+                self.auditor.strays.remove(id);
+            }
+            ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
+            ["migration-target", host] => {
+                let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
+                newest.unwrap().destination = Some(host.to_owned());
+            }
             ["guest", state] => drop(set_guest(
                 instance.host(),
                 serde_json::from_value(state.into()).unwrap(),
@@ -266,6 +335,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             machine.devices.storage = Some(level);
         }
         ["uuid", number] => machine.index = number.parse().unwrap(),
+        ["slots", count] => machine.slots = count.parse().unwrap(),
         ["kdump"] => machine.devices.has_kdump = true,
         ["power-loss"] => machine.halt(Run::Off),
         ["power-on"] => machine.power_on(now),

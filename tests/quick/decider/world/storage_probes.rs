@@ -36,6 +36,10 @@ impl StorageProbes {
         self.has("loses", "ping")
     }
 
+    pub(crate) fn loses_a_service(&self) -> bool {
+        !self.conditions.is_empty() && self.probes.iter().any(|(name, _)| self.has("loses", name))
+    }
+
     /// Adds the probes to a host whose `storage` is the verdict of its pings. `before` is the previous verdict.
     pub(crate) fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
         host.gateways

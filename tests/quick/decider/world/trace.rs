@@ -134,6 +134,7 @@ impl Trace {
             Action::HandOver => format!("decider {name}"),
             Action::ListServices
             | Action::ListCrashes
+            | Action::ListGuests
             | Action::Survey { .. }
             | Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }

@@ -35,6 +35,8 @@ on_both_engines!(
     identity_comes_from_the_current_run_and_similar_names_conflict,
     a_pass_reads_what_changed_and_the_rest_within_a_minute,
     guests_are_the_hosts_own_and_other_reports_of_its_instances,
+    a_reboot_interrupts_only_the_guests_that_were_running,
+    an_observer_may_reach_a_host_that_has_lost_its_storage,
 );
 
 fn unusable(reason: &str) -> Heartbeat {
@@ -397,4 +399,49 @@ async fn guests_are_the_hosts_own_and_other_reports_of_its_instances(scratch: Sc
     assert_eq!(Vec::from_iter(found), expected);
     assert_eq!(guests[0].disks, Some(vec!["rbd:vms".to_owned()]));
     assert_eq!((guests[1].disks.as_ref(), guests[1].since), (None, at(1)));
+}
+
+async fn a_reboot_interrupts_only_the_guests_that_were_running(scratch: Scratch) {
+    let mut fleet = Fleet::new(scratch, "").await;
+    let set = |fleet: &mut Fleet, instance: &str, state: f64| {
+        let agent = fleet.agent("node");
+        agent.set("instance.state", instance, state, json!({}));
+    };
+    fleet.node("node");
+    set(&mut fleet, "never-ran", 5.0);
+    for instance in ["stopped-earlier", "stopped-by-shutdown", "running"] {
+        set(&mut fleet, instance, 1.0);
+    }
+    fleet.run(2).await;
+    set(&mut fleet, "stopped-earlier", 5.0);
+    fleet.run(15).await;
+    set(&mut fleet, "stopped-by-shutdown", 5.0);
+    fleet.run(1).await;
+    let mut agent = fleet.agents.remove("node").unwrap();
+    fleet.run(15).await;
+    agent.epoch += 1;
+    fleet.agents.insert("node".to_owned(), agent);
+    set(&mut fleet, "running", 5.0);
+    fleet.run(2).await;
+    let list = fleet.database.guest_list("node").await.unwrap();
+    assert_eq!(list.guests.len(), 4);
+    assert_eq!(
+        Vec::from_iter(list.interrupted),
+        ["running", "stopped-by-shutdown"]
+    );
+}
+
+async fn an_observer_may_reach_a_host_that_has_lost_its_storage(scratch: Scratch) {
+    let mut fleet = Fleet::new(scratch, "").await;
+    for (host, addresses) in [
+        ("filtered", ["10.1.0.7", "10.2.0.7"].as_slice()),
+        ("cut", &["10.2.0.7"]),
+    ] {
+        let agent = fleet.node(host);
+        agent.set("storage_connectivity", host, 0.0, json!({}));
+        fleet.observer("ctl").probe(host, true, addresses);
+    }
+    fleet.run(3).await;
+    assert!(fleet.hosts["filtered"].probes[0].answers_on_storage);
+    assert!(!fleet.hosts["cut"].probes[0].answers_on_storage);
 }

@@ -104,7 +104,7 @@ fn a_standby_finishes_the_evacuation_of_a_killed_leader() {
 
 #[test]
 fn a_mass_outage_waits_for_one_approval() {
-    let region = Region::start(Setup::default());
+    let region = Region::start(with_options("domain_grace_period = 30"));
     let on_second = region.lab.create_servers("small", ["node-2"]);
     region.wait_until_reported(&on_second[0]);
     region.wait_until_protected("node-2");

@@ -1,0 +1,138 @@
+//! Decides, before each `off` or blocklist entry, whether the reason for it still holds.
+//!
+//! A fence can wait for hours for a device or the stop file, and a restored backup can bring back an incident that
+//! ended long ago. So the phase alone never justifies one.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::actions::Action;
+use super::causes::{Cause, Opener};
+use super::cloud::{Guest, GuestState, Service};
+use super::eligibility::Tenancy;
+use super::records::{Incident, InstanceState, NeedCode, Phase};
+use super::timer::seconds;
+use super::turn::{Pace, Turn};
+use super::{evacuating, fencing, observing, storage_fence};
+
+/// A host that was confirmed as fenced this recently cannot have been returned to service since.
+const CONFIRMATION_AGE_MAX: Duration = seconds(60);
+
+/// How long Nova may leave the question open before an operator is told.
+const NOVA_WAIT: Duration = seconds(30);
+
+/// Whether the fence may go on. If it has lost its reason, the incident changes its phase.
+pub(super) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let mut attempts = turn.watch.attempts.keys();
+    if attempts.any(|it| matches!(it, Action::PowerOff { .. } | Action::Blocklist { .. })) {
+        return true;
+    }
+    let is_paused =
+        fencing::next_level(turn).is_none() && storage_fence::due_level(turn, incident).is_none();
+    let confirmed_for = turn.watch.confirmed_at.map(|at| turn.timer.age(at));
+    if incident.fenced_at.is_none() && incident.blocklist.is_none() {
+        incident.drill.is_some() || is_still_due(turn, incident, is_paused)
+    } else {
+        is_paused
+            || confirmed_for.is_some_and(|age| age < CONFIRMATION_AGE_MAX)
+            || protects_a_disk(turn, incident)
+    }
+}
+
+/// Until a fence is confirmed nothing is evacuated, so the verdict, the grace period and the gates still decide.
+fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -> bool {
+    observing::gather(turn, Some(incident));
+    let assessment = turn.case.assess();
+    if !assessment.is_due() {
+        let why = format!(
+            "no fence was confirmed, and the verdict is now {}",
+            assessment.verdict
+        );
+        turn.enter(incident, Phase::Failed, &why);
+        return false;
+    }
+    let mut is_open = true;
+    for gate in assessment.closed_gates().filter(|_| !is_paused) {
+        let Some(cause) = gate.cause else { continue };
+        if gate.opened_by != Some(Opener::Waiting) && cause != Cause::StopFile {
+            let why = format!("no fence was confirmed, and {}", cause.summary());
+            turn.enter(incident, Phase::Failed, &why);
+            return false;
+        }
+        turn.wait(cause.summary());
+        is_open = false;
+    }
+    is_open
+}
+
+/// A host that has been fenced is fenced again only if it may run a guest that was evacuated.
+fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let pace = match turn.may_act() {
+        true => Pace::URGENT,
+        false => Pace::Urgent(seconds(30)),
+    };
+    turn.poll_services(pace);
+    evacuating::survey(turn, incident, pace);
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
+    let Some((tenancy, service)) = tenancy.zip(turn.fresh_service()) else {
+        return without_nova(turn, incident);
+    };
+    if may_run_evacuated_guest(incident, tenancy, service) {
+        return true;
+    }
+    let phase = match &incident.blocklist {
+        None => Phase::Releasing,
+        // Its guests have lost their disks, and only a reboot ends them.
+        Some(it) if turn.has_rebooted(it.boot_id.as_ref()) => Phase::Recovering,
+        Some(_) if !service.is_forced_down && !incident.instances.is_empty() => Phase::Recovering,
+        Some(_) => return true,
+    };
+    (incident.fence, incident.levels_off) = (None, Vec::new());
+    let why = "the host is running again, and has none of the evacuated guests";
+    turn.enter(incident, phase, why);
+    false
+}
+
+/// nova-compute completes an evacuation when it has destroyed the old guest, and only then can `forced_down` be cleared.
+fn may_run_evacuated_guest(incident: &Incident, tenancy: Tenancy<'_>, service: &Service) -> bool {
+    let may_arrive = (incident.instances.values())
+        .any(|one| one.is_in_flight() || one.state == InstanceState::Unanswered);
+    let has_left = |guest: &Guest| {
+        let server = tenancy.server(&guest.instance);
+        is_evacuated(incident, guest) && !server.is_some_and(|it| tenancy.is_here(it))
+    };
+    !tenancy.is_cleaned_up()
+        || service.is_forced_down && (may_arrive || tenancy.own_guests().any(has_left))
+}
+
+/// Without Nova, only the agent's report of an evacuated guest justifies the fence.
+fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    turn.wait("Nova has not shown whether the host has evacuated guests");
+    if turn.case.nova.error.is_none() && turn.service().is_some() {
+        return false;
+    }
+    turn.poll_guests();
+    let list = turn.guests_since(incident.phase_since);
+    let mut guests = list
+        .iter()
+        .filter(|it| it.is_complete)
+        .flat_map(|it| &it.guests);
+    if guests.any(|guest| is_evacuated(incident, guest)) {
+        return true;
+    }
+    if turn.timer.age(incident.phase_since) >= NOVA_WAIT {
+        let message = "the fenced host is running, and Nova does not show whether someone has returned it to service; unless they have, power it off";
+        turn.need(NeedCode::NovaRefuses, message);
+    }
+    false
+}
+
+/// Whether a guest is active, and the incident has requested or followed its evacuation.
+fn is_evacuated(incident: &Incident, guest: &Guest) -> bool {
+    let instance = incident.instances.get(&guest.instance);
+    guest.is_current
+        && guest.state != GuestState::Stopped
+        && instance.is_some_and(|one| one.destination.is_some() || one.is_in_flight())
+}

@@ -1,0 +1,59 @@
+//! Finds the hosts that failed together, as they do when a switch reboots. No tag is needed for that.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::timer::{Timer, between, seconds};
+use crate::model::UtcTime;
+
+/// Failures that begin this close to each other are taken to have one cause.
+const TOGETHER: Duration = seconds(15);
+
+/// A shorter outage is forgotten when it ends. Otherwise the glitches of a large cluster would delay its failovers.
+const OUTAGE_MIN: Duration = seconds(10);
+
+/// The most ended outages that a cluster keeps, in case hosts never stop returning.
+const RETURNS_MAX: usize = 1000;
+
+/// When the outages of some hosts began, in that order.
+type Outages = Vec<(UtcTime, String)>;
+
+/// By cluster, the outages that have ended recently, and when the last one did.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Returns(BTreeMap<String, (Outages, UtcTime)>);
+
+/// Whether another host's outage began at about the same time. The list is in order of time.
+pub(super) fn has_companion(
+    outages: &[(UtcTime, impl AsRef<str>)],
+    host: &str,
+    began: UtcTime,
+) -> bool {
+    let earlier = outages.partition_point(|(at, _)| between(*at, began) > TOGETHER);
+    let later = outages.iter().skip(earlier);
+    let mut close = later.take_while(|(at, _)| between(began, *at) <= TOGETHER);
+    close.any(|(_, other)| other.as_ref() != host)
+}
+
+impl Returns {
+    pub(super) fn add(&mut self, (cluster, host): (&str, &str), began: UtcTime, now: UtcTime) {
+        if between(began, now) >= OUTAGE_MIN {
+            let entry = self.0.entry(cluster.to_owned());
+            let (outages, latest) = entry.or_insert((Outages::default(), now));
+            let place = outages.partition_point(|(at, _)| *at <= began);
+            outages.insert(place, (began, host.to_owned()));
+            outages.drain(..outages.len().saturating_sub(RETURNS_MAX));
+            *latest = now;
+        }
+    }
+
+    /// Forgets the clusters to which no host has returned for this long.
+    pub(super) fn expire(&mut self, period: Duration, timer: Timer) {
+        self.0.retain(|_, (_, at)| timer.held(*at) < period);
+    }
+
+    pub(super) fn of(&self, cluster: &str) -> Option<&(Outages, UtcTime)> {
+        self.0.get(cluster)
+    }
+}

@@ -1,0 +1,107 @@
+//! Finds the guests that a reboot has stopped. Nothing else may start guests at boot, so the decider has to.
+//!
+//! The stored boot ID and the agents' reports are enough, so the decider need not have seen the reboot.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::cloud::{Guest, GuestState};
+use super::facts::{Excuse, Facts, Host};
+use super::policy::{Mode, Policy};
+use super::records::{Stored, Write};
+use super::report::Report;
+use super::sorted::seek;
+use super::timer::seconds;
+use super::turn::Turn;
+
+/// How long a host has to list its guests after a boot. After that, its last list from before counts.
+const LIST_WAIT: Duration = seconds(120);
+
+/// The most boot IDs that one step stores without a reboot to handle, as after an installation.
+const ADOPTIONS_MAX: usize = 200;
+
+/// With so many records per host to check, searching for each is faster than one pass over all.
+const SPARSE_RATIO: usize = 10;
+
+/// The result of comparing boot IDs.
+pub(super) struct Boots {
+    pub(super) rebooted: Vec<String>,
+    /// Some boot IDs are left for the next step.
+    pub(super) has_backlog: bool,
+}
+
+/// Finds those of these hosts that have rebooted, and stores the boot IDs that need no action.
+pub(super) fn track_boots(
+    policy: &Policy,
+    stored: &mut Stored,
+    (facts, hosts): (&Facts, &[(&String, &Host)]),
+    report: &mut Report,
+) -> Boots {
+    let (mut rebooted, mut adopted) = (Vec::new(), Vec::new());
+    let mut records = stored.hosts.iter().peekable();
+    let is_sparse = hosts.len() * SPARSE_RATIO < stored.hosts.len();
+    for &(name, host) in hosts {
+        let record = match is_sparse {
+            true => stored.hosts.get(name),
+            false => seek(&mut records, name),
+        };
+        let known = record.and_then(|it| it.boot_id.as_ref());
+        let is_new = host.boot_id.is_some() && host.boot_id.as_ref() != known;
+        if !is_new || !host.is_compute || !host.is_alive() {
+            continue;
+        }
+        let is_left_to_operator = host.excuse == Some(Excuse::Maintenance)
+            || record.is_some_and(|it| it.is_abandoned)
+            || policy.mode_of(&host.cluster) == Mode::Observe
+            || !facts.decider.has_nova;
+        match known {
+            Some(_) if !is_left_to_operator => rebooted.push(name.clone()),
+            None if adopted.len() >= ADOPTIONS_MAX => {}
+            _ => adopted.push((name, host)),
+        }
+    }
+    let has_backlog = adopted.len() >= ADOPTIONS_MAX;
+    for (name, host) in adopted {
+        let record = stored.hosts.entry(name.clone()).or_default();
+        record.boot_id.clone_from(&host.boot_id);
+        let write = Write::Host(name.clone(), record.clone());
+        report.writes.push(write);
+    }
+    Boots {
+        rebooted,
+        has_backlog,
+    }
+}
+
+impl Turn<'_> {
+    /// Whether the host has rebooted, and it is not known yet which guests that has stopped.
+    pub(super) fn has_new_boot(&self) -> bool {
+        self.has_rebooted(self.case.record.boot_id.as_ref())
+    }
+}
+
+/// Once for each reboot, the guests that it has stopped, if there are any.
+pub(super) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
+    if !turn.has_new_boot() || !turn.case.host.is_alive() {
+        turn.watch.booted_at = None;
+        return None;
+    }
+    let booted_at = *turn.watch.booted_at.get_or_insert(turn.timer.now);
+    let is_overdue = turn.timer.age(booted_at) >= LIST_WAIT;
+    let list = turn.guests_since(booted_at);
+    let Some(list) = list.filter(|it| it.is_complete || is_overdue) else {
+        turn.poll_guests();
+        return None;
+    };
+    let was_running = |guest: &&Guest| match guest.state {
+        GuestState::Stopped => list.interrupted.contains(&guest.instance),
+        _ => !list.is_complete,
+    };
+    let guests = list.guests.iter().filter(was_running);
+    let stopped = BTreeSet::from_iter(guests.map(|guest| guest.instance.clone()));
+    turn.case.record.boot_id = turn.case.host.boot_id.clone();
+    turn.watch.booted_at = None;
+    (!stopped.is_empty()).then_some(stopped)
+}

@@ -1,0 +1,32 @@
+//! Decides when the journal gets the reason why an incident waits: once per phase, if the wait lasts.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::timer::{between, seconds};
+use crate::model::UtcTime;
+
+/// A shorter wait is only the time that a reply takes.
+const LOG_AFTER: Duration = seconds(5);
+
+/// The waits of one phase, by their reasons.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Waits {
+    since: BTreeMap<String, UtcTime>,
+    logged: BTreeSet<String>,
+}
+
+impl Waits {
+    /// Takes the reasons of this step, and returns those to journal.
+    pub(super) fn update(&mut self, reasons: BTreeSet<String>, now: UtcTime) -> Vec<String> {
+        self.since.retain(|reason, _| reasons.contains(reason));
+        let is_due = |reason: &String| {
+            !self.logged.contains(reason)
+                && between(*self.since.entry(reason.clone()).or_insert(now), now) >= LOG_AFTER
+                && self.logged.insert(reason.clone())
+        };
+        reasons.into_iter().filter(is_due).collect()
+    }
+}

@@ -1,0 +1,165 @@
+//! Plays the operator, who follows the runbooks ten minutes after a call, and repairs the hardware after a burst.
+
+use std::collections::BTreeMap;
+
+use ceilometer_ha::decider::{Incident, NeedCode, Phase};
+use fastrand::Rng;
+
+use super::super::world::faults::HostFault;
+use super::super::world::machine::Run;
+use super::super::world::{Seconds, World};
+
+/// How long the operator takes to follow a runbook, and to try again.
+pub(super) const DELAY: Seconds = 600;
+
+/// The lasting faults of real failures.
+const DEFECTS: [(HostFault, &str); 3] = [
+    (HostFault::StorageCut, "storage-cut"),
+    (HostFault::PduDead, "pdu-dead"),
+    (HostFault::FeedDead, "feed-dead"),
+];
+
+#[derive(Debug, Default)]
+pub(super) struct Operator {
+    /// What each incident needs, and since when.
+    calls: BTreeMap<(u64, NeedCode), Seconds>,
+    /// The first call about each host.
+    pub called: BTreeMap<String, NeedCode>,
+    /// A backup is waiting to be restored.
+    has_backup: bool,
+}
+
+impl Operator {
+    /// Follows the runbooks of the calls that are due.
+    pub(super) fn answer(&mut self, world: &mut World) {
+        let (now, mut lines) = (world.now(), Vec::new());
+        for (host, incident) in &world.database.stored.incidents {
+            for need in &incident.needs {
+                self.called.entry(host.clone()).or_insert(need.code);
+                let since = self.calls.entry((incident.id, need.code)).or_insert(now);
+                if now - *since >= DELAY {
+                    *since = now;
+                    lines.extend(runbook(world, incident, need.code));
+                }
+            }
+        }
+        for (delay, line) in lines {
+            world.schedule(now + delay, &line);
+        }
+    }
+
+    /// Ends the defects. Sometimes it takes a backup first, or returns the evacuated hosts without the decider.
+    pub(super) fn repair(&mut self, world: &mut World, rng: &mut Rng) {
+        let (now, incidents) = (world.now(), &world.database.stored.incidents);
+        let is_evacuated =
+            !incidents.is_empty() && incidents.values().all(|it| it.phase == Phase::Evacuated);
+        let mut lines = Vec::new();
+        for (host, machine) in &world.cloud.machines {
+            let defects = DEFECTS
+                .iter()
+                .filter(|(fault, _)| machine.faults.has(*fault));
+            lines.extend(defects.map(|(_, name)| (2, format!("{host} {name} ends"))));
+        }
+        match is_evacuated.then(|| rng.u8(..5)) {
+            Some(0) => {
+                self.has_backup = true;
+                lines.push((1, "cloud backup".to_owned()));
+            }
+            Some(1) => {
+                lines.push((1, "cloud stop-file for 400".to_owned()));
+                for host in incidents.keys() {
+                    lines.push((5, format!("{host} power-on")));
+                    lines.push((300, format!("{host} admin-returns")));
+                }
+            }
+            _ => {}
+        }
+        for (delay, line) in lines {
+            world.schedule(now + delay, &line);
+        }
+    }
+
+    /// Returns the repaired hosts to service.
+    pub(super) fn bring_back(world: &mut World) {
+        let mut lines = Vec::new();
+        for (host, machine) in &world.cloud.machines {
+            let defects = DEFECTS
+                .iter()
+                .filter(|(fault, _)| machine.faults.has(*fault));
+            lines.extend(defects.map(|(_, name)| format!("{host} {name} ends")));
+            let incident = world.database.stored.incidents.get(host);
+            match incident.map(|it| (it.id, it.phase, it.needs.is_empty())) {
+                Some((id, Phase::Evacuated, _) | (id, Phase::Evacuating, false)) => {
+                    lines.push(format!("operator recover {id}"));
+                }
+                Some((_, Phase::Fencing | Phase::Fenced | Phase::Evacuating, _)) => {}
+                _ if machine.run == Run::Off => lines.push(format!("{host} power-on")),
+                _ if !machine.runs_daemons() && matches!(machine.run, Run::Up { .. }) => {
+                    lines.push(format!("{host} resets 60"));
+                }
+                _ => {}
+            }
+        }
+        lines.extend(strays(world, None));
+        for line in lines {
+            world.schedule(world.now() + 1, &line);
+        }
+    }
+
+    /// Restores the backup, if one was taken, and returns whether it did.
+    pub(super) fn restore(&mut self, world: &mut World) -> bool {
+        if self.has_backup {
+            world.schedule(world.now() + 120, "cloud restore");
+        }
+        std::mem::take(&mut self.has_backup)
+    }
+}
+
+/// Corrects Nova's record of the instances that a failed migration has left on another host.
+fn strays(world: &World, source: Option<&String>) -> Vec<String> {
+    let cloud = &world.cloud;
+    let stray = |id: &String| {
+        let instance = &cloud.nova.instances[id];
+        let mut others = cloud
+            .machines
+            .iter()
+            .filter(|(host, _)| *host != instance.host());
+        let (host, _) = others.find(|(_, it)| it.is_connected() && it.guests.contains_key(id))?;
+        let is_due = instance.server.vm_state == "error"
+            && instance.server.task_state.is_none()
+            && source.is_none_or(|it| it == instance.host());
+        is_due.then(|| format!("{id} admin-assigns {host}"))
+    };
+    world.auditor.strays.iter().filter_map(stray).collect()
+}
+
+/// The script lines that answer a call, with their delays.
+fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, String)> {
+    let (id, host) = (incident.id, &incident.host);
+    let machine = &world.cloud.machines[host];
+    let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
+    let at_once = |lines: Vec<String>| lines.into_iter().map(|line| (1, line)).collect();
+    match code {
+        _ if is_unfenced && incident.fenced_at.is_none() && machine.is_working() => Vec::new(),
+        NeedCode::FenceFailed | NeedCode::NotFenced if !machine.is_working() => vec![
+            (1, format!("{host} power-loss")),
+            (10, format!("operator confirm-off {id}")),
+        ],
+        NeedCode::InstanceBlocked if !strays(world, Some(host)).is_empty() => {
+            at_once(strays(world, Some(host)))
+        }
+        NeedCode::RecoveryStalled | NeedCode::NovaRefuses
+            if machine.is_connected() && !is_unfenced =>
+        {
+            at_once(vec![format!("{host} nova-compute-restarts")])
+        }
+        NeedCode::NotRunning => {
+            let cloud = &world.cloud;
+            let ids = incident.running.iter().chain(incident.instances.keys());
+            let down =
+                ids.filter(|id| cloud.hosts_running(id).is_empty() && !cloud.nova.is_moving(id));
+            at_once(down.map(|id| format!("{id} admin-reboots")).collect())
+        }
+        _ => at_once(vec![format!("operator approve {id}")]),
+    }
+}
