@@ -2,5 +2,6 @@
 
 mod credentials;
 mod disks;
+mod operations;
 mod rights;
 mod runbooks;

@@ -30,6 +30,7 @@ fn fill_targets(lab: &Lab) {
 #[test]
 fn each_runbook_ends_in_a_closed_incident() {
     let lab = Lab::up(&["--credential", "evacuator"]);
+    lab.configure_deciders("return_stranded_after = 0");
     let [refused, unanswered, _, affine, paused, stopped] = lab.boot([
         "refused:node-1",
         "unanswered:node-1",
@@ -43,10 +44,10 @@ fn each_runbook_ends_in_a_closed_incident() {
     lab.wait_for_status(&stopped, "SHUTOFF");
     lab.wait_for_coverage(&affine, "unprotected", &["affinity"]);
     lab.wait_for_gates("node-1");
-    // What a live migration leaves behind when its source dies.
+    // What a cold migration leaves behind when its source dies.
     let sql = format!(
         "INSERT INTO nova.migrations (uuid, instance_uuid, source_compute, status, migration_type, hidden, deleted, \
-         created_at) VALUES (uuid(), '{affine}', 'node-1', 'running', 'live-migration', 0, 0, now())"
+         created_at) VALUES (uuid(), '{affine}', 'node-1', 'migrating', 'migration', 0, 0, now())"
     );
     lab.run(&["on", "ctl-1", "mariadb", "-e", &sql]);
     let faults = ["8774", "9696"].map(|port| lab.etc("ctl-1", &format!("api-faults/{port}")));

@@ -11,7 +11,7 @@ from typing import NoReturn
 
 from . import bringup, configure, credentials, faults, init, install, instances, machines, services, verify, witness
 from .api import CATALOG, HOST, TENANT, Client
-from .layout import MACHINES, NODES, PROJECT, RACK, SOURCE, Failed, Lab
+from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab
 
 INSIDE_RACK = "LAB_INSIDE_RACK"
 # Machines have their own versions of these directories.
@@ -39,11 +39,11 @@ def parser() -> argparse.ArgumentParser:
     fault = add("fault", "break a node")
     fault.add_argument("kind", choices=faults.FAULTS, metavar="KIND",
                        help="\n".join(f"{name}: {function.__doc__}" for name, function in faults.FAULTS.items()))
-    fault.add_argument("node", choices=NODES)
+    fault.add_argument("node", choices=MACHINES)
     repair = add("repair", "end a node's faults; a node that is off stays off")
-    repair.add_argument("node", choices=NODES)
+    repair.add_argument("node", choices=MACHINES)
     repair.add_argument("--except-bmc", action="store_true")
-    add("power-on", "press a node's power button").add_argument("node", choices=NODES)
+    add("power-on", "press a node's power button").add_argument("node", choices=MACHINES)
     wait = add("wait", "wait until these instances write again")
     wait.add_argument("names", nargs="+")
     add("verify", "report lost writes, double writers and downtime").add_argument("names", nargs="*")

@@ -1,9 +1,9 @@
-"""Faults of a compute node. Each function's docstring is its help text."""
+"""Faults of a machine. Only compute nodes have a BMC. Each function's docstring is its help text."""
 import signal
 from collections.abc import Callable
 
 from . import machines, services
-from .layout import RACK, Lab, networks_of
+from .layout import NODES, RACK, Lab, networks_of
 
 
 def power_loss(lab: Lab, node: str) -> None:
@@ -50,7 +50,8 @@ def qemu_crash(lab: Lab, node: str) -> None:
 
 def repair(lab: Lab, node: str) -> None:
     """Ends every fault except a loss of power."""
-    services.start(lab, RACK, f"bmc-{node}")
+    if node in NODES:
+        services.start(lab, RACK, f"bmc-{node}")
     reconnect(lab, node)
 
 

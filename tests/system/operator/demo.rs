@@ -1,6 +1,7 @@
 //! `ceilometer-ha-standalone --demo`, as a newcomer uses it.
 
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,14 +16,14 @@ use crate::support::{program, run, run_unchecked, wait_within};
 /// The longest wait for a step of a failover.
 const STEP_LIMIT: Duration = Duration::from_secs(90);
 
-struct Demo {
+pub(super) struct Demo {
     url: String,
-    process: Process,
+    pub(super) process: Process,
     site: Site,
 }
 
 impl Demo {
-    fn start(environment: &[(&str, &str)]) -> Demo {
+    pub(super) fn start(environment: &[(&str, &str)]) -> Demo {
         let site = Site::new();
         let address = format!("{}:{PORT}", site.ip);
         let directory = site.path("a b");
@@ -35,8 +36,14 @@ impl Demo {
         Demo { url, process, site }
     }
 
+    /// A path in the demo's private directory.
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        let mut entries = std::fs::read_dir(self.site.path("a b")).unwrap();
+        entries.next().unwrap().unwrap().path().join(name)
+    }
+
     /// Presses a button of the banner, and returns the HTTP status.
-    fn press(&self, form: &str, site: &str) -> u16 {
+    pub(super) fn press(&self, form: &str, site: &str) -> u16 {
         let header = format!("Sec-Fetch-Site: {site}");
         get(&format!("{}/demo", self.url), &["-d", form, "-H", &header]).0
     }
@@ -50,7 +57,7 @@ impl Demo {
     }
 
     /// Runs the command line that the demo printed, with other arguments.
-    fn compute_ha(&self, arguments: &str) -> Json {
+    pub(super) fn compute_ha(&self, arguments: &str) -> Json {
         let log = self.process.log();
         let line = log.lines().find_map(|line| line.strip_prefix("CLI "));
         let line = line
@@ -63,7 +70,7 @@ impl Demo {
     }
 
     #[track_caller]
-    fn wait_for_verdict(&self, host: &str, verdict: &str) {
+    pub(super) fn wait_for_verdict(&self, host: &str, verdict: &str) {
         wait_within(STEP_LIMIT, &format!("{host} to be {verdict}"), || {
             let report = self.compute_ha(&format!("explain {host}"));
             let is_it = report["assessment"]["verdict"] == verdict;
@@ -72,7 +79,7 @@ impl Demo {
     }
 
     /// The hosts of the incidents in which the power was switched off.
-    fn fenced_hosts(&self) -> Json {
+    pub(super) fn fenced_hosts(&self) -> Json {
         let list = get(&format!("{}/v1/incidents", self.url), &[]).1;
         let list: Json = serde_json::from_str(&list).unwrap();
         let incidents = list["incidents"].as_array().unwrap().iter();

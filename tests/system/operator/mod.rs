@@ -4,6 +4,7 @@ mod affected;
 mod coverage_page;
 mod dashboard;
 mod demo;
+mod demo_faults;
 mod doctor;
 mod first_run;
 mod incidents;
