@@ -11,7 +11,7 @@ use super::actions::Action;
 use super::causes::{Cause, Opener};
 use super::cloud::{Guest, GuestState, Service};
 use super::eligibility::Tenancy;
-use super::records::{Incident, InstanceState, NeedCode, Phase};
+use super::records::{Incident, InstanceState, NeedCode, Phase, Verdict};
 use super::timer::seconds;
 use super::turn::{Pace, Turn};
 use super::{evacuating, fencing, observing, storage_fence};
@@ -45,6 +45,14 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
     observing::gather(turn, Some(incident));
     let assessment = turn.case.assess();
     if !assessment.is_due() {
+        // The host may have gone off, perhaps by the hand of the operator who is about to confirm that.
+        let host = &turn.case.host;
+        let is_undecided =
+            assessment.verdict == Verdict::Unknown || assessment.verdict.is_failure();
+        if is_undecided && host.is_silent() && !host.answers_pings() {
+            turn.wait("the host has fallen silent, and does not count as dead yet");
+            return is_paused;
+        }
         let why = format!(
             "no fence was confirmed, and the verdict is now {}",
             assessment.verdict
