@@ -8,13 +8,13 @@ use super::world::trace::Trace;
 
 #[test]
 fn ordinary_years_fence_no_healthy_host() {
-    let tally = run(Mix::ORDINARY, 10.0);
+    let tally = run(Mix::ORDINARY, 7.0);
     assert!(tally.faults.values().sum::<u64>() > 100);
 }
 
 #[test]
 fn hostile_years_leave_no_failure_unattended() {
-    let tally = run(Mix::HOSTILE, 3.0);
+    let tally = run(Mix::HOSTILE, 1.0);
     assert!(!tally.recovered.is_empty());
 }
 

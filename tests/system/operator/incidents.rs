@@ -252,7 +252,9 @@ async fn a_mass_outage_with_markup_in_its_names_yields_short_pages_of_plain_text
     let incident = |id: u64| {
         let closed =
             (id > 300).then(|| json!({"at": now, "ending": "cancelled", "message": markup}));
-        let needs = (id == 1).then(|| json!({"code": "identity", "message": format!("compute-ha confirm-identity {markup}")}));
+        let needs = (id == 1).then(
+            || json!({"code": "identity", "message": markup, "cause": "identity_unverified"}),
+        );
         let record = json!({
             "id": id, "host": format!("{markup}{id}"), "cluster": markup, "verdict": "failed_dead",
             "failed_at": now, "opened_at": now, "phase": "failed", "phase_since": now,
