@@ -106,7 +106,8 @@ fn start_guests(turn: &mut Turn<'_>, incident: &mut Incident) {
         _ => {
             let names = name_list(&Vec::from_iter(names.iter().map(String::as_str)));
             let message = format!(
-                "{names}: not started after the host's reboot; run `openstack server reboot --hard` for each"
+                "{names}: not started after the host's reboot; `compute-ha incidents {}` shows why",
+                incident.id
             );
             turn.need(NeedCode::NotRunning, message);
         }
