@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::facts::{Facts, Gateway, Host, Storage};
+use super::notable::Notable;
 use super::outages::has_companion;
 use super::records::{HostRecord, Incident, Phase, Verdict};
 use super::sorted::seek;
@@ -108,17 +109,24 @@ struct Users<'a> {
 }
 
 impl<'a> Census<'a> {
-    pub(super) fn take(facts: &'a Facts, state: &State, timer: Timer) -> Census<'a> {
+    pub(super) fn take(
+        facts: &'a Facts,
+        notable: &Notable<'a>,
+        state: &State,
+        timer: Timer,
+    ) -> Census<'a> {
         let mut census = Census::default();
-        let needs_witnesses = facts.hosts.values().any(has_lost_storage);
+        for (name, size) in &notable.cluster_sizes {
+            census.clusters.entry(*name).or_default().size = *size;
+        }
         let marked = state.fenced_or_abandoned.iter();
         let mut records = marked
             .filter_map(|name| state.stored.hosts.get_key_value(name))
             .peekable();
         let mut incidents = state.stored.incidents.iter().peekable();
         let mut watches = state.watches.iter().peekable();
-        let unknown = state.services.unknown_agents(&facts.hosts);
-        for (name, host) in &facts.hosts {
+        let unknown = &state.services.unknown_agents;
+        for (name, host) in exceptions(facts, notable, state) {
             let record = seek(&mut records, name);
             let incident = seek(&mut incidents, name);
             let watch = seek(&mut watches, name);
@@ -137,8 +145,10 @@ impl<'a> Census<'a> {
                 let down = census.roles_down.entry(role).or_default();
                 down.extend((down.len() < 2).then_some(name.as_str()));
             }
+            let cluster = census.clusters.entry(host.cluster_key()).or_default();
             // Anyone with an agent's secret can invent hosts, but not their Nova services.
             if !host.is_compute || unknown.contains(name) {
+                cluster.size -= usize::from(host.is_compute);
                 continue;
             }
             let began = watch.and_then(|it| it.down_since);
@@ -147,22 +157,49 @@ impl<'a> Census<'a> {
             let is_present = !is_absent && !is_retired;
             let is_failing = is_present && is_failing(host, incident, verdict);
             let is_failed = is_failing || was_fenced(record, timer);
-            let cluster = census.clusters.entry(host.cluster_key()).or_default();
-            if is_present || is_failed {
-                cluster.count(host, is_failed);
-            }
-            census.failed.extend(is_failed.then_some(name.as_str()));
-            if let Some(began) = began.filter(|_| is_failed) {
-                cluster.outages.push((began, name));
-            }
-            if needs_witnesses && !is_absent {
-                cluster.add_user(name, host, timer);
+            if is_failed {
+                cluster.count_failure(host);
+                cluster.outages.extend(began.map(|at| (at, name.as_str())));
+                census.failed.push(name);
+            } else if !is_present {
+                cluster.size -= 1;
             }
         }
         for cluster in census.clusters.values_mut() {
             cluster.outages.sort_by_key(|(began, _)| *began);
         }
+        census.find_witnesses(facts, notable, state, timer);
         census
+    }
+
+    /// Goes through the fleet only until every host that has lost storage has a full choice of witnesses.
+    fn find_witnesses(
+        &mut self,
+        facts: &'a Facts,
+        notable: &Notable<'a>,
+        state: &State,
+        timer: Timer,
+    ) {
+        let lost = notable.hosts.iter().map(|(_, host)| *host);
+        let mut lost = lost.filter(|host| has_lost_storage(host)).peekable();
+        for (name, host) in &facts.hosts {
+            if lost.peek().is_none() {
+                return;
+            }
+            if !host.is_compute
+                || state.services.unknown_agents.contains(name)
+                || self.absent.binary_search(&name.as_str()).is_ok()
+            {
+                continue;
+            }
+            let cluster = self.clusters.entry(host.cluster_key()).or_default();
+            cluster.add_user(name, host, timer);
+            let is_served = |other: &&Host| {
+                let cluster = self.clusters.get(&other.cluster_key());
+                cluster.is_none_or(|it| it.has_full_choice(other))
+            };
+            while host.is_healthy() && lost.next_if(is_served).is_some() {}
+        }
     }
 
     pub(super) fn counts_as_failed(&self, name: &str) -> bool {
@@ -230,14 +267,23 @@ impl<'a> Census<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    fn count(&mut self, host: &'a Host, is_failed: bool) {
-        self.size += 1;
-        if is_failed {
-            self.failed += 1;
-            for domain in &host.domains {
-                *self.domains.entry(domain).or_default() += 1;
-            }
+    fn count_failure(&mut self, host: &'a Host) {
+        self.failed += 1;
+        for domain in &host.domains {
+            *self.domains.entry(domain).or_default() += 1;
         }
+    }
+
+    /// Whether no further host could be a better witness. Those from before the loss are all as good.
+    fn has_full_choice(&self, host: &Host) -> bool {
+        let Storage::Lost { since: lost_at, .. } = host.storage else {
+            return true;
+        };
+        host.lost_gateways().all(|gateway| {
+            let users = self.gateways.get(&target(gateway));
+            let last = users.and_then(|it| it.witnesses.get(WITNESS_CHOICES_MAX - 1));
+            last.is_some_and(|(since, ..)| *since <= lost_at)
+        })
     }
 
     fn add_user(&mut self, name: &'a str, host: &'a Host, timer: Timer) {
@@ -291,6 +337,32 @@ impl<'a> Users<'a> {
             self.witnesses.insert(place, (since, name, host));
         }
     }
+}
+
+/// The hosts that may count as something other than healthy and in service, in order.
+fn exceptions<'a>(
+    facts: &'a Facts,
+    notable: &Notable<'a>,
+    state: &State,
+) -> Vec<(&'a String, &'a Host)> {
+    let lists: [&mut dyn Iterator<Item = &String>; 4] = [
+        &mut state.watches.keys(),
+        &mut state.stored.incidents.keys(),
+        &mut state.fenced_or_abandoned.iter(),
+        &mut state.services.unknown_agents.iter(),
+    ];
+    let mut further = BTreeMap::new();
+    for names in lists {
+        let mut known = notable.hosts.iter().copied().peekable();
+        let new = names.filter(|name| seek(&mut known, name).is_none());
+        further.extend(new.filter_map(|name| facts.hosts.get_key_value(name)));
+    }
+    let mut hosts = notable.hosts.clone();
+    if !further.is_empty() {
+        hosts.extend(further);
+        hosts.sort_by_key(|(name, _)| *name);
+    }
+    hosts
 }
 
 fn target(gateway: &Gateway) -> Target<'_> {

@@ -197,9 +197,10 @@ fn choose_target(
             .evacuations_of(id)
             .filter(|row| is_it(&row.destination));
         let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
+        let host = turn.facts.hosts.get(&target.agent);
         let is_elsewhere = target.zone.as_ref() != zone;
         (
-            !target.is_healthy,
+            !host.is_some_and(|it| it.is_compute && it.is_healthy()),
             attempts.count(),
             is_elsewhere,
             arrivals.count(),

@@ -81,11 +81,8 @@ impl HostRecord {
         self.verified.retain(|level, _| is_configured(level));
         self.device_problems.retain(|level, _| is_configured(level));
         // Some vendors ship one UUID in every machine.
-        let twins = facts
-            .hosts
-            .values()
-            .filter(|other| other.system_uuid == host.system_uuid);
-        let is_unique = twins.count() == 1;
+        let is_twin = |other: &&Host| other.system_uuid == host.system_uuid;
+        let is_unique = || facts.hosts.values().filter(is_twin).count() == 1;
         let mut changes = Vec::new();
         for check in checks
             .iter()
@@ -93,9 +90,9 @@ impl HostRecord {
         {
             let level = &check.level;
             let problem = self.problem(check, host);
-            let is_match = problem.is_none() && is_unique && uuids_match(check, host) == Some(true);
+            let is_match = problem.is_none() && uuids_match(check, host) == Some(true);
             changes.extend(self.set_problem(level, problem));
-            if is_match && !self.is_verified(level, host) {
+            if is_match && !self.is_verified(level, host) && is_unique() {
                 self.verify(level, host, None, now);
                 changes.push(format!("{level} verified by its system UUID"));
             }

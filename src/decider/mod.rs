@@ -7,7 +7,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `step`, `host_step` | which hosts need attention, and what happens for each |
+//! | `step`, `notable`, `host_step` | which hosts need attention, and what happens for each |
 //! | `context`, `case` | everything that is known about the host |
 //! | `census`, `outages`, `storage_loss` | what it has lost, who failed with it, and who still reaches its storage |
 //! | `verdict`, `grace`, `gates`, `causes` | whether it has failed, and whether it may be fenced |
@@ -51,6 +51,7 @@ mod justification;
 mod legacy;
 mod migrations;
 mod moved;
+mod notable;
 mod observing;
 mod obstacle;
 mod orders;

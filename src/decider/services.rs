@@ -2,7 +2,6 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -29,8 +28,10 @@ pub(super) struct Services {
     pub(super) attempt: Option<(UtcTime, Option<String>)>,
     /// Listings up to this request ID may predate one of our changes.
     pub(super) changed: u64,
-    /// The compute agents without a service, and the number of all agents at that time.
-    unknown: (BTreeSet<String>, usize),
+    /// The agents without a service. Before the first listing, there are none.
+    pub(super) unknown_agents: BTreeSet<String>,
+    /// The number of all agents when they were last matched with the services.
+    agents: usize,
     /// When a listing last showed a report of any service.
     reported_at: Option<UtcTime>,
     /// When reports were first seen again after a period without any.
@@ -95,21 +96,31 @@ impl Services {
         let quiet_for = between(*self.reported_at.get_or_insert(at), attempted_at);
         let Ok(services) = result else { return };
         let previous = self.listing.replace(Listing { id, sent_at, at });
-        if !self.by_host.keys().eq(services.keys()) {
+        if previous.is_none() || !self.by_host.keys().eq(services.keys()) {
             self.by_host.retain(|host, _| services.contains_key(host));
             for (host, service) in services {
                 self.by_host
                     .entry(host.clone())
                     .or_insert_with(|| History::new(service, at));
             }
+            self.match_agents(hosts);
         }
-        for (history, service) in self.by_host.values_mut().zip(services.values()) {
-            history.update(service, previous, at);
+        let mut reporters = [None; 2];
+        for ((name, history), service) in self.by_host.iter_mut().zip(services.values()) {
+            if history.update(service, previous, at) {
+                self.targets.update(name, service, hosts.get(name));
+            }
+            if let Some(report) = history.report.filter(|it| Some(it.after) == previous) {
+                let [latest, _] = reporters;
+                reporters = [Some((name, report)), latest];
+            }
         }
-        self.targets = Targets::new(services.iter(), hosts);
-        self.unknown = (self.find_unknown(hosts), hosts.len());
-        self.summarize();
-        if self.reporters.iter().any(|(_, it)| it.seen_at == at) {
+        for (name, report) in reporters.into_iter().rev().flatten() {
+            self.reporters.retain(|(other, _)| other != name);
+            self.reporters.insert(0, (name.clone(), report));
+            self.reporters.truncate(2);
+        }
+        if reporters.iter().any(Option::is_some) {
             self.reported_at = Some(at);
             if quiet_for >= 2 * report_interval {
                 self.resumed_at = Some(at);
@@ -117,35 +128,33 @@ impl Services {
         }
     }
 
-    /// The compute agents that Nova does not know. Before the first listing, there are none.
-    pub(super) fn unknown_agents(
-        &self,
+    /// Takes note of agents that were added or removed, and of what the healthy ones among `changed` can receive.
+    pub(super) fn follow_agents(
+        &mut self,
         hosts: &BTreeMap<String, Host>,
-    ) -> Cow<'_, BTreeSet<String>> {
-        match self.listing.is_none() || self.unknown.1 == hosts.len() {
-            true => Cow::Borrowed(&self.unknown.0),
-            false => Cow::Owned(self.find_unknown(hosts)),
+        changed: &[(&String, &Host)],
+    ) {
+        if self.listing.is_none() {
+            return;
+        }
+        if self.agents != hosts.len() {
+            return self.match_agents(hosts);
+        }
+        for &(name, host) in changed.iter().filter(|(_, host)| host.is_healthy()) {
+            match self.by_host.get(name) {
+                Some(history) => self.targets.update(name, &history.service, Some(host)),
+                None => self.unknown_agents.extend([name.clone()]),
+            }
         }
     }
 
-    fn find_unknown(&self, hosts: &BTreeMap<String, Host>) -> BTreeSet<String> {
+    fn match_agents(&mut self, hosts: &BTreeMap<String, Host>) {
         let mut services = self.by_host.iter().peekable();
-        let unknown = (hosts.iter())
-            .filter(|(name, host)| seek(&mut services, name).is_none() && host.is_compute);
-        unknown.map(|(name, _)| name.clone()).collect()
-    }
-
-    fn summarize(&mut self) {
-        let all = || self.by_host.iter();
-        let reports = || all().filter_map(|(host, history)| Some((host, history.report?)));
-        let latest = |except: Option<&String>| {
-            let others = reports().filter(|(host, _)| Some(*host) != except);
-            others.max_by_key(|(_, report)| report.after.id)
-        };
-        let first = latest(None);
-        let second = latest(first.map(|(host, _)| host));
-        let reporters = first.into_iter().chain(second);
-        self.reporters = Vec::from_iter(reporters.map(|(host, report)| (host.clone(), report)));
+        let unknown = (hosts.keys()).filter(|name| seek(&mut services, name).is_none());
+        self.unknown_agents = unknown.cloned().collect();
+        let services = self.by_host.iter().map(|(name, it)| (name, &it.service));
+        self.targets = Targets::new(services, hosts);
+        self.agents = hosts.len();
     }
 
     /// The latest report of any other host's service.
@@ -171,11 +180,15 @@ impl History {
         }
     }
 
-    fn update(&mut self, service: &Service, previous: Option<Listing>, now: UtcTime) {
-        if self.service.id != service.id {
+    /// Returns whether anything but `updated_at` has changed.
+    fn update(&mut self, service: &Service, previous: Option<Listing>, now: UtcTime) -> bool {
+        let updated_at = std::mem::replace(&mut self.service.updated_at, service.updated_at);
+        let has_changed = self.service != *service;
+        if has_changed && self.service.id != service.id {
             *self = History::new(service, now);
         } else if let Some(after) = previous
-            && has_reported(&self.service, service)
+            && updated_at != service.updated_at
+            && !is_edited(&self.service, service)
         {
             self.still_since = now;
             self.report = Some(ServiceReport {
@@ -187,19 +200,18 @@ impl History {
         let changed_at = service.updated_at.map_or(now, |at| at.min(now));
         self.disabled_no_later =
             (!service.is_open()).then(|| self.disabled_no_later.unwrap_or(changed_at));
-        self.service.updated_at = service.updated_at;
-        if self.service != *service {
+        if has_changed {
             self.service = service.clone();
         }
+        has_changed
     }
 }
 
 /// Nova also moves `updated_at` when a service is disabled or forced down, which is no sign of the host.
-fn has_reported(old: &Service, new: &Service) -> bool {
-    let is_edited = old.is_enabled != new.is_enabled
+fn is_edited(old: &Service, new: &Service) -> bool {
+    old.is_enabled != new.is_enabled
         || old.is_forced_down != new.is_forced_down
-        || old.disabled_reason != new.disabled_reason;
-    old.updated_at != new.updated_at && !is_edited
+        || old.disabled_reason != new.disabled_reason
 }
 
 /// The reason that marks a service as disabled for this incident.

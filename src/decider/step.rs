@@ -9,8 +9,9 @@ use super::actions::{Action, LevelCheck, Outcome, Request};
 use super::census::Census;
 use super::commands::{Answer, Command, Response};
 use super::context::Context;
-use super::facts::{Decider, Facts, Host};
+use super::facts::{Facts, Host};
 use super::host_step::{self, Output};
+use super::notable::Notable;
 use super::orders;
 use super::policy::{Mode, Policy};
 use super::records::Write;
@@ -21,7 +22,7 @@ use super::sorted::seek;
 use super::state::State;
 use super::timer::{Timer, seconds};
 use super::watch::Watch;
-use crate::model::{UtcTime, is_same_host};
+use crate::model::UtcTime;
 
 /// How often Nova's services are listed while no host needs it more often.
 const IDLE_LISTING_INTERVAL: Duration = seconds(30);
@@ -64,8 +65,9 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     };
     state.started_at.get_or_insert(now);
     let fleet = state.stored.fleet.clone();
-    let notable = notable_hosts(facts, state.read_at);
-    track_modes(policy, &mut state, &notable, now);
+    let notable = Notable::find(facts, state.read_at);
+    track_modes(policy, &mut state, &notable.hosts, now);
+    state.services.follow_agents(&facts.hosts, &notable.hosts);
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
         receive(
             policy,
@@ -79,13 +81,13 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     let boots = resuming::track_boots(
         policy,
         &mut state.stored,
-        (facts, &notable),
+        (facts, &notable.hosts),
         &mut output.report,
     );
     if !boots.has_backlog {
         state.read_at = Some(facts.decider.read_at);
     }
-    let mut agenda = agenda(policy, &state, (facts, &notable), now, &mut output);
+    let mut agenda = agenda(policy, &state, (facts, &notable.hosts), now, &mut output);
     defer_surplus(&mut state, &mut agenda, &mut output.report);
     for name in boots.rebooted {
         agenda.entry(name).or_default();
@@ -94,8 +96,8 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         let context = Context {
             policy,
             facts,
-            decider: with_usable_standbys(facts),
-            census: Census::take(facts, &state, timer),
+            decider: notable.with_usable_standbys(&facts.decider),
+            census: Census::take(facts, &notable, &state, timer),
             timer,
         };
         for (name, commands) in &agenda {
@@ -121,21 +123,6 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         actions,
         report,
     }
-}
-
-/// The hosts that are not healthy or were read since this time, and one of each cluster. Visiting all hosts takes most of
-/// a quiet step, so it is done once.
-fn notable_hosts(facts: &Facts, since: Option<UtcTime>) -> Vec<(&String, &Host)> {
-    // The clock may have been set back.
-    let since = since.map(|at| at.min(facts.decider.read_at));
-    let mut clusters = BTreeSet::new();
-    let notable = facts.hosts.iter().filter(|(_, host)| {
-        clusters.insert(host.cluster_key())
-            || Some(host.read_at) >= since
-            || !host.is_healthy()
-            || host.excuse.is_some()
-    });
-    notable.collect()
 }
 
 /// Records since when each cluster has been in `auto` mode.
@@ -296,17 +283,6 @@ fn defer_surplus(
         }
     }
     *agenda = BTreeMap::from_iter(kept);
-}
-
-/// Handing the lease to a decider on the same host, or on another failed one, would gain nothing.
-pub(super) fn with_usable_standbys(facts: &Facts) -> Decider {
-    let mut decider = facts.decider.clone();
-    decider.standbys.retain(|standby| {
-        let mut troubled = facts.hosts.iter().filter(|(_, host)| !host.is_healthy());
-        !is_same_host(standby, &facts.decider.host)
-            && !troubled.any(|(name, _)| is_same_host(name, standby))
-    });
-    decider
 }
 
 fn list_services(state: &mut State, facts: &Facts, timer: Timer, output: &mut Output) {

@@ -10,14 +10,17 @@ use super::sorted::seek;
 
 /// The hosts that are up and enabled, grouped by what they can receive. Those under None have no agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Targets(BTreeMap<Option<Hosting>, Vec<Target>>);
+pub(super) struct Targets(BTreeMap<Option<Hosting>, Group>);
+
+/// Targets in order of their agents' names.
+type Group = Vec<Target>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Target {
+    pub(super) agent: String,
     /// Its name in Nova.
     pub(super) host: String,
     pub(super) zone: Option<String>,
-    pub(super) is_healthy: bool,
 }
 
 /// The targets of one host's instances: the others in its cell.
@@ -44,20 +47,37 @@ impl Targets {
         hosts: &BTreeMap<String, Host>,
     ) -> Targets {
         let mut hosts = hosts.iter().peekable();
-        let mut groups: BTreeMap<Option<&Hosting>, Vec<Target>> = BTreeMap::new();
-        for (name, service) in services.filter(|(_, service)| service.is_target()) {
-            let host = seek(&mut hosts, name).filter(|host| host.is_compute);
-            if host.is_some() || !service.may_be_ironic {
-                let group = groups.entry(host.map(|host| &host.hosting)).or_default();
-                group.push(Target {
-                    host: service.host.clone(),
-                    zone: service.zone.clone(),
-                    is_healthy: host.is_some_and(Host::is_healthy),
-                });
+        let mut groups: BTreeMap<Option<&Hosting>, Group> = BTreeMap::new();
+        for (name, service) in services {
+            if let Some((hosting, target)) = Target::of(name, service, seek(&mut hosts, name)) {
+                groups.entry(hosting).or_default().push(target);
             }
         }
         let groups = groups.into_iter();
         Targets(groups.map(|(key, group)| (key.cloned(), group)).collect())
+    }
+
+    /// Follows a change of one service or its host.
+    pub(super) fn update(&mut self, name: &str, service: &Service, host: Option<&Host>) {
+        let find = |group: &Group| group.binary_search_by_key(&name, |it| &it.agent);
+        let target = Target::of(name, service, host);
+        let target = target.map(|(hosting, target)| (hosting.cloned(), target));
+        if let Some((hosting, target)) = &target
+            && let Some(group) = self.0.get(hosting)
+            && find(group).is_ok_and(|place| group.get(place) == Some(target))
+        {
+            return;
+        }
+        self.0.retain(|_, group| {
+            if let Ok(place) = find(group) {
+                group.remove(place);
+            }
+            !group.is_empty()
+        });
+        if let Some((hosting, target)) = target {
+            let group = self.0.entry(hosting).or_default();
+            group.insert(group.partition_point(|it| *it.agent < *name), target);
+        }
     }
 
     /// How many hosts could receive the instances of this one. A host without an agent may be in any cell.
@@ -69,11 +89,29 @@ impl Targets {
     fn in_cell<'a>(
         &'a self,
         hosting: Option<&'a Hosting>,
-    ) -> impl Iterator<Item = (&'a Option<Hosting>, &'a Vec<Target>)> {
+    ) -> impl Iterator<Item = (&'a Option<Hosting>, &'a Group)> {
         self.0.iter().filter(move |(other, _)| {
             let both = hosting.zip(other.as_ref());
             both.is_none_or(|(one, other)| one.cell == other.cell)
         })
+    }
+}
+
+impl Target {
+    /// The target and the key of its group, if the service is one.
+    fn of<'a>(
+        name: &str,
+        service: &Service,
+        host: Option<&'a Host>,
+    ) -> Option<(Option<&'a Hosting>, Target)> {
+        let hosting = host.filter(|it| it.is_compute).map(|it| &it.hosting);
+        let target = Target {
+            agent: name.to_owned(),
+            host: service.host.clone(),
+            zone: service.zone.clone(),
+        };
+        let is_target = service.is_target() && (hosting.is_some() || !service.may_be_ironic);
+        is_target.then_some((hosting, target))
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::input::Input;
 use crate::decider::census::Census;
-use crate::decider::step::with_usable_standbys;
+use crate::decider::notable::Notable;
 use crate::decider::targets::Targets;
 use crate::decider::timer::Timer;
 use crate::decider::{
@@ -40,6 +40,7 @@ impl<'a> Rehearsal<'a> {
             now: facts.decider.read_at,
             continuous_since: long_ago(),
         };
+        let notable = Notable::find(facts, None);
         Rehearsal {
             policy: Policy {
                 mode: Mode::Auto,
@@ -49,9 +50,9 @@ impl<'a> Rehearsal<'a> {
             decider: Decider {
                 continuous_since: long_ago(),
                 is_stopped: false,
-                ..with_usable_standbys(facts)
+                ..notable.with_usable_standbys(&facts.decider)
             },
-            census: Census::take(facts, state, timer),
+            census: Census::take(facts, &notable, state, timer),
             targets,
             input,
             services,

@@ -104,6 +104,8 @@ pub(super) const KINDS: &[Kind] = &[
     kind("dead power feed and PDU", Rate::Failure(1), &["HOST feed-dead", "HOST pdu-dead"]),
     kind("hung host", Rate::Failure(2), &["HOST hung"]),
     kind("power loss after a failed live migration", Rate::Failure(2), &["+10 HOST power-loss", "GUEST strays-to OTHER"]),
+    kind("the same, then a restart of the destination's agent", Rate::Failure(1),
+        &["+10 HOST power-loss", "GUEST strays-to OTHER", "+120 OTHER agent-stopped for 40"]),
 ];
 
 /// One drawn fault.
