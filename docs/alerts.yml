@@ -5,14 +5,14 @@ groups:
   - name: ceilometer-ha
     rules:
       - alert: CeilometerHaStorageLost
-        expr: 'max by (cluster, host) (ceilometer_ha_host_lost_seconds) > 30'
+        expr: 'max by (cluster, host) (ceilometer_ha_host_lost_seconds) > 30 unless on (host) ceilometer_ha_decider_host_incident{mode!="observe"}'
         labels:
           severity: critical
         annotations:
           summary: '{{ $labels.host }} lost its storage'
           description: 'The host cannot reach its storage. Run `compute-ha status` to see the state of each gateway and which other hosts are affected.'
       - alert: CeilometerHaHostSilent
-        expr: 'max by (cluster, host) (ceilometer_ha_host_silent_seconds) > 60'
+        expr: 'max by (cluster, host) (ceilometer_ha_host_silent_seconds) > 60 unless on (host) ceilometer_ha_decider_host_incident{mode!="observe"}'
         labels:
           severity: critical
         annotations:
@@ -226,12 +226,12 @@ groups:
           summary: 'The stop file is set on {{ $labels.instance }}'
           description: 'While this decider is the leader, nothing is fenced or evacuated. Remove the file named by `[decider] stop_file`.'
       - alert: CeilometerHaDeciderIncident
-        expr: 'sum(ceilometer_ha_decider_incidents) > 0'
+        expr: 'max by (host) (ceilometer_ha_decider_host_incident) > 0'
         labels:
           severity: warning
         annotations:
-          summary: 'Open host incidents: {{ $value }}'
-          description: 'A host has failed and is not back in service. Run `compute-ha incidents`.'
+          summary: '{{ $labels.host }} has incident {{ $value }}'
+          description: 'The host is not back in service. Outside observe mode, this replaces its other alerts. `compute-ha status` shows the incident and its symptoms.'
       - alert: CeilometerHaDeciderNeedsOperator
         expr: 'max by (code) (ceilometer_ha_decider_needs) > 0'
         labels:
@@ -279,13 +279,21 @@ groups:
           summary: '{{ $labels.instance }} dropped a {{ $labels.channel }} notification'
           description: 'An incident may have gone unnoticed. Run `compute-ha incidents`; the decider log shows the error.'
       - alert: CeilometerHaDeciderOpenStackUnavailable
-        expr: 'sum by (instance) (increase(ceilometer_ha_decider_actions_total{action="list_services",result=~"not_sent|refused|unknown"}[2m])) > 5'
+        expr: 'sum by (instance) (increase(ceilometer_ha_decider_actions_total{action="list_services",result=~"not_sent|refused|unknown"}[2m])) > 5 or max by (instance) (ceilometer_ha_decider_blocked{code="openstack_unavailable"}) > 0'
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} cannot reach Keystone or Nova'
           description: 'No host is fenced until both respond. The decider log shows the error.'
+      - alert: CeilometerHaDeciderBlocked
+        expr: 'max by (code) (ceilometer_ha_decider_blocked{code!~"stop_file|openstack_unavailable"}) > 0'
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Failover is blocked: {{ $labels.code }}'
+          description: 'Instances would stay down if their host failed now. `compute-ha doctor` shows the cause.'
       - alert: CeilometerHaDeciderCoverageGap
         expr: 'max by (reason) (sum by (instance, reason) (ceilometer_ha_decider_coverage_gaps{mode!="observe",reason!~"opted_out|approve_mode|excused|open_incident"})) > 0'
         for: 30m

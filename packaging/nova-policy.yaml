@@ -28,6 +28,9 @@
 "os_compute_api:os-server-groups:index": "rule:project_reader_or_admin or role:evacuator"
 "os_compute_api:os-server-groups:index:all_projects": "role:admin or role:evacuator"
 
+# See which aggregates are marked as evacuable.
+"os_compute_api:os-aggregates:index": "role:admin or role:evacuator"
+
 # Test the rights in Neutron and Cinder through Nova, before an evacuation needs them.
 "os_compute_api:os-attach-interfaces:list": "rule:project_reader_or_admin or role:evacuator"
 "os_compute_api:os-volumes:show": "rule:project_reader_or_admin or role:evacuator"

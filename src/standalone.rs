@@ -141,7 +141,7 @@ async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallib
     loop {
         ticks.tick().await;
         let table = match status::fleet(&settings.database.connection).await {
-            Ok(view) => render_status(&view, &table_options()),
+            Ok(view) => render_status(&view, &[], &table_options()),
             Err(error) => format!("{}\n", Chain(&error)),
         };
         let mut text = format!("{table}\n{hints}\n");

@@ -32,7 +32,7 @@ use self::writer::BatchWriter;
 use crate::clock;
 use crate::config::{
     CollectorSettings, LearningSettings, LegacySettings, Loaded, Purpose, RotationSettings,
-    Settings, TrustSettings, notification_brokers,
+    Settings, TrustSettings, notification_brokers, nova_exchange,
 };
 use crate::metrics::{self, Metrics};
 use crate::model::{NovaNotification, Secret, Shared};
@@ -395,7 +395,7 @@ fn listen(
             let database = Arc::clone(&database);
             async move { database.store_notifications(&notifications).await }
         };
-        tokio::spawn(listener.run(store, stopped.clone()))
+        tokio::spawn(listener.run_on(nova_exchange(&configuration.texts), store, stopped.clone()))
     });
     tasks.collect()
 }

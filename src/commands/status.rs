@@ -6,14 +6,17 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::ask;
+use crate::decider::Incident;
 use crate::log::Chain;
 use crate::model::Secret;
 use crate::program::format::{self, Format};
 use crate::program::signals::End;
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::FleetStatus;
+use crate::status::stories::{FleetWithIncidents, stories};
 use crate::status::table::{render_problems_with, render_status};
 use crate::storage::Database;
+use crate::storage::journal::Journal;
 
 /// What is shown, and how.
 #[derive(Debug, clap::Args)]
@@ -43,7 +46,7 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
             };
         }
         let view = fleet(connection).await?;
-        output::write(&text(&view, args)?)?;
+        output::write(&text(&view, &open_incidents(connection).await, args)?)?;
         let is_urgent = view.problems.iter().any(|problem| problem.urgent);
         match args.problems && is_urgent {
             true => Err(DaemonError::Unwell),
@@ -58,7 +61,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
         ticks.tick().await;
         // A database that is being restarted is shown as such, and looked at again.
         let text = match fleet(connection).await {
-            Ok(view) => text(&view, args)?,
+            Ok(view) => text(&view, &open_incidents(connection).await, args)?,
             Err(error) => format!("{}\n", Chain(&error)),
         };
         match io::stdout().is_terminal() && args.format == Format::Table {
@@ -75,13 +78,29 @@ pub(crate) async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonErro
     ask(what, database, async |database| database.status().await).await
 }
 
-fn text(view: &FleetStatus, args: &StatusArgs) -> Result<String, DaemonError> {
+/// Those that need an operator come first. The status is shown without them if the journal cannot be read.
+async fn open_incidents(connection: &Secret) -> Vec<Incident> {
+    let Ok(journal) = Journal::new(connection) else {
+        return Vec::new();
+    };
+    let mut open = journal.open_incidents().await.unwrap_or_default();
+    journal.close().await;
+    open.sort_by_key(|incident| incident.needs.is_empty());
+    open
+}
+
+fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<String, DaemonError> {
+    let incidents = &stories(open, &fleet.problems);
     if !args.problems {
-        return format::text(args.format, view, |options| render_status(view, options));
+        let all = FleetWithIncidents { fleet, incidents };
+        return format::text(args.format, &all, |options| {
+            render_status(fleet, incidents, options)
+        });
     }
-    let problems = json!({ "now": view.now.to_string(), "problems": view.problems });
+    let problems =
+        json!({ "now": fleet.now.to_string(), "problems": fleet.problems, "incidents": incidents });
     format::text(args.format, &problems, |options| {
-        render_problems_with(view, &view.host_details, options)
+        render_problems_with(fleet, &fleet.host_details, incidents, options)
     })
 }
 

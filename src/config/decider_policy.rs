@@ -32,6 +32,8 @@ impl DeciderSettings {
             kdump_max: self.kdump_max,
             nfs_lease: self.nfs_lease,
             opt_in: self.opt_in,
+            included_projects: self.included_projects.iter().cloned().collect(),
+            excluded_projects: self.excluded_projects.iter().cloned().collect(),
             evacuate_local_disks: self.evacuate_local_disks,
             parallel_evacuations: self.parallel_evacuations.into(),
             auto_recover_after: self.auto_recover_after,

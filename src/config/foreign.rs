@@ -175,7 +175,7 @@ mod tests {
             ("KEYSTONE_AUTHTOKEN", "auth_uri"),
             ("oslo_messaging_amqp", "anything"),
             ("dispatcher_gnocchi", "request_timeout"),
-            (DEFAULT, "nova_control_exchange"),
+            (DEFAULT, "glance_control_exchange"),
             (DEFAULT, "rpc_response_timeout"),
             (DEFAULT, "use_syslog_rfc_format"),
             ("Collector", "requeue_sample_on_dispatcher_error"),

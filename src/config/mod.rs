@@ -74,7 +74,7 @@ pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declar
 
 pub(crate) use connection::{host_in, joined};
 pub(crate) use dns_name::is_dns_name;
-pub(crate) use notification_brokers::notification_brokers;
+pub(crate) use notification_brokers::{notification_brokers, nova_exchange};
 #[cfg(feature = "agent")]
 pub(crate) use options::StorageProbeSettings;
 pub(crate) use options::{CatalogSettings, NotifySettings, RotationSettings};
@@ -161,6 +161,7 @@ const OF_BROKER: &[&str] = &[
 const OF_COLLECTORS: &[&str] = &[
     "[collector]",
     "[DEFAULT] meter_dispatchers",
+    "[DEFAULT] nova_control_exchange",
     "[dispatcher_gnocchi]",
     "[notification]",
     "[service_credentials]",

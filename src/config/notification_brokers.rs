@@ -4,7 +4,7 @@
 
 use super::broker;
 use super::draft::Draft;
-use super::options::{NotificationSettings, Settings};
+use super::options::{NotificationSettings, NovaExchangeSettings, Settings};
 use super::problem::Severity::{Note, Warning};
 use super::problem::{Problem, Severity};
 use super::transport::BrokerSettings;
@@ -26,6 +26,11 @@ pub(crate) fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<Br
         }
     }
     distinct
+}
+
+/// The exchange on which Nova publishes.
+pub(crate) fn nova_exchange(draft: &Draft) -> String {
+    NovaExchangeSettings::from_draft(draft).nova_control_exchange
 }
 
 /// Reports the URLs that will not be used.

@@ -223,6 +223,13 @@ options! {
         control_exchange: String = "ceilometer", reload: Restart;
     }
 
+    /// Where Nova's notifications are published.
+    #[non_exhaustive]
+    NovaExchangeSettings in "DEFAULT" {
+        /// Exchange on which Nova publishes its notifications: Nova's own control_exchange.
+        nova_control_exchange: String = "nova", reload: Restart;
+    }
+
     /// Which of the metadata that users give their instances goes into readings, as `user_metadata`.
     Reserved in "DEFAULT" {
         /// Key prefixes of instance metadata to copy to user_metadata, with the prefix removed and dots as
@@ -528,7 +535,7 @@ options! {
         mode: DeciderMode = "observe";
         /// Modes of single clusters, as named by [compute] cluster; they override mode.
         cluster_modes: Vec<ClusterMode>, takes: "list of CLUSTER:MODE";
-        /// OpenStack credentials in clouds.yaml format; empty for none. Only observe mode works without them.
+        /// OpenStack credentials, as clouds.yaml or openrc; empty for none. Only observe mode works without them.
         clouds_file: Option<PathBuf> = "decider/clouds.yaml";
         /// Entry of clouds_file to use. Default: its only one.
         cloud: Option<String>;
@@ -576,8 +583,12 @@ options! {
         kdump_max: Duration = "600", range: 0.0..=3600.0;
         /// Seconds after fencing until instances with NFS disks are evacuated; use the server's NFSv4 lease time.
         nfs_lease: Duration = "90", range: 0.0..=3600.0;
-        /// Evacuate only instances whose metadata has HA_Enabled or evacuable set to true.
+        /// Evacuate only instances that their metadata, flavor, image, aggregate or project includes.
         opt_in: bool = "false";
+        /// IDs of the only projects whose instances are evacuated. Default: all.
+        included_projects: Vec<String>;
+        /// IDs of the projects whose instances are never evacuated, whatever their metadata.
+        excluded_projects: Vec<String>;
         /// IDs of the projects whose ha_priority and ha_never_stop also count against other projects' instances.
         trusted_projects: Vec<String>;
         /// Also evacuate instances with local or unknown disks. Nova rebuilds those disks from the image, which

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, LazyLock};
 
 use axum::extract::{Path, Query, State};
@@ -15,11 +16,13 @@ use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
 use super::events::EventQuery;
+use super::failover::open_incidents;
 use super::fleet::Filter;
 use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use crate::model::{UtcTime, parse_time_range};
 use crate::status::i18n::Language;
+use crate::status::stories::{FleetWithIncidents, stories};
 use crate::status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedInstanceView, text};
 
 /// Read-only API for the data shown by `compute-ha status`, `events`, `incidents` and `coverage`.
@@ -65,7 +68,7 @@ pub(super) struct ApiError {
     get,
     path = "/v1/fleet",
     responses(
-        (status = 200, body = FleetStatus),
+        (status = 200, body = FleetWithIncidents),
         (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
@@ -74,12 +77,16 @@ pub(super) async fn fleet(
     State(cache): State<Arc<SnapshotCache>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let snapshot = cache.latest().await?;
+    let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.soon());
+    let (snapshot, open) = (snapshot?, open_incidents(&failover));
     let answer = async {
-        let fleet = cache.fleet(&snapshot).await?;
-        block_in_place(|| json(&fleet))
+        let fleet = &cache.fleet(&snapshot).await?;
+        let incidents = &stories(open, &fleet.problems);
+        block_in_place(|| json(&FleetWithIncidents { fleet, incidents }))
     };
-    unless_known(&snapshot, &headers, answer).await
+    let mut hasher = DefaultHasher::new();
+    (snapshot.mark_of_all, open).hash(&mut hasher);
+    unless_known(hasher.finish(), &headers, answer).await
 }
 
 /// Pagination parameters.
@@ -157,7 +164,7 @@ pub(super) async fn hosts(
         hosts.sort_unstable_by_key(|it| &it.host.host);
         block_in_place(|| json(&hosts))
     };
-    unless_known(&snapshot, &headers, answer).await
+    unless_known(snapshot.mark_of_all, &headers, answer).await
 }
 
 /// Get one host.
@@ -272,7 +279,7 @@ pub(super) async fn instances(
         let all = detailed.filter(|one| affected.is_none_or(|it| one.affected == it));
         block_in_place(|| json(&part.of(&Vec::from_iter(all), |one| &one.instance.uuid)))
     };
-    unless_known(&snapshot, &headers, answer).await
+    unless_known(snapshot.mark_of_all, &headers, answer).await
 }
 
 /// The time parameters of [`EventQuery`].
@@ -402,11 +409,11 @@ pub(super) async fn description() -> Response {
 
 /// An answer with the mark of its snapshot, or the word that nothing but ages has changed since the one that the asker has.
 async fn unless_known(
-    snapshot: &FleetSnapshot,
+    mark: u64,
     headers: &HeaderMap,
     answer: impl Future<Output = Result<Response, ApiError>>,
 ) -> Result<Response, ApiError> {
-    let mark = format!("W/\"{:016x}\"", snapshot.mark_of_all);
+    let mark = format!("W/\"{mark:016x}\"");
     let known = headers.get(IF_NONE_MATCH).and_then(|it| it.to_str().ok());
     let is_known = known.is_some_and(|known| known.split(',').any(|one| one.trim() == mark));
     let answer = match is_known {

@@ -4,20 +4,27 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::context::Context;
-use super::failover::{FailoverResult, open_incidents, overview};
+use super::failover::{
+    FailoverResult, host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents,
+    overview,
+};
 use super::layout::{
-    self, NaturalKey, badge, class_of, escaped, host_link, host_path, lasting, maintenance_badge,
+    self, NaturalKey, class_of, escaped, host_link, host_path, lasting, maintenance_badge,
     natural_key, state_label, table, with_code,
 };
 use super::snapshot::FleetSnapshot;
 use crate::status::i18n::{code_name, tr};
-use crate::status::{FleetView, HostState, HostView, Incident, InstanceIndex, ProblemKind};
+use crate::status::stories::unexplained;
+use crate::status::{
+    FleetView, HostState, HostView, Incident, InstanceIndex, Problem, ProblemKind, incidents_in,
+};
 
 /// How many hosts the table shows; filters lead to the others.
 const LISTED_MAX: usize = 200;
@@ -49,25 +56,34 @@ pub(super) fn page(
     failover: &FailoverResult,
     filter: &Filter,
 ) -> Markup {
-    let open = open_incidents(failover);
-    let view = &snapshot.view;
+    let open = open_incidents(failover).len();
+    let (view, all) = (&snapshot.view, snapshot.problems(cx.language));
+    let (problems, grouped) = match open {
+        0 => (Cow::from(all), Cow::from(snapshot.incidents(cx.language))),
+        _ => {
+            let others = unexplained(all, hosts_with_cards(failover));
+            let grouped = incidents_in(cx.language, view, &others, &view.host_details);
+            (others.into(), grouped.into())
+        }
+    };
+    let urgent = grouped.iter().filter(|it| it.is_urgent(&problems)).count();
     let shown = filter.hosts(view, &snapshot.index);
     let main = html! {
-        h1 { (heading(cx, snapshot, open)) }
+        h1 { (heading(cx, snapshot, failover, urgent)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
-        (overview(cx, failover, None))
-        (incidents(cx, snapshot))
+        (overview(cx, failover, all, None))
+        (incidents(cx, view, &grouped, &problems))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
         } @else {
             (counts(cx, &view.hosts))
             @if view.hosts.len() >= SMALL_FROM { (cluster_map(cx, &shown)) }
             (form(cx, view, filter))
-            (hosts(cx, snapshot, &shown))
+            (hosts(cx, snapshot, failover, &shown))
         }
     };
     // It is all that a tab in the background shows.
-    let title = match urgent(cx, snapshot) {
+    let title = match urgent {
         0 if open > 0 => tr!(cx.language, "incident-count", count = open),
         0 => cx.text("page-fleet"),
         urgent => tr!(cx.language, "fleet-urgent-title", count = urgent),
@@ -75,25 +91,24 @@ pub(super) fn page(
     layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
-fn urgent(cx: Context, snapshot: &FleetSnapshot) -> usize {
-    let incidents = snapshot.incidents(cx.language).iter();
-    incidents
-        .filter(|one| one.is_urgent(&snapshot.view.problems))
-        .count()
-}
-
 /// What somebody wants to know first.
-fn heading(cx: Context, snapshot: &FleetSnapshot, open: usize) -> String {
+fn heading(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
+    count: usize,
+) -> String {
     let hosts = tr!(
         cx.language,
         "fleet-hosts",
         count = snapshot.view.hosts.len()
     );
-    let count = urgent(cx, snapshot);
+    let open = open_incidents(failover).len();
     let key = match (count, snapshot.view.problems.len()) {
         (0, _) if open > 0 => {
             return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open);
         }
+        (0, _) if is_blocked(failover) => "fleet-blocked",
         (0, 0) if snapshot.view.hosts.is_empty() => "fleet-empty",
         (0, _) if snapshot.is_partial => "fleet-loading",
         (0, 0) => "fleet-healthy",
@@ -103,15 +118,19 @@ fn heading(cx: Context, snapshot: &FleetSnapshot, open: usize) -> String {
     tr!(cx.language, key, hosts = hosts, count = count)
 }
 
-fn incidents(cx: Context, snapshot: &FleetSnapshot) -> Markup {
-    let incidents = snapshot.incidents(cx.language);
+fn incidents(
+    cx: Context,
+    view: &FleetView,
+    incidents: &[Incident],
+    problems: &[Problem],
+) -> Markup {
     html! {
         @if !incidents.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @for incident in incidents {
-                    li .urgent[incident.is_urgent(&snapshot.view.problems)] {
+                    li .urgent[incident.is_urgent(problems)] {
                         (incident_words(cx, incident))
-                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&snapshot.view.incident_advice(cx.language, incident))) } }
+                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&view.incident_advice(cx.language, incident))) } }
                     }
                 }
             }
@@ -233,7 +252,12 @@ pub(super) fn choice<'o>(
     }
 }
 
-fn hosts(cx: Context, snapshot: &FleetSnapshot, shown: &[&HostView]) -> Markup {
+fn hosts(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
+    shown: &[&HostView],
+) -> Markup {
     let view = &snapshot.view;
     let columns = [
         "column-host",
@@ -248,11 +272,11 @@ fn hosts(cx: Context, snapshot: &FleetSnapshot, shown: &[&HostView]) -> Markup {
         @for host in shown.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" { (host_link(cx, &host.host)) }
-                td { (badge(cx, host)) (maintenance_badge(cx, snapshot.details(host))) }
+                td { (host_badges(cx, failover, host)) (maintenance_badge(cx, snapshot.details(host))) }
                 td { (lasting(view.now, host.storage.verdict_seconds)) }
                 td { (lasting(view.now, host.heard_seconds)) }
                 td { (gateways(cx, host)) }
-                td { (host.instances.as_ref().map_or("–".to_owned(), |it| it.there.to_string())) }
+                td { (host.instances.as_ref().filter(|it| !it.stale || incident_of(failover, &host.host).is_none()).map_or("–".to_owned(), |it| it.there.to_string())) }
                 td translate="no" { (host.cluster.as_deref().unwrap_or("–")) }
             }
         }

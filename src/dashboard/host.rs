@@ -5,14 +5,14 @@
 use maud::{Markup, html};
 
 use super::context::Context;
-use super::failover::{FailoverResult, overview};
-use super::layout::{
-    self, badge, host_link, lasting, maintenance_badge, natural_key, table, with_code,
-};
+use super::failover::{FailoverResult, host_badges, incident_of, open_incidents, overview};
+use super::layout::{self, host_link, lasting, maintenance_badge, natural_key, table, with_code};
 use super::snapshot::FleetSnapshot;
 use super::timeline::History;
+use crate::decider::{Incident, InstanceState};
 use crate::model::{Place, StateRow};
 use crate::status::i18n::tr;
+use crate::status::stories::unexplained;
 use crate::status::text::printable;
 use crate::status::{FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
 
@@ -28,23 +28,25 @@ pub(super) fn page(
     host: &HostView,
     history: &History,
 ) -> Markup {
-    let problems = snapshot.problems(cx.language).iter();
-    let problems: Vec<&Problem> = problems
+    let all = snapshot.problems(cx.language).iter();
+    let own: Vec<Problem> = all
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
+        .cloned()
         .collect();
+    let problems = unexplained(&own, open_incidents(failover).iter().map(|it| &*it.host));
     let details = current.host_details.get(&host.host);
     let main = html! {
-        h1 { span translate="no" { (host.host) } " " (badge(cx, host)) (maintenance_badge(cx, details)) }
+        h1 { span translate="no" { (host.host) } " " (host_badges(cx, failover, host)) (maintenance_badge(cx, details)) }
         ul .facts {
             (storage(cx, current, host))
             @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
             @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
             @if let Some(details) = details { (facts(cx, details)) }
         }
-        (overview(cx, failover, Some(&host.host)))
+        (overview(cx, failover, &own, Some(&host.host)))
         @if !problems.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
-                @for problem in problems {
+                @for problem in &problems {
                     li .urgent[problem.urgent] {
                         span { (problem.words) }
                         p { (with_code(&snapshot.view.advice(cx.language, problem))) }
@@ -55,7 +57,7 @@ pub(super) fn page(
         (history.render(cx, host))
         (gateways(cx, current, host))
         (sources(cx, current, host))
-        (instances(cx, current, host))
+        (instances(cx, current, host, incident_of(failover, &host.host)))
         (readings(cx, current, &history.data.states))
     };
     layout::page_at(cx, current.now, None, &host.host, &main)
@@ -162,7 +164,24 @@ fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     )
 }
 
-fn instances(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+fn instances(
+    cx: Context,
+    current: &FleetStatus,
+    host: &HostView,
+    incident: Option<&Incident>,
+) -> Markup {
+    let is_stale = host.instances.as_ref().is_some_and(|it| it.stale);
+    let state = |instance: &PlacedInstanceView| {
+        let tracked = incident.and_then(|it| it.instances.get(&instance.uuid));
+        let moved = tracked
+            .filter(|it| [InstanceState::Moved, InstanceState::Recovered].contains(&it.state));
+        let status = cx.language.reported("instance", &instance.state);
+        match moved.and_then(|it| it.destination.as_deref()) {
+            _ if !is_stale => status,
+            Some(target) => tr!(cx.language, "host-evacuated-to", host = printable(target)),
+            None => tr!(cx.language, "host-stale", status = status),
+        }
+    };
     let all = current.instances.iter();
     let is_here = |one: &&PlacedInstanceView| one.host == host.host && one.place != Place::Gone;
     let mut here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
@@ -186,7 +205,7 @@ fn instances(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
             tr {
                 th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
                 td {
-                    (cx.language.reported("instance", &instance.state))
+                    (state(instance))
                     @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } }
                     @if is_affected(instance) { " " strong .lost { (cx.text("host-affected-instance")) } }
                     @if is_doubtful(instance) { " " span .unknown { (cx.text("host-possibly-affected")) } }

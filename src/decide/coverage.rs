@@ -15,7 +15,8 @@ use tokio::sync::oneshot;
 use super::setup::Setup;
 use crate::clock;
 use crate::decider::coverage::{
-    self, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest, Protection, Reason,
+    self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
+    Protection, Reason,
 };
 use crate::decider::{Facts, Incident, Mode, Order, Phase, Policy, State};
 use crate::log::Chain;
@@ -26,7 +27,9 @@ use crate::storage::Database;
 use crate::storage::evidence::Topology;
 use crate::storage::journal::{Journal, JournalError};
 
-/// The pause between two reports that nobody asked for.
+/// The pause between two reports that nobody asked for is this many times as long as the first took, within limits.
+const PAUSE_SHARE: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(300);
 
 /// The most rows and instances in one transaction, which holds the lease's row and so could delay a step.
@@ -68,6 +71,11 @@ pub(super) struct Schedule {
     /// The thread, and a channel that cancels it when dropped.
     running: Option<(JoinHandle<Finished>, oneshot::Sender<()>)>,
     digests: Option<Digests>,
+    /// What the latest report that succeeded found, and why the latest attempt failed.
+    pub(super) blockers: Vec<Blocker>,
+    pub(super) error: Option<String>,
+    /// The number of open incidents after the previous step, and whether Nova could be used.
+    before: (usize, bool),
 }
 
 /// What a thread leaves behind.
@@ -76,14 +84,17 @@ struct Finished {
     digests: Option<Digests>,
     /// None if it failed.
     figures: Option<Figures>,
+    error: Option<String>,
+    took: Duration,
 }
 
-/// The values of the metrics, by their labels.
+/// The values of the metrics, by their labels, and the blockers.
 #[derive(Default)]
 struct Figures {
     hosts: BTreeMap<(Mode, Protection), usize>,
     instances: BTreeMap<(Mode, Protection), usize>,
     gaps: BTreeMap<(Mode, Reason), usize>,
+    blockers: Vec<Blocker>,
 }
 
 /// Everything that one report needs.
@@ -117,8 +128,19 @@ impl Schedule {
     ) {
         if let Some((thread, _)) = self.running.take_if(|(thread, _)| thread.is_finished()) {
             let finished = thread.join().unwrap_or_default();
-            (self.digests, self.due) = (finished.digests, Some(clock::now() + PERIOD));
+            let pause = (finished.took * PAUSE_SHARE).clamp(PAUSE_MIN, PERIOD);
+            (self.digests, self.due) = (finished.digests, Some(clock::now() + pause));
             show(finished.figures.as_ref(), facts.decider.has_nova);
+            self.error = finished.error;
+            if let Some(figures) = finished.figures {
+                self.blockers = figures.blockers;
+            }
+        }
+        // The report is out of date when an incident ends, or when Nova returns after the report has failed.
+        let now = (state.stored().incidents.len(), state.nova_error().is_none());
+        let (incidents, was_usable) = std::mem::replace(&mut self.before, now);
+        if now.0 < incidents || now.1 && !was_usable && self.error.is_some() {
+            self.due = Some(clock::now());
         }
         let mut orders = facts.commands.iter().map(|command| &command.order);
         self.is_requested |= orders.any(|order| *order == Order::RefreshCoverage);
@@ -250,7 +272,10 @@ impl Job {
 
 impl Figures {
     fn of(coverage: &Coverage) -> Self {
-        let mut figures = Figures::default();
+        let mut figures = Figures {
+            blockers: coverage::blockers(&coverage.hosts),
+            ..Figures::default()
+        };
         for row in &coverage.hosts {
             let counts = row.counts();
             for protection in Protection::ALL {
@@ -282,6 +307,7 @@ fn spawn(
     let (cancel, cancelled) = oneshot::channel();
     let has_nova = job.nova.is_some();
     let work = move || {
+        let began = clock::now();
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build().map_err(Error::from);
         let result = runtime.and_then(|runtime| {
@@ -292,11 +318,21 @@ fn spawn(
                 }
             })
         });
-        if let (Err(error), true) = (&result, has_nova) {
-            tracing::warn!("the coverage report failed: {}", Chain(&**error));
+        let error = result
+            .as_ref()
+            .err()
+            .filter(|_| has_nova)
+            .map(|it| Chain(&**it).to_string());
+        if let Some(error) = &error {
+            tracing::warn!("the coverage report failed: {error}");
         }
         let figures = result.ok().flatten().as_ref().map(Figures::of);
-        Finished { digests, figures }
+        Finished {
+            digests,
+            figures,
+            error,
+            took: clock::now() - began,
+        }
     };
     let builder = thread::Builder::new().name("coverage".to_owned());
     Ok((builder.spawn(work)?, cancel))

@@ -128,7 +128,12 @@ impl Driver {
             if was_failing {
                 tracing::info!("the decider can use the database again");
             }
-            self.health.pass_ended(None);
+            let mut blockers = self.leadership.blockers().iter();
+            self.health.pass_ended(
+                blockers
+                    .find(|it| it.is_of_cloud)
+                    .map(|it| it.message.clone()),
+            );
             return false;
         };
         if matches!(error, JournalError::Deposed) {
@@ -275,6 +280,14 @@ impl Driver {
         if let Some(state) = &term.state {
             let lease = (&*leadership.journal, term.token);
             (term.coverage).poll(&self.connection, lease, setup, (state, &self.facts));
+        }
+        // A new term finds the blockers again, so their entries are not lost.
+        if let Err(error) = term
+            .follow_blockers(&leadership.journal, &setup.policy, &self.facts)
+            .await
+        {
+            leadership.end_term("a journal commit failed");
+            return Err(error);
         }
         match hands_over {
             true => leadership.hand_over().await,

@@ -17,7 +17,7 @@ const READY_LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) struct DeciderHealth {
     metrics: &'static [Metrics],
-    /// When the latest pass ended, and why it failed.
+    /// When the latest pass ended, and why the decider could not act.
     latest: Mutex<(Instant, Option<String>)>,
 }
 

@@ -18,6 +18,7 @@ use super::telemetry;
 use super::term::Term;
 use crate::clock;
 use crate::decider::Decider;
+use crate::decider::coverage::Blocker;
 use crate::log::Chain;
 use crate::storage::journal::{DeciderStatus, Journal, JournalError, Tenure};
 
@@ -92,6 +93,11 @@ impl Leadership {
         decider.lease = Some(lease);
         decider.standbys = self.journal.standbys().await?;
         Ok(())
+    }
+
+    /// What would stop a failover. A standby knows of nothing.
+    pub(super) fn blockers(&self) -> &[Blocker] {
+        self.term.as_ref().map_or(&[], |it| &it.blockers.current)
     }
 
     /// Renews at the next opportunity, which also corrects `settled_at` after a clock jump.
@@ -175,6 +181,7 @@ impl Leadership {
             is_stopped: decider.is_stopped,
             missing: setup.missing(),
             hosts_in_shared_outage: self.term.as_ref().map_or(0, |it| it.hosts_in_shared_outage),
+            blockers: self.blockers().to_vec(),
         };
         let is_current = |(old, due): &(_, Instant)| *old == status && clock::now() < *due;
         if !self.announced.as_ref().is_some_and(is_current) {

@@ -13,6 +13,7 @@
 //! | `term` | the state that lasts as long as one lease |
 //! | `continuity` | detection of read gaps and clock jumps |
 //! | `coverage` | makes and publishes the coverage report in the background |
+//! | `blockers` | follows what would stop a failover |
 //! | `executor` | runs actions; makes no choices |
 //! | `guard` | the checks before each effect: lease and stop file |
 //! | `notify` | sends journal entries by mail and webhook |
@@ -20,6 +21,7 @@
 //! | `setup` | the settings that a reload replaces |
 //! | `health`, `telemetry` | health endpoints, metrics and log lines |
 
+mod blockers;
 mod continuity;
 pub mod coverage;
 mod driver;

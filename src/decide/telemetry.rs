@@ -2,7 +2,9 @@
 
 use std::time::Instant;
 
+use super::blockers;
 use crate::clock;
+use crate::decider::coverage::Blocker;
 use crate::decider::{
     ActionKind, Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase,
     Policy, Report, Request, Stored, Verdict,
@@ -32,6 +34,12 @@ metrics! {
     NEEDS = Gauge::new("ceilometer_ha_decider_needs", &["code"],
         "Open incidents that need an operator, by reason; leader only")
         .last_label_is(|| NeedCode::ALL.map(NeedCode::as_str).into());
+    HOST_INCIDENT = Gauge::new("ceilometer_ha_decider_host_incident", &["host", "mode"],
+        "The ID of each host's open incident; leader only")
+        .last_label_is(|| Mode::ALL.map(Mode::as_str).into());
+    BLOCKED = Gauge::new("ceilometer_ha_decider_blocked", &["code"],
+        "1 for each cause that would stop a failover now; leader only")
+        .last_label_is(blockers::codes);
     DEVICE_PROBLEMS = Gauge::new("ceilometer_ha_decider_device_problems", &[],
         "Fence levels that failed their latest check; leader only");
     RESULTS = Counter::new("ceilometer_ha_decider_actions_total", &["action", "result"],
@@ -75,7 +83,7 @@ pub(super) fn evidence_read(began: Instant, hosts: usize) {
 }
 
 /// Shows what only the leader knows.
-pub(super) fn show_leader(facts: &Facts, report: &Report, stored: &Stored) {
+pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
     let computes = facts.hosts.values().filter(|host| host.is_compute).count();
     let unlisted = computes.saturating_sub(report.verdicts.len());
     let incidents = || stored.incidents.values();
@@ -95,6 +103,13 @@ pub(super) fn show_leader(facts: &Facts, report: &Report, stored: &Stored) {
                 incidents().filter(|it| it.state() == state).count(),
             );
         }
+        HOST_INCIDENT.clear();
+        for incident in incidents() {
+            HOST_INCIDENT.set(
+                &[&incident.host, policy.mode_of(&incident.cluster).as_str()],
+                incident.id,
+            );
+        }
         for code in NeedCode::ALL {
             let needy = incidents().filter(|it| it.needs.iter().any(|need| need.code == code));
             NEEDS.set(&[code.as_str()], needy.count());
@@ -104,10 +119,26 @@ pub(super) fn show_leader(facts: &Facts, report: &Report, stored: &Stored) {
     });
 }
 
+pub(super) fn show_blockers(blockers: &[Blocker]) {
+    metrics::change(|| {
+        BLOCKED.clear();
+        for blocker in blockers {
+            BLOCKED.set(&[&blocker.code], true);
+        }
+    });
+}
+
 pub(super) fn show_standby() {
     metrics::change(|| {
         LEADER.set(&[], false);
-        for gauge in [&HOSTS, &INCIDENTS, &NEEDS, &DEVICE_PROBLEMS] {
+        for gauge in [
+            &HOSTS,
+            &INCIDENTS,
+            &HOST_INCIDENT,
+            &BLOCKED,
+            &NEEDS,
+            &DEVICE_PROBLEMS,
+        ] {
             gauge.clear();
         }
     });
@@ -136,6 +167,7 @@ pub(super) fn log_event(event: &Event) {
     match event.kind {
         EventKind::Opened
         | EventKind::WouldFence
+        | EventKind::Blocked
         | EventKind::ActionFailed
         | EventKind::NeedsOperator => tracing::warn!(host, incident, kind, "{message}"),
         _ => tracing::info!(host, incident, kind, "{message}"),

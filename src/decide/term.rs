@@ -6,11 +6,13 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
+use super::blockers::{self, Blockers};
 use super::coverage::Schedule;
 use super::executor::Executor;
 use super::guard::Permit;
 use super::live::PreviewPublisher;
 use super::telemetry;
+use crate::clock;
 use crate::decider::{
     self, Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
 };
@@ -27,6 +29,7 @@ pub(super) struct Term {
     /// None after a step that could not be committed.
     pub(super) state: Option<State>,
     pub(super) coverage: Schedule,
+    pub(super) blockers: Blockers,
     reads: JoinSet<()>,
     /// Each request sends one reply, so the core's limits bound the channel.
     sender: UnboundedSender<Reply>,
@@ -47,6 +50,7 @@ impl Term {
             relied_on: BTreeSet::new(),
             hosts_in_shared_outage: 0,
             coverage: Schedule::default(),
+            blockers: Blockers::default(),
             reads: JoinSet::new(),
             sender,
             receiver,
@@ -90,7 +94,7 @@ impl Term {
             match self.commit(journal, &report).await {
                 Ok(()) => {
                     report.events.iter().for_each(telemetry::log_event);
-                    telemetry::show_leader(facts, &report, state.stored());
+                    telemetry::show_leader(policy, facts, &report, state.stored());
                     let verdicts = report.verdicts.iter();
                     let shared = verdicts.filter(|(_, it)| *it == Verdict::SharedStorageOutage);
                     self.hosts_in_shared_outage = shared.count();
@@ -135,6 +139,36 @@ impl Term {
     pub(super) async fn publish_previews(&mut self, journal: &Journal) {
         let previews = std::mem::take(&mut self.previews);
         self.publisher.publish(journal, self.token, previews).await;
+    }
+
+    /// Collects what would stop a failover, and journals the changes.
+    pub(super) async fn follow_blockers(
+        &mut self,
+        journal: &Journal,
+        policy: &Policy,
+        facts: &Facts,
+    ) -> Result<(), JournalError> {
+        let mut current = Vec::new();
+        if policy.may_act() {
+            let error = self.state.as_ref().and_then(State::nova_error);
+            let unavailable = error.map(blockers::openstack_unavailable);
+            current.extend(
+                unavailable
+                    .or_else(|| self.coverage.error.as_deref().map(blockers::cloud_unlisted)),
+            );
+            current.extend(facts.decider.is_stopped.then(blockers::stop_file));
+            current.extend(self.coverage.blockers.iter().cloned());
+        }
+        telemetry::show_blockers(&current);
+        let report = Report {
+            events: self
+                .blockers
+                .update(current, clock::now(), facts.decider.read_at),
+            ..Report::default()
+        };
+        self.commit(journal, &report).await?;
+        report.events.iter().for_each(telemetry::log_event);
+        Ok(())
     }
 
     async fn commit(&self, journal: &Journal, report: &Report) -> Result<(), JournalError> {

@@ -290,8 +290,11 @@ pub struct GuestList {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LevelCheck {
     pub level: String,
-    /// The state, or why a device did not report one. A storage level that works is on.
+    /// Off if any device or outlet is; or why one reported no state. A storage level that works is on.
     pub power: Result<Power, String>,
+    /// Those that are off, if the level has several.
+    #[serde(default)]
+    pub outlets_off: Vec<String>,
     /// The system UUID, if every device of the level reports the same one.
     pub system_uuid: Option<String>,
     /// The cluster of a storage level.

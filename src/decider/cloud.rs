@@ -92,6 +92,12 @@ pub struct Server {
     pub has_ports: bool,
     /// Whether its flavor asks for a vTPM; None if Nova hides the extra specs.
     pub has_vtpm: Option<bool>,
+    /// The values of `evacuable` on its flavor, its image and its host's aggregates.
+    #[serde(default)]
+    pub marks: Vec<(MarkSource, String)>,
+    /// Whether an outage has kept some of those from being read.
+    #[serde(default)]
+    pub has_unread_marks: bool,
 }
 
 /// A row of `os-migrations`.
@@ -153,6 +159,13 @@ pub struct Crash {
 }
 
 codes! {
+    /// What carries a mark for an instance, besides its own metadata.
+    MarkSource {
+        Flavor = "flavor",
+        Image = "image",
+        Aggregate = "aggregate",
+    }
+
     /// A domain's state.
     GuestState {
         Running = "running",

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::actions::Action;
 use super::cloud::{Crash, GuestState, Server};
-use super::eligibility::{Exclusion, Tenancy};
+use super::eligibility::Tenancy;
 use super::instances::blocker;
 use super::policy::Mode;
 use super::preflight::Right;
@@ -121,8 +121,8 @@ fn obstacle(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'_>) -> Option<String> {
     let is_down = tenancy
         .own_guest(id)
         .is_some_and(|guest| guest.is_current && guest.state == GuestState::Stopped);
-    if tenancy.exclusion(server, &turn.case.policy) == Some(Exclusion::OptedOut) {
-        Some(server.why_opted_out().to_owned())
+    if let Some(why) = server.opt_out(&turn.case.policy) {
+        Some(why.to_string())
     } else if server.vm_state != "active" || server.task_state.is_some() {
         let state = server.task_state.as_ref().unwrap_or(&server.vm_state);
         Some(format!("it is {state} in Nova"))

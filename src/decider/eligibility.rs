@@ -17,12 +17,11 @@ use super::policy::Policy;
 use super::preflight::{Preflight, Right, Samples};
 use super::records::{FencedBy, HostRecord, Incident, Stored};
 use super::sampling;
+use super::selection::{OptOut, boolean};
 use super::storage_loss::LostDisks;
 use super::targets::{Candidates, Fit, Targets};
 use crate::model::UtcTime;
 
-/// The metadata keys that include or exclude an instance: Masakari's and InstanceHA's.
-const ENABLED_KEYS: [&str; 2] = ["HA_Enabled", "evacuable"];
 const PRIORITY_KEY: &str = "ha_priority";
 const NEVER_STOP_KEY: &str = "ha_never_stop";
 
@@ -61,7 +60,7 @@ pub struct Stakes {
 /// Why an instance is not evacuated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Exclusion {
-    OptedOut,
+    OptedOut(OptOut),
     Ineligible(Obstacle),
 }
 
@@ -221,9 +220,12 @@ impl<'a> Tenancy<'a> {
     }
 
     pub(super) fn exclusion(self, server: &Server, policy: &Policy) -> Option<Exclusion> {
-        match server.is_included(policy) {
-            true => self.obstacle(server, policy).map(Exclusion::Ineligible),
-            false => Some(Exclusion::OptedOut),
+        match server.opt_out(policy) {
+            None => self.obstacle(server, policy).map(Exclusion::Ineligible),
+            Some(OptOut::Unmarked) if server.has_unread_marks => {
+                Some(Exclusion::Ineligible(Obstacle::UnreadMarks))
+            }
+            Some(why) => Some(Exclusion::OptedOut(why)),
         }
     }
 
@@ -325,7 +327,7 @@ impl<'a> Tenancy<'a> {
             exclusion: self
                 .exclusion(server, policy)
                 .map(|exclusion| match exclusion {
-                    Exclusion::OptedOut => server.why_opted_out().to_owned(),
+                    Exclusion::OptedOut(why) => why.to_string(),
                     Exclusion::Ineligible(reason) => reason.to_string(),
                 }),
         };
@@ -401,46 +403,9 @@ impl Server {
             .is_some_and(|task| task.ends_with("deleting"))
     }
 
-    /// An exclusion under one key wins over an inclusion under another.
-    fn is_included(&self, policy: &Policy) -> bool {
-        let values = ENABLED_KEYS.iter().flat_map(|key| self.values(key));
-        let by_default = !policy.opt_in && !self.is_amphora();
-        values.filter_map(boolean).min().unwrap_or(by_default)
-    }
-
-    /// Octavia replaces a failed load balancer instance itself, and an evacuated one would come back without its keys.
-    pub(super) fn is_amphora(&self) -> bool {
-        let id = self.name.strip_prefix("amphora-");
-        id.is_some_and(|id| id.split('-').map(str::len).eq([8, 4, 4, 4, 12]))
-    }
-
-    pub(super) fn why_opted_out(&self) -> &'static str {
-        match self.is_amphora() {
-            true => "it is an amphora, which Octavia replaces",
-            false => "its metadata excludes it",
-        }
-    }
-
     /// Any value but a recognised "false" protects the guest.
     fn must_never_stop(&self) -> bool {
         self.values(NEVER_STOP_KEY)
             .any(|value| boolean(value) != Some(false))
-    }
-
-    fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        let entries = self
-            .metadata
-            .iter()
-            .filter(|(name, _)| name.eq_ignore_ascii_case(key));
-        entries.map(|(_, value)| value.trim())
-    }
-}
-
-/// Reads the spellings that oslo.utils accepts.
-fn boolean(value: &str) -> Option<bool> {
-    match value.to_ascii_lowercase().as_str() {
-        "1" | "t" | "true" | "on" | "y" | "yes" => Some(true),
-        "0" | "f" | "false" | "off" | "n" | "no" => Some(false),
-        _ => None,
     }
 }

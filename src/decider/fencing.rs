@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::actions::{Action, Power};
+use super::actions::{Action, FailureKind, Power};
 use super::case::EVIDENCE_AGE_MAX;
 use super::cloud::Service;
 use super::drill;
@@ -90,9 +90,12 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         }
         return;
     };
-    let failure = match ended.result {
-        Err(failure) => failure.message,
-        Ok(()) => match obstacle(turn, &level, mark) {
+    // A BMC may accept `off` and take longer than its agent waits. A drill has no other level to hurry on to.
+    let is_rehearsal = incident.drill.is_some() && incident.fenced_at.is_none();
+    let is_unknown = (ended.result.as_ref()).is_err_and(|it| it.kind == FailureKind::Unknown);
+    let failure = match &ended.result {
+        Err(failure) if !(is_rehearsal && is_unknown) => failure.message.clone(),
+        result => match obstacle(turn, &level, mark) {
             None => return confirm(turn, incident, FencedBy::Level(level)),
             // A slow device gets the time for its readings, each of which has a timeout of its own.
             Some(Unconfirmed::Reading) => {
@@ -105,11 +108,13 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
                     format!("{level} did not fence the host: {obstacle}"),
                 );
                 distrust_if_lying(turn, &level);
-                obstacle
+                result.clone().err().map_or(obstacle, |it| {
+                    format!("{}; the device may still switch the host off", it.message)
+                })
             }
         },
     };
-    if incident.drill.is_some() && incident.fenced_at.is_none() && turn.case.host.is_alive() {
+    if is_rehearsal && turn.case.host.is_alive() {
         return drill::abort(
             turn,
             incident,

@@ -80,6 +80,7 @@ impl HostRecord {
         let is_configured = |level: &String| devices.all_levels().any(|one| one == level);
         self.verified.retain(|level, _| is_configured(level));
         self.device_problems.retain(|level, _| is_configured(level));
+        self.unrelated_uuids.retain(|level, _| is_configured(level));
         // Some vendors ship one UUID in every machine.
         let is_twin = |other: &&Host| other.system_uuid == host.system_uuid;
         let is_unique = || facts.hosts.values().filter(is_twin).count() == 1;
@@ -89,9 +90,13 @@ impl HostRecord {
             .filter(|one| devices.levels.contains(&one.level))
         {
             let level = &check.level;
-            let problem = self.problem(check, host);
+            let owner = other_owner(check, host, facts);
+            let problem = self.problem(check, owner);
             let is_match = problem.is_none() && uuids_match(check, host) == Some(true);
             changes.extend(self.set_problem(level, problem));
+            if owner.is_none() {
+                changes.extend(self.note_uuid(check, host));
+            }
             if is_match && !self.is_verified(level, host) && is_unique() {
                 self.verify(level, host, None, now);
                 changes.push(format!("{level} verified by its system UUID"));
@@ -133,18 +138,53 @@ impl HostRecord {
         changes
     }
 
-    fn problem(&self, check: &LevelCheck, host: &Host) -> Option<DeviceProblem> {
+    /// Some BMCs have a UUID of their own, so a mismatch proves nothing. A new one may mean a new device, though.
+    fn note_uuid(&mut self, check: &LevelCheck, host: &Host) -> Option<String> {
+        let (level, theirs) = (&check.level, check.system_uuid.as_ref()?);
+        if uuids_match(check, host)? {
+            self.unrelated_uuids.remove(level);
+            return None;
+        }
+        if self
+            .unrelated_uuids
+            .insert(level.clone(), theirs.clone())
+            .as_ref()
+            == Some(theirs)
+        {
+            return None;
+        }
+        self.verified.remove(level);
+        Some(format!(
+            "{level} needs confirm-identity: {}",
+            self.uuid_remark(level)?
+        ))
+    }
+
+    /// What the operator who confirms a level should know.
+    pub(super) fn uuid_remark(&self, level: &str) -> Option<String> {
+        let uuid = self.unrelated_uuids.get(level)?;
+        Some(format!(
+            "it reports system UUID {uuid}, which is neither this host's nor another known host's"
+        ))
+    }
+
+    /// `owner` is another host whose UUID the level reports.
+    fn problem(&self, check: &LevelCheck, owner: Option<&String>) -> Option<DeviceProblem> {
         let old = self.device_problems.get(&check.level);
+        if let Some((owner, uuid)) = owner.zip(check.system_uuid.as_ref()) {
+            let message = format!("reports system UUID {uuid}, which belongs to {owner}");
+            return Some(DeviceProblem::new(message, true));
+        }
         match &check.power {
-            _ if uuids_match(check, host) == Some(false) => {
-                let [theirs, ours] = [&check.system_uuid, &host.system_uuid]
-                    .map(|uuid| uuid.as_deref().unwrap_or_default());
-                let message = format!("reports system UUID {theirs}, but the host has {ours}");
-                Some(DeviceProblem::new(message, true))
-            }
             Err(_) if self.is_wrong(&check.level) => old.cloned(),
             Err(error) => Some(DeviceProblem::new(error.clone(), false)),
-            Ok(Power::Off) => Some(DeviceProblem::off(old.is_some_and(|it| it.reports_off))),
+            Ok(Power::Off) => {
+                let mut problem = DeviceProblem::off(old.is_some_and(|it| it.reports_off));
+                if !check.outlets_off.is_empty() {
+                    problem.message += &format!(" ({})", check.outlets_off.join(", "));
+                }
+                Some(problem)
+            }
             Ok(Power::On) => None,
         }
     }
@@ -194,13 +234,38 @@ fn evidence<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a S
     addresses.into_iter().flatten().chain(&host.system_uuid)
 }
 
-/// Compares the UUIDs if both sides have one. BMCs send the first three fields in either byte order, and IPMI
-/// reverses all 16 bytes.
+/// The host that has the UUID which a level of this one reports.
+fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<&'a String> {
+    if uuids_match(check, host) == Some(true) {
+        return None;
+    }
+    let theirs = byte_orders(check.system_uuid.as_ref()?)?;
+    let has_it = |other: &Host| {
+        let uuid = other.system_uuid.as_deref().and_then(bytes);
+        uuid.is_some_and(|uuid| theirs.contains(&uuid))
+    };
+    facts
+        .hosts
+        .iter()
+        .find(|(_, other)| has_it(other))
+        .map(|(name, _)| name)
+}
+
+/// Compares the UUIDs if both sides have one.
 fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
     let ours = bytes(host.system_uuid.as_ref()?)?;
-    let theirs = bytes(check.system_uuid.as_ref()?)?;
-    let orders = [theirs, reversed(theirs)].map(|uuid| [uuid, fields_swapped(uuid)]);
-    Some(orders.as_flattened().contains(&ours))
+    Some(byte_orders(check.system_uuid.as_ref()?)?.contains(&ours))
+}
+
+/// BMCs send the first three fields in either byte order, and IPMI reverses all 16 bytes.
+fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
+    let (given, reversed) = bytes(uuid).map(|it| (it, reversed(it)))?;
+    Some([
+        given,
+        fields_swapped(given),
+        reversed,
+        fields_swapped(reversed),
+    ])
 }
 
 fn bytes(uuid: &str) -> Option<[u8; 16]> {

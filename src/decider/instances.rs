@@ -268,7 +268,7 @@ impl Instance {
             }
             State::Planned | State::Ineligible | State::OptedOut => {
                 match tenancy.exclusion(server, policy) {
-                    Some(Exclusion::OptedOut) => Some((State::OptedOut, String::new())),
+                    Some(Exclusion::OptedOut(_)) => Some((State::OptedOut, String::new())),
                     Some(Exclusion::Ineligible(reason)) => {
                         Some((State::Ineligible, format!("{reason}; {}", reason.remedy())))
                     }

@@ -11,7 +11,7 @@
 //! | `context`, `case` | everything that is known about the host |
 //! | `census`, `outages`, `storage_loss` | what it has lost, who failed with it, and who still reaches its storage |
 //! | `verdict`, `grace`, `gates`, `causes` | whether it has failed, and whether it may be fenced |
-//! | `eligibility`, `preflight`, `disks`, `targets` | what an evacuation needs: a state, rights, and a host with the disks |
+//! | `selection`, `eligibility`, `preflight`, `disks`, `targets` | what an evacuation needs: a state, rights, and a host with the disks |
 //! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, `recovering` and `releasing` |
 //! | `justification` | whether the reason for a fence still holds |
 //! | `resuming` | which guests a reboot has stopped |
@@ -65,6 +65,7 @@ mod report;
 mod requests;
 mod resuming;
 mod sampling;
+mod selection;
 mod services;
 mod sorted;
 mod state;
@@ -94,6 +95,7 @@ pub use self::policy::{Mode, Policy};
 pub use self::preflight::{Access, Group, Preflight, Right, Sample, Samples};
 pub use self::records::*;
 pub use self::report::*;
+pub use self::selection::MARK_KEY;
 pub use self::services::{History, Listing, ServiceReport};
 pub use self::state::State;
 pub use self::step::{Decision, step};

@@ -21,6 +21,8 @@ pub(super) enum Obstacle {
     Affinity(String),
     #[error("{}", .1.problem(*.0).unwrap_or_default())]
     Right(Right, Access),
+    #[error("opt_in is set, and the evacuable marks of its image or aggregates cannot be read")]
+    UnreadMarks,
 }
 
 impl Obstacle {
@@ -34,6 +36,7 @@ impl Obstacle {
             Obstacle::NoStorage(_) => "enable such a host, or repair this one",
             Obstacle::Vtpm => "repair the host",
             Obstacle::Affinity(_) => "delete the group to have it evacuated",
+            Obstacle::UnreadMarks => "it is evacuated once Nova and Glance show that it is marked",
             Obstacle::Right(..) => "it is evacuated once that is fixed",
         }
     }

@@ -240,9 +240,13 @@ fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
             case.record.verify(level, &case.host, Some(by), case.at);
         }
     }
+    let describe = |level: &String| match case.record.uuid_remark(level) {
+        Some(remark) => format!("{level} ({remark})"),
+        None => level.clone(),
+    };
     Ok(format!(
         "{} is confirmed to be controlled by {}",
         case.name,
-        Vec::from_iter(case.devices.all_levels().cloned()).join(" and ")
+        Vec::from_iter(case.devices.all_levels().map(describe)).join(" and ")
     ))
 }

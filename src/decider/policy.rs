@@ -59,6 +59,9 @@ pub struct Policy {
     pub nfs_lease: Duration,
     /// Whether only instances that are marked as evacuable are evacuated.
     pub opt_in: bool,
+    /// The IDs of the only projects whose instances are evacuated; empty for all.
+    pub included_projects: BTreeSet<String>,
+    pub excluded_projects: BTreeSet<String>,
     /// Whether instances with local or unknown disks are evacuated, which rebuilds those disks from the image.
     pub evacuate_local_disks: bool,
     /// The most evacuations in progress per failed host.
@@ -96,6 +99,8 @@ impl Default for Policy {
             kdump_max: Duration::from_secs(600),
             nfs_lease: Duration::from_secs(90),
             opt_in: false,
+            included_projects: BTreeSet::new(),
+            excluded_projects: BTreeSet::new(),
             evacuate_local_disks: false,
             parallel_evacuations: 8,
             auto_recover_after: None,
@@ -111,6 +116,12 @@ impl Policy {
     /// The mode of one cluster.
     pub fn mode_of(&self, cluster: &str) -> Mode {
         *self.cluster_modes.get(cluster).unwrap_or(&self.mode)
+    }
+
+    /// Whether some cluster is not in `observe` mode.
+    pub(crate) fn may_act(&self) -> bool {
+        let mut modes = self.cluster_modes.values().chain([&self.mode]);
+        modes.any(|mode| *mode != Mode::Observe)
     }
 
     /// How long a request that a previous leader started can still be running.

@@ -76,6 +76,9 @@ pub struct HostRecord {
     pub crashes: Vec<PastCrash>,
     /// Its latest boot for which the guests to start are known.
     pub boot_id: Option<String>,
+    /// By level, a system UUID that its BMC reports and that no known host has.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unrelated_uuids: BTreeMap<String, String>,
 }
 
 impl HostRecord {

@@ -79,5 +79,8 @@ codes! {
         Closed = "closed",
         /// An incident has waited for something for a few seconds.
         Wait = "wait",
+        /// Something would stop a failover, or no longer does.
+        Blocked = "blocked",
+        Unblocked = "unblocked",
     }
 }

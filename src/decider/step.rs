@@ -379,6 +379,7 @@ fn record_check(
         let failed = |level: &String| LevelCheck {
             level: level.clone(),
             power: Err(failure.message.clone()),
+            outlets_off: Vec::new(),
             system_uuid: None,
             ceph: None,
         };

@@ -51,6 +51,10 @@ pub async fn serve(cloud: SharedCloud) -> io::Result<String> {
         .route("/v3", get(async || Json(json!({"version": {"id": "v3"}}))))
         .route("/v3/auth/tokens", post(log_in))
         .route("/v2.1/os-services", get(services))
+        .route(
+            "/v2.1/os-aggregates",
+            get(async || json!({"aggregates": []}).to_string()),
+        )
         .route("/v2.1/os-services/{id}", put(update_service))
         .route("/v2.1/os-migrations", get(migrations))
         .route(

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::device::Device;
+use super::catalog::{Effect, effect_of};
+use super::device::{Device, program_name};
 use super::options::canonical_name;
 use super::process::{self, Deadline, Invocation, Output, RunError};
 use crate::decider::{Failure, FailureKind, Power};
@@ -18,30 +19,58 @@ const IPMI_PREFIX: &str = "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" 
 /// How long an agent may take to print its metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads the power state. Exit code 2 alone proves nothing: agents also use it for bad arguments.
-pub(super) async fn status(device: &Device, deadline: Deadline) -> Result<Power, Failure> {
-    let output = run(device, "status", deadline).await?;
-    let lines = output.stdout.lines().map(str::trim);
-    let states: Vec<_> = lines.filter(|line| line.starts_with("Status:")).collect();
-    match (output.code, &states[..]) {
-        (Some(0), ["Status: ON"]) => Ok(Power::On),
-        (Some(2), ["Status: OFF"]) => Ok(Power::Off),
-        _ => Err(unexpected(device, "status", &output)),
-    }
+/// One run of an agent. Some agents switch only the first of several outlets and still succeed, so each gets a run.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    device: &'a Device,
+    plug: Option<&'a str>,
+    action: &'a str,
 }
 
-/// Switches the power. The agent also succeeds if the device is already in that state.
+/// Reads the state of each outlet, with its description. Many PDUs allow only one session at a time.
+pub(super) async fn status(
+    device: &Device,
+    deadline: Deadline,
+) -> Result<Vec<(String, Power)>, Failure> {
+    let mut outlets = Vec::new();
+    for call in calls(device, "status") {
+        let output = run(call, deadline).await?;
+        let lines = output.stdout.lines().map(str::trim);
+        let states: Vec<_> = lines.filter(|line| line.starts_with("Status:")).collect();
+        // Exit code 2 alone proves nothing: agents also use it for bad arguments.
+        let power = match (output.code, &states[..]) {
+            (Some(0), ["Status: ON"]) => Power::On,
+            (Some(2), ["Status: OFF"]) => Power::Off,
+            _ => return Err(unexpected(call, &output)),
+        };
+        outlets.push((device.describe_plug(call.plug), power));
+    }
+    Ok(outlets)
+}
+
+/// Switches each outlet, even if an earlier one fails. The agent also succeeds if it is already in that state.
 pub(super) async fn switch(
     device: &Device,
     power: Power,
     deadline: Deadline,
-) -> Result<(), Failure> {
-    let action = power.as_str();
-    let output = run(device, action, deadline).await?;
-    match output.code {
-        Some(0) => Ok(()),
-        _ => Err(unexpected(device, action, &output)),
+) -> Vec<Result<(), Failure>> {
+    let mut results = Vec::new();
+    for call in calls(device, power.as_str()) {
+        results.push(match run(call, deadline).await {
+            Ok(output) if output.code != Some(0) => Err(unexpected(call, &output)),
+            result => result.map(drop),
+        });
     }
+    results
+}
+
+fn calls<'a>(device: &'a Device, action: &'a str) -> Vec<Call<'a>> {
+    let call = |plug| Call {
+        device,
+        plug,
+        action,
+    };
+    device.plugs().into_iter().map(call).collect()
 }
 
 /// The program that an IPMI device is reached with.
@@ -57,6 +86,13 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
         ..Invocation::default()
     };
     let declared = match process::run(&invocation, Deadline::after(METADATA_TIMEOUT)).await {
+        Ok(output)
+            if effect_of(program_name(agent)) == Effect::Unknown && is_fabric(&output.stdout) =>
+        {
+            return vec![format!(
+                "{agent}: cuts a connection and not the power, by its own metadata; remove its level"
+            )];
+        }
         Ok(output) if output.code == Some(0) => parameters(&output.stdout),
         Ok(output) => return vec![format!("{agent}: metadata: {}", exit(&output))],
         Err(error) => return vec![format!("{agent}: {error}")],
@@ -82,29 +118,50 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
         .collect()
 }
 
+/// Agents that leave the host running ask a cluster to send them `on` whenever that host starts.
+fn is_fabric(metadata: &str) -> bool {
+    let mut actions = metadata
+        .split('<')
+        .filter(|tag| tag.starts_with("action name=\"on\""));
+    actions.any(|tag| tag.contains("automatic=\"1\"") || tag.contains("on_target=\"1\""))
+}
+
 fn parameters(metadata: &str) -> BTreeSet<String> {
     let tags = metadata.split("<parameter name=\"").skip(1);
     tags.filter_map(|tag| canonical_name(tag.split('"').next()?))
         .collect()
 }
 
-async fn run(device: &Device, action: &str, deadline: Deadline) -> Result<Output, Failure> {
-    let output = process::run(&invocation(device, action), deadline).await;
+async fn run(call: Call<'_>, deadline: Deadline) -> Result<Output, Failure> {
+    let Call {
+        device,
+        plug,
+        action,
+    } = call;
+    let output = process::run(&invocation(call), deadline).await;
     output.map_err(|error| Failure {
         kind: match error {
             RunError::NotInstalled | RunError::NotStarted(_) => FailureKind::NotSent,
             RunError::TimedOut(_) | RunError::Failed(_) => FailureKind::Unknown,
         },
-        message: format!("{}: {action}: {error}", device.describe()),
+        message: format!("{}: {action}: {error}", device.describe_plug(plug)),
     })
 }
 
-fn invocation<'a>(device: &'a Device, action: &str) -> Invocation<'a> {
+fn invocation(
+    Call {
+        device,
+        plug,
+        action,
+    }: Call<'_>,
+) -> Invocation<'_> {
     // The action comes first, so that truncated input cannot select the default, which is reboot.
     let mut input = format!("action={action}\n");
     let mut environment = Vec::new();
     for (name, value) in &device.options {
-        match (name.as_str(), value.expose()) {
+        let value = plug.filter(|_| name == "plug").unwrap_or(value.expose());
+        match (name.as_str(), value) {
+            ("delay", _) if device.plugs().first() != Some(&plug) => {}
             ("password", password) if device.is_ipmi() => {
                 environment.push((IPMI_PASSWORD_VARIABLE, password));
                 input += IPMI_PREFIX;
@@ -130,14 +187,21 @@ fn invocation<'a>(device: &'a Device, action: &str) -> Invocation<'a> {
     }
 }
 
-fn unexpected(device: &Device, action: &str, output: &Output) -> Failure {
+fn unexpected(
+    Call {
+        device,
+        plug,
+        action,
+    }: Call<'_>,
+    output: &Output,
+) -> Failure {
     let reason = last_message(&output.stderr).or_else(|| last_message(&output.stdout));
     let reason = device.redact(reason.unwrap_or("no output"));
     Failure {
         kind: FailureKind::Unknown,
         message: format!(
             "{}: {action}: {}: {reason}",
-            device.describe(),
+            device.describe_plug(plug),
             exit(output)
         ),
     }

@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+use super::catalog::{Effect, effect_of};
 use super::options::{boolean, is_address, is_secret};
 use crate::decider::StorageLevel;
 use crate::model::Secret;
@@ -20,17 +22,6 @@ const IPMI_AGENTS: [(&str, bool); 7] = [
     ("fence_ilo4", true),
     ("fence_ilo5", true),
     ("fence_ipmilanplus", true),
-];
-
-/// Agents that can report "off" for a running host, and why.
-const REFUSED_AGENTS: [(&str, &str); 4] = [
-    (
-        "fence_kdump",
-        "a kdump notice is not a fence; use the host's kdump key",
-    ),
-    ("fence_compute", "it reports Nova's state, not the power"),
-    ("fence_evacuate", "it reports Nova's state, not the power"),
-    ("fence_zvmip", "it reports a missing guest as off"),
 ];
 
 /// The longest description in a level ID, in characters. The hash covers what is cut.
@@ -74,6 +65,13 @@ pub(super) struct Device {
     pub(super) options: BTreeMap<String, Secret>,
 }
 
+impl HostEntry {
+    /// The levels that may be used.
+    pub(super) fn power_levels(&self) -> impl Iterator<Item = &Level> {
+        self.levels.iter().filter(|level| level.defect().is_none())
+    }
+}
+
 impl Level {
     pub(super) fn new(devices: Vec<Device>) -> Self {
         let mut addresses: Vec<_> = devices.iter().map(Device::fingerprint).collect();
@@ -87,12 +85,17 @@ impl Level {
         let id = format!("{description} #{hash}");
         Level { id, devices }
     }
+
+    /// Why its "off" is no power-off.
+    pub(super) fn defect(&self) -> Option<String> {
+        self.devices.iter().find_map(Device::defect)
+    }
 }
 
 impl Device {
     /// The agent without its directory.
     pub(super) fn agent_name(&self) -> &str {
-        self.agent.rsplit('/').next().unwrap_or_default()
+        program_name(&self.agent)
     }
 
     pub(super) fn option(&self, name: &str) -> Option<&str> {
@@ -101,6 +104,31 @@ impl Device {
 
     pub(super) fn flag(&self, name: &str) -> Option<bool> {
         self.option(name).and_then(boolean)
+    }
+
+    pub(super) fn defect(&self) -> Option<String> {
+        let agent = self.agent_name();
+        let Effect::LeavesRunning(reason) = effect_of(agent) else {
+            return None;
+        };
+        Some(format!(
+            "{agent} does not cut the power, so its level is never used: {reason}"
+        ))
+    }
+
+    /// Why the agent would be killed before it sends `off`.
+    pub(super) fn late_start(&self, timeout: Duration) -> Option<String> {
+        let delay: f64 = self.option("delay")?.trim().parse().ok()?;
+        let timeout = timeout.as_secs_f64();
+        (delay >= timeout).then(|| {
+            format!("delay is {delay} s, so the agent would reach fence_timeout ({timeout} s) before it sends off; remove delay")
+        })
+    }
+
+    /// Each outlet that it switches. None stands for a device without outlets.
+    pub(super) fn plugs(&self) -> Vec<Option<&str>> {
+        let plugs = self.option("plug");
+        plugs.map_or(vec![None], |plugs| plugs.split(',').map(Some).collect())
     }
 
     pub(super) fn is_ipmi(&self) -> bool {
@@ -127,7 +155,13 @@ impl Device {
 
     /// For messages, such as `fence_apc 10.0.1.1 plug 3`.
     pub(super) fn describe(&self) -> String {
-        let address = self.address();
+        self.describe_plug(None)
+    }
+
+    /// The same for one of its outlets.
+    pub(super) fn describe_plug(&self, plug: Option<&str>) -> String {
+        let mut address = self.address();
+        address.extend(plug.map(|plug| ("plug", normal("plug", plug))));
         let mut text = self.agent_name().to_owned();
         for (name, prefix) in [("ip", " "), ("ipport", " port "), ("plug", " plug ")] {
             text.extend(address.get(name).map(|value| format!("{prefix}{value}")));
@@ -146,10 +180,10 @@ impl Device {
     /// What is wrong with this combination of agent and options.
     pub(super) fn problems(&self) -> Vec<String> {
         let agent = self.agent_name();
-        let refused = REFUSED_AGENTS.iter().filter(|(name, _)| *name == agent);
-        let mut problems: Vec<_> = refused
-            .map(|(_, reason)| format!("{agent} is not allowed: {reason}"))
-            .collect();
+        let mut problems = Vec::new();
+        if let Effect::Refused(reason) = effect_of(agent) {
+            problems.push(format!("{agent} is not allowed: {reason}"));
+        }
         if self.is_ipmi() || self.is_redfish() {
             if self.option("ip").is_none() {
                 problems.push(format!("{agent} needs ip"));
@@ -197,6 +231,11 @@ impl Device {
         let shown = redacted.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
         crate::status::text::printable(&shown.replace('\0', "***"))
     }
+}
+
+/// A program without its directory.
+pub(super) fn program_name(program: &str) -> &str {
+    program.rsplit('/').next().unwrap_or_default()
 }
 
 fn normal(name: &str, value: &str) -> String {

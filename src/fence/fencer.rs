@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::ceph::Cluster;
-use super::device::{HostEntry, Level};
+use super::device::{Device, HostEntry, Level};
 use super::file::DevicesFile;
 use super::process::Deadline;
 use super::{agent, kdump, system_uuid};
@@ -57,7 +57,7 @@ impl Fencer {
         let devices = self.entries.keys().filter_map(|host| {
             let entry = self.entry(host).ok()?;
             let devices = Devices {
-                levels: entry.levels.iter().map(|level| level.id.clone()).collect(),
+                levels: entry.power_levels().map(|level| level.id.clone()).collect(),
                 has_kdump: !entry.kdump.is_empty(),
                 storage: entry.storage.as_ref().map(|entry| entry.level.clone()),
             };
@@ -75,14 +75,21 @@ impl Fencer {
         names.into_values().collect()
     }
 
-    /// Reads a level's state, which is off only if all its devices report off.
+    /// Reads a level's state, which is off only if all its devices and outlets report off.
     pub async fn power_status(&self, host: &str, level: &str) -> Result<Power, Failure> {
-        status(self.level(host, level)?, Deadline::after(self.timeout)).await
+        let outlets = status(
+            self.power_level(host, level)?,
+            Deadline::after(self.timeout),
+        )
+        .await?;
+        let is_off = outlets.iter().all(|(_, state)| *state == Power::Off);
+        Ok(if is_off { Power::Off } else { Power::On })
     }
 
     /// Switches off all devices of a level at once. One that fails does not stop the others.
     pub async fn power_off(&self, host: &str, level: &str) -> Result<(), Failure> {
-        self.switch(self.level(host, level)?, Power::Off).await
+        self.switch(self.power_level(host, level)?, Power::Off)
+            .await
     }
 
     /// Switches on all devices of a level at once.
@@ -94,7 +101,9 @@ impl Fencer {
     pub async fn check(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let deadline = Deadline::after(self.timeout);
         let entry = self.entry(host)?;
-        let power = entry.levels.iter().map(|level| check(level, deadline));
+        let power = entry
+            .power_levels()
+            .map(|level| check(level, deadline, self.timeout));
         let storage = entry
             .storage
             .iter()
@@ -149,8 +158,8 @@ impl Fencer {
     async fn switch(&self, level: &Level, power: Power) -> Result<(), Failure> {
         let deadline = Deadline::after(self.timeout);
         let devices = level.devices.iter();
-        combine(join_all(devices.map(|device| agent::switch(device, power, deadline))).await)
-            .map(drop)
+        let results = join_all(devices.map(|device| agent::switch(device, power, deadline))).await;
+        combine(results.into_iter().flatten().collect()).map(drop)
     }
 
     async fn check_storage(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
@@ -162,6 +171,7 @@ impl Fencer {
                 .map(|_| Power::On)
                 .map_err(ToString::to_string),
             system_uuid: None,
+            outlets_off: Vec::new(),
             ceph: result.ok(),
         }
     }
@@ -180,23 +190,49 @@ impl Fencer {
         entry.ok_or_else(|| not_sent(format!("{host} has no fence devices")))
     }
 
+    /// An earlier release may have switched a level off that cuts no power. That can only be switched on again.
+    fn power_level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
+        let level = self.level(host, id)?;
+        level.defect().map_or(Ok(level), |why| Err(not_sent(why)))
+    }
+
     fn level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
         let level = self.entry(host)?.levels.iter().find(|level| level.id == id);
         level.ok_or_else(|| not_sent(format!("{host} has no fence level {id}")))
     }
 }
 
-async fn status(level: &Level, deadline: Deadline) -> Result<Power, Failure> {
+async fn status(level: &Level, deadline: Deadline) -> Result<Vec<(String, Power)>, Failure> {
     let devices = level.devices.iter();
     let states = combine(join_all(devices.map(|device| agent::status(device, deadline))).await)?;
-    let is_off = states.iter().all(|state| *state == Power::Off);
-    Ok(if is_off { Power::Off } else { Power::On })
+    Ok(states.concat())
 }
 
-async fn check(level: &Level, deadline: Deadline) -> LevelCheck {
-    let power = status(level, deadline)
-        .await
-        .map_err(|failure| failure.message);
+/// The host is running, so a single outlet that is off may be a wrong one.
+async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
+    let check_device = async |device: &Device| {
+        if let Some(why) = device.late_start(timeout) {
+            return Err(not_sent(why));
+        }
+        match agent::status(device, deadline).await {
+            Err(failure) => Err(system_uuid::refusal(device, deadline)
+                .await
+                .map_or(failure, not_sent)),
+            outlets => outlets,
+        }
+    };
+    let checks = Vec::from_iter(level.devices.iter().map(check_device));
+    let outlets = combine(join_all(checks).await).map(|it| it.concat());
+    let off = outlets.iter().flatten().filter(|it| it.1 == Power::Off);
+    let mut outlets_off = Vec::from_iter(off.map(|(name, _)| name.clone()));
+    let state = if outlets_off.is_empty() {
+        Power::On
+    } else {
+        Power::Off
+    };
+    // The level's ID names a single device already.
+    outlets_off.retain(|_| outlets.as_ref().is_ok_and(|it| it.len() > 1));
+    let power = outlets.map(|_| state).map_err(|failure| failure.message);
     let mut uuids = Vec::new();
     if power.is_ok() {
         let devices = level.devices.iter();
@@ -207,6 +243,7 @@ async fn check(level: &Level, deadline: Deadline) -> LevelCheck {
         level: level.id.clone(),
         power,
         system_uuid: uuids.pop().flatten().filter(|_| uuids.is_empty()),
+        outlets_off,
         ceph: None,
     }
 }

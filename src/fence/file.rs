@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::catalog::{Effect, effect_of};
 use super::ceph::{self, Cluster};
 use super::device::{Device, HostEntry};
 use super::problem::{LoadError, Problem};
 use super::{agent, conflicts, parse, private, process, yaml};
 use crate::model::Secret;
-use crate::status::text::printable;
+use crate::status::text::{paste_hint, printable};
 
 /// A valid devices file, with the secrets of its password files and keyrings. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -48,7 +50,10 @@ impl DevicesFile {
                     });
                 }
             }
-            Err(problem) => problems.push(problem),
+            Err(mut problem) => {
+                problem.message += &paste_hint(&contents.text);
+                problems.push(problem);
+            }
         }
         problems.sort();
         problems.dedup();
@@ -63,11 +68,42 @@ impl DevicesFile {
         self.hosts.iter().map(|host| host.name.as_str())
     }
 
+    /// The devices that cannot fence although the file is valid. `timeout` is the limit for one request.
+    pub fn defects(&self, timeout: Duration) -> Vec<Problem> {
+        let defects = self.devices().filter_map(|(host, device)| {
+            let message = device.defect().or_else(|| device.late_start(timeout))?;
+            let host = Some(host.name.clone());
+            Some(Problem {
+                host,
+                ..Problem::at(device.line, message)
+            })
+        });
+        defects.collect()
+    }
+
+    /// One warning for each agent that is not known to cut the power.
+    pub(crate) fn unknown_agents(&self) -> BTreeSet<String> {
+        let agents = self.devices().map(|(_, device)| device.agent_name());
+        let unknown = BTreeSet::from_iter(agents).into_iter();
+        let unknown = unknown.filter(|agent| effect_of(agent) == Effect::Unknown);
+        unknown
+            .map(|agent| {
+                format!("{agent} is not known to cut the power; verify its level only if it does")
+            })
+            .collect()
+    }
+
+    fn devices(&self) -> impl Iterator<Item = (&HostEntry, &Device)> {
+        self.hosts.iter().flat_map(|host| {
+            let devices = host.levels.iter().flat_map(|level| &level.devices);
+            devices.map(move |device| (host, device))
+        })
+    }
+
     /// Finds programs that are not installed, and options that an agent does not declare in its metadata.
     pub async fn installation_problems(&self) -> Vec<String> {
         let mut by_agent: BTreeMap<&str, Vec<&Device>> = BTreeMap::new();
-        let levels = self.hosts.iter().flat_map(|host| &host.levels);
-        for device in levels.flat_map(|level| &level.devices) {
+        for (_, device) in self.devices() {
             by_agent.entry(&device.agent).or_default().push(device);
         }
         let mut problems = BTreeSet::new();

@@ -4,6 +4,7 @@
 //! names, and the fencer runs the decider's requests.
 
 mod agent;
+mod catalog;
 mod ceph;
 mod ceph_maps;
 mod conflicts;

@@ -1,9 +1,9 @@
-//! Reads a machine's system UUID from its BMC, over IPMI or Redfish.
+//! Asks a BMC directly, over IPMI or Redfish, for its machine's system UUID and for the cause of a refusal.
 
 use std::{env, fs};
 
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client};
+use reqwest::{Certificate, Client, StatusCode};
 use serde_json::Value;
 use tokio::time::timeout_at;
 
@@ -19,12 +19,43 @@ const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// The most redirects that are followed, all within the BMC.
 const REDIRECTS_MAX: usize = 3;
 
+/// Why a Redfish request failed.
+#[derive(Debug, thiserror::Error)]
+enum RedfishError {
+    #[error("the BMC refused the login with {0}{1}; check username and password")]
+    Refused(StatusCode, String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for RedfishError {
+    fn from(message: String) -> Self {
+        RedfishError::Other(message)
+    }
+}
+
+/// Describes a Redfish service's refusal of the login, which `fence_redfish` answers with a traceback.
+pub(super) async fn refusal(device: &Device, deadline: Deadline) -> Option<String> {
+    if !device.is_redfish() {
+        return None;
+    }
+    match timeout_at(deadline.at, over_redfish(device)).await {
+        Ok(Err(error @ RedfishError::Refused(..))) => Some(format!(
+            "{}: {}",
+            device.describe(),
+            device.redact(&error.to_string())
+        )),
+        _ => None,
+    }
+}
+
 /// The UUID in the device's byte order. None if the device has none, reports a placeholder or fails.
 pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> {
     let bits = if device.is_ipmi() {
         over_ipmi(device, deadline).await
     } else if device.is_redfish() {
         let bits = timeout_at(deadline.at, over_redfish(device)).await;
+        let bits = bits.map(|it| it.map_err(|error| error.to_string()));
         bits.unwrap_or_else(|_| Err("timed out".to_owned()))
     } else {
         return None;
@@ -81,7 +112,7 @@ async fn over_ipmi(device: &Device, deadline: Deadline) -> Result<u128, String> 
     bits.ok_or_else(|| format!("ipmitool returned no GUID: {}", output.stderr.trim()))
 }
 
-async fn over_redfish(device: &Device) -> Result<u128, String> {
+async fn over_redfish(device: &Device) -> Result<u128, RedfishError> {
     let client = client(device).map_err(|error| Chain(&*error).to_string())?;
     let system = match device.option("systems_uri") {
         Some(path) => path.to_owned(),
@@ -89,14 +120,15 @@ async fn over_redfish(device: &Device) -> Result<u128, String> {
     };
     let system = get(&client, device, &system).await?;
     let bits = system.get("UUID").and_then(Value::as_str).and_then(parse);
-    bits.ok_or_else(|| "the system has no UUID".to_owned())
+    Ok(bits.ok_or_else(|| "the system has no UUID".to_owned())?)
 }
 
 /// The system that `fence_redfish` controls without `systems_uri`: the last one listed.
-async fn default_system(client: &Client, device: &Device) -> Result<String, String> {
+async fn default_system(client: &Client, device: &Device) -> Result<String, RedfishError> {
     let link = |value: Option<&Value>| {
         let path = value.and_then(|value| value.get("@odata.id")?.as_str());
-        path.map(str::to_owned).ok_or("the service lists no system")
+        path.map(str::to_owned)
+            .ok_or_else(|| "the service lists no system".to_owned())
     };
     let root = get(
         client,
@@ -129,10 +161,12 @@ fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + 
     Ok(builder.build()?)
 }
 
-async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, String> {
+async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, RedfishError> {
     // Anything else would change the URL's host, which receives the password.
     if !path.starts_with('/') {
-        return Err("the service returned a link that is not a path".to_owned());
+        return Err("the service returned a link that is not a path"
+            .to_owned()
+            .into());
     }
     let (ip, port) = (
         device.option("ip").unwrap_or_default(),
@@ -152,17 +186,25 @@ async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, Stri
         .header("OData-Version", "4.0");
     let describe = |error: reqwest::Error| Chain(&error.without_url()).to_string();
     let mut response = request.send().await.map_err(describe)?;
-    if !response.status().is_success() {
-        return Err(format!("HTTP status {}", response.status()));
-    }
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(describe)? {
         body.extend_from_slice(&chunk);
         if body.len() > DOCUMENT_BYTES_MAX {
-            return Err("the response is larger than 1 MiB".to_owned());
+            return Err("the response is larger than 1 MiB".to_owned().into());
         }
     }
-    serde_json::from_slice(&body).map_err(|error| format!("invalid JSON: {error}"))
+    let document = serde_json::from_slice::<Value>(&body);
+    match response.status() {
+        status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            let document = document.unwrap_or_default();
+            let places = ["/error/@Message.ExtendedInfo/0/Message", "/error/message"];
+            let reason = places.iter().find_map(|it| document.pointer(it)?.as_str());
+            let reason = reason.map_or(String::new(), |it| format!(" ({it:.100})"));
+            Err(RedfishError::Refused(status, reason))
+        }
+        status if !status.is_success() => Err(format!("HTTP status {status}").into()),
+        _ => Ok(document.map_err(|error| format!("invalid JSON: {error}"))?),
+    }
 }
 
 /// Reads 32 hexadecimal digits, ignoring separators.

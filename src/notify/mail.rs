@@ -8,12 +8,11 @@ use lettre::Address;
 use lettre::address::Envelope;
 use lettre::transport::smtp;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
-use lettre::transport::smtp::client::{
-    AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters,
-};
+use lettre::transport::smtp::client::AsyncSmtpConnection;
 use lettre::transport::smtp::extension::ClientId;
 
 use super::error::{SendError, invalid};
+use super::mail_tls::{self, MailTls};
 use super::message::Notification;
 use super::mime;
 use crate::clock;
@@ -21,7 +20,6 @@ use crate::config::spec::OptionSpec;
 use crate::config::{NotifySettings as Options, Problem, SmtpTls, host_in, is_dns_name};
 use crate::log::Chain;
 use crate::model::Secret;
-use crate::openstack::tls;
 
 /// The most recipients, each of which has its own task and connection. More are a configuration error.
 const RECIPIENTS_MAX: usize = 20;
@@ -40,11 +38,13 @@ pub(super) struct Relay {
     login: Option<Credentials>,
     hello: ClientId,
     from: Address,
+    /// A little less than an attempt may take, so that the cause can be named.
+    greeting_limit: Duration,
 }
 
 enum Security {
-    StartTls(TlsParameters),
-    Implicit(TlsParameters),
+    StartTls(MailTls),
+    Implicit(MailTls),
     None,
 }
 
@@ -71,8 +71,8 @@ impl Relay {
         let expected = "expected a host name or IP address; the port is smtp_port";
         let host = host_in(host).ok_or_else(|| invalid(&Options::smtp_host, expected))?;
         let (security, port) = match settings.smtp_tls {
-            SmtpTls::StartTls => (Security::StartTls(tls_parameters(settings, &host)?), 587),
-            SmtpTls::Implicit => (Security::Implicit(tls_parameters(settings, &host)?), 465),
+            SmtpTls::StartTls => (Security::StartTls(MailTls::new(settings, &host)?), 587),
+            SmtpTls::Implicit => (Security::Implicit(MailTls::new(settings, &host)?), 465),
             SmtpTls::None => (Security::None, 25),
         };
         let default_from = format!("compute-ha@{own_host}");
@@ -83,6 +83,7 @@ impl Relay {
             security,
             login: login(settings, password)?,
             hello: client_id(own_host),
+            greeting_limit: settings.notification_timeout.mul_f64(0.9),
             from: address(&Options::mail_from, from)?,
         })
     }
@@ -110,22 +111,44 @@ impl Relay {
 
     /// A failure here is never permanent: it would hit every later notification too, and can be repaired.
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
-        let failed = |error: smtp::Error| {
-            let (host, port, error) = (&self.host, self.port, Chain(&error));
-            let message = format!("cannot connect to {host} port {port}: {error}");
+        let refused = |why: String| {
+            let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);
             SendError::new(&message, false)
         };
+        let failed = |error: smtp::Error| match mail_tls::is_plain_text(&error) {
+            true => refused(
+                "the server does not begin with TLS; set smtp_tls = starttls, or use port 465"
+                    .to_owned(),
+            ),
+            false => refused(Chain(&error).to_string()),
+        };
         let implicit = match &self.security {
-            Security::Implicit(tls) => Some(tls.clone()),
+            Security::Implicit(tls) => Some(tls.parameters()),
             Security::StartTls(_) | Security::None => None,
+        };
+        let silence = match implicit {
+            Some(_) => "timed out waiting for the server's greeting",
+            None => {
+                "timed out waiting for the server's greeting; if this port expects TLS at once, as 465 does, set smtp_tls = implicit"
+            }
         };
         let server = (self.host.as_str(), self.port);
         let opening =
             AsyncSmtpConnection::connect_tokio1(server, None, &self.hello, implicit, None);
-        let mut connection = opening.await.map_err(failed)?;
+        let opened = tokio::time::timeout(self.greeting_limit, opening).await;
+        let mut connection = opened
+            .map_err(|_| refused(silence.to_owned()))?
+            .map_err(failed)?;
         if let Security::StartTls(tls) = &self.security {
-            let upgrade = connection.starttls(tls.clone(), &self.hello);
+            if !connection.can_starttls() {
+                let why = "STARTTLS is not supported on this port; use the submission port, or smtp_tls = none";
+                return Err(refused(why.to_owned()));
+            }
+            let upgrade = connection.starttls(tls.parameters(), &self.hello);
             upgrade.await.map_err(failed)?;
+        }
+        if let Security::StartTls(tls) | Security::Implicit(tls) = &self.security {
+            tls.verify(&connection).map_err(refused)?;
         }
         if let Some(login) = &self.login {
             let reply = connection.auth(DEFAULT_MECHANISMS, login).await;
@@ -169,19 +192,6 @@ fn login(settings: &Options, password: Option<&Secret>) -> Result<Option<Credent
         )),
         (Some(user), Some(password)) => Ok(Some((user, password.expose()).into())),
     }
-}
-
-fn tls_parameters(settings: &Options, host: &str) -> Result<TlsParameters, Problem> {
-    let unusable = |error: &dyn std::error::Error| invalid(&Options::smtp_ca_file, Chain(error));
-    let mut builder = TlsParameters::builder(host.to_owned());
-    if let Some(path) = &settings.smtp_ca_file {
-        builder = builder.certificate_store(CertificateStore::None);
-        for der in tls::certificates(path).map_err(|error| unusable(&error))? {
-            let certificate = Certificate::from_der(der.to_vec());
-            builder = builder.add_root_certificate(certificate.map_err(|it| unusable(&it))?);
-        }
-    }
-    builder.build_rustls().map_err(|error| unusable(&error))
 }
 
 fn client_id(host: &str) -> ClientId {

@@ -16,7 +16,7 @@ const NAME_CHARS_MAX: usize = 100;
 /// The same for a journal message, which can list five instance names of 255 characters before its advice.
 const MESSAGE_CHARS_MAX: usize = 2000;
 
-/// What happened to an incident.
+/// What happened to an incident, or to the decider's ability to act.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
@@ -24,6 +24,8 @@ pub(crate) enum Kind {
     NeedsOperator,
     Evacuated,
     Closed,
+    Blocked,
+    Unblocked,
 }
 
 /// One journal entry, with its incident's state at the time of sending. The webhook gets these fields.
@@ -34,6 +36,7 @@ pub(crate) struct Event {
     #[serde(serialize_with = "as_text")]
     pub(crate) at: UtcTime,
     pub(crate) kind: Kind,
+    /// 0, with an empty host, for an event about the decider.
     pub(crate) incident: u64,
     pub(crate) host: String,
     pub(crate) message: String,
@@ -88,12 +91,16 @@ impl Notification {
 
     pub(super) fn subject(&self) -> String {
         let incidents = |is_counted: &dyn Fn(&Event) -> bool| {
-            let events = self.events.iter().filter(|event| is_counted(event));
+            let events = self
+                .events
+                .iter()
+                .filter(|event| event.has_incident() && is_counted(event));
             BTreeSet::from_iter(events.map(|event| event.incident)).len()
         };
-        let summary = match (self.events.last(), incidents(&|_| true)) {
+        let rank = |event: &&Event| (event.has_incident(), event.kind == Kind::Blocked);
+        let summary = match (self.events.iter().max_by_key(rank), incidents(&|_| true)) {
             (None, _) => "Test notification".to_owned(),
-            (Some(event), 1) => event.headline(),
+            (Some(event), 0 | 1) => event.headline(),
             (Some(_), total) => {
                 let counts = [
                     (Kind::NeedsOperator, "for an operator"),
@@ -117,7 +124,7 @@ impl Notification {
             return vec!["This is a test. No host has failed.".to_owned()];
         }
         let mut events = Vec::from_iter(&self.events);
-        events.sort_by_key(|event| event.kind != Kind::NeedsOperator);
+        events.sort_by_key(|event| ![Kind::NeedsOperator, Kind::Blocked].contains(&event.kind));
         events.into_iter().map(Event::paragraph).collect()
     }
 
@@ -128,6 +135,10 @@ impl Notification {
 }
 
 impl Event {
+    fn has_incident(&self) -> bool {
+        ![Kind::Blocked, Kind::Unblocked].contains(&self.kind)
+    }
+
     fn headline(&self) -> String {
         let (id, host, mode) = (self.incident, name(&self.host), self.mode);
         let what = match self.kind {
@@ -137,6 +148,8 @@ impl Event {
             Kind::NeedsOperator => "needs an operator",
             Kind::Evacuated => "has been evacuated",
             Kind::Closed => "is closed",
+            Kind::Blocked => return "Failover is blocked".to_owned(),
+            Kind::Unblocked => return "A cause that blocked failover is resolved".to_owned(),
         };
         match self.kind {
             Kind::Closed => format!("Incident {id} on {host} {what} ({mode} mode)"),
@@ -158,7 +171,10 @@ impl Event {
         if let Some(Remedy { condition, command }) = &self.remedy {
             lines.push(format!("Run {condition}: {command}"));
         }
-        lines.push(format!("Details: compute-ha incidents {}", self.incident));
+        lines.push(match self.has_incident() {
+            true => format!("Details: compute-ha incidents {}", self.incident),
+            false => "Details: compute-ha doctor".to_owned(),
+        });
         lines.join("\n  ")
     }
 }

@@ -12,9 +12,11 @@
 mod channel;
 mod error;
 mod mail;
+mod mail_tls;
 mod message;
 mod mime;
 mod webhook;
+mod webhook_body;
 
 pub(crate) use self::channel::{Channel, Medium};
 pub(crate) use self::error::SendError;

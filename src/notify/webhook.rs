@@ -1,20 +1,26 @@
-//! Posts a notification as JSON. The URL is a secret, so errors quote neither it nor the response.
+//! Posts a notification as JSON. The URL is a secret, so errors quote no part of it.
 
 use std::path::Path;
 
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, StatusCode, Url};
-use serde_json::json;
 
 use super::error::{SendError, invalid};
 use super::message::Notification;
+use super::webhook_body::body;
 use crate::config::{NotifySettings as Options, Problem};
 use crate::log::Chain;
 use crate::model::Secret;
 use crate::openstack::{TlsFiles, http, tls};
 
-/// The size at which `text` takes no further events, and counts them instead. Chat servers cut or refuse long messages.
-const TEXT_BYTES_MAX: usize = 3500;
+/// How much of a refusal is read.
+const REFUSAL_BYTES_MAX: usize = 16 << 10;
+
+/// How much of it is quoted.
+const QUOTED_CHARS_MAX: usize = 200;
+
+/// Shorter parts of the URL are words, such as `hooks`, and no secrets.
+const SECRET_CHARS_MIN: usize = 6;
 
 pub(super) struct Webhook {
     url: Url,
@@ -41,21 +47,46 @@ impl Webhook {
     }
 
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), SendError> {
-        let body = json!({
-            "id": notification.id,
-            "decider": notification.decider,
-            "text": text(notification),
-            "events": notification.events,
-        });
+        let body = body(&self.url, notification);
         let request = self.client.post(self.url.clone());
         let request = request.header(CONTENT_TYPE, "application/json");
         let response = request.body(body.to_string()).send().await;
-        let status = response.map_err(|error| self.failure(error))?.status();
+        let mut response = response.map_err(|error| self.failure(error))?;
+        let status = response.status();
         if status.is_success() {
             return Ok(());
         }
-        let message = format!("the webhook returned {status}");
+        let mut bytes = Vec::new();
+        while bytes.len() < REFUSAL_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+        let message = match self.reason(&bytes) {
+            Some(reason) => format!("the webhook returned {status}: {reason}"),
+            None => format!("the webhook returned {status}"),
+        };
         Err(SendError::new(&message, is_permanent(status)))
+    }
+
+    /// The server's explanation, without anything that it repeats of the URL. An HTML page explains nothing.
+    fn reason(&self, body: &[u8]) -> Option<String> {
+        let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        let places = ["/error/message", "/message", "/error"];
+        let message = places.iter().find_map(|it| json.pointer(it)?.as_str());
+        let text = message.map_or(String::from_utf8_lossy(body), Into::into);
+        let mut text = Vec::from_iter(text.split_whitespace()).join(" ");
+        let url = self.url.as_str();
+        let decoded = percent_encoding::percent_decode_str(url).decode_utf8_lossy();
+        let is_separator = |c: char| "/?&=:@#.".contains(c);
+        let parts = url.split(is_separator).chain(decoded.split(is_separator));
+        let parts = parts.filter(|it| it.len() >= SECRET_CHARS_MIN);
+        let mut parts = Vec::from_iter(parts.chain(self.url.password()));
+        parts.sort_by_key(|it| std::cmp::Reverse(it.len()));
+        for part in parts {
+            text = text.replace(part, "***");
+        }
+        (!text.is_empty() && !text.starts_with('<')).then(|| format!("{text:.QUOTED_CHARS_MAX$}"))
     }
 
     fn failure(&self, error: reqwest::Error) -> SendError {
@@ -70,28 +101,4 @@ impl Webhook {
 fn is_permanent(status: StatusCode) -> bool {
     let transient = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
     !status.is_server_error() && !transient.contains(&status)
-}
-
-/// The subject and the first events, for a chat server.
-fn text(notification: &Notification) -> String {
-    let mut text = escape(&notification.subject());
-    let paragraphs = notification.paragraphs();
-    for (shown, paragraph) in paragraphs.iter().enumerate() {
-        let paragraph = escape(paragraph);
-        if shown > 0 && text.len() + paragraph.len() > TEXT_BYTES_MAX {
-            let more = paragraphs.len() - shown;
-            return format!("{text}\n\nAnd {more} more; run compute-ha incidents");
-        }
-        text = format!("{text}\n\n{paragraph}");
-    }
-    text
-}
-
-/// Disarms Slack's `<!channel>` and `<URL|label>`, other servers' `@all`, and Markdown's `[label](URL)`.
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('@', "\u{ff20}")
-        .replace("](", "] (")
 }

@@ -51,10 +51,21 @@ impl Nova {
     /// It logs in separately, so that it shares nothing with a failover. Placement's errors only lose the capacity.
     pub async fn cloud(&self) -> Result<Cloud, Failure> {
         let nova = self.detached();
+        let services = nova.services().await?;
+        let marks = nova.marks.read(&nova.client, nova.client.deadline()).await;
+        let mut workloads = nova.workloads().await?;
+        workloads
+            .iter_mut()
+            .for_each(|it| marks.apply(&mut it.server));
         Ok(Cloud {
-            services: nova.services().await?,
+            services,
+            unread_marks: marks
+                .failures
+                .iter()
+                .map(|(source, it)| (*source, it.message.clone()))
+                .collect(),
             catalog: nova.client.service_types(nova.client.deadline()).await?,
-            workloads: nova.workloads().await?,
+            workloads,
             migrations: nova.open_migrations().await?,
             free: placement::free(&self.client).await.map_err(|it| it.message),
         })

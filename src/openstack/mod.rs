@@ -10,6 +10,8 @@ mod error;
 mod fleet;
 pub(crate) mod http;
 #[cfg(feature = "decider")]
+mod marks;
+#[cfg(feature = "decider")]
 mod nova;
 #[cfg(feature = "decider")]
 mod placement;
@@ -18,6 +20,7 @@ mod records;
 #[cfg(feature = "decider")]
 mod rights;
 pub(crate) mod tls;
+mod trust;
 
 pub(crate) use reqwest::{Method, StatusCode};
 
@@ -30,3 +33,5 @@ pub(crate) use self::error::Error;
 #[cfg(feature = "decider")]
 pub use self::nova::Nova;
 pub(crate) use self::tls::TlsFiles;
+#[cfg(feature = "decider")]
+pub(crate) use self::trust::Trust;

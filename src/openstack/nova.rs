@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use super::client::{Call, Client};
 use super::clouds::{self, CloudsError};
 use super::error::Error;
+use super::marks::MarkCache;
 use super::records::{self, RecordError};
 use crate::clock;
 use crate::decider::{CELL_WAIT, Failure, FailureKind, Inventory, Migration, Server, Service};
@@ -43,10 +45,12 @@ pub struct Nova {
     pub(super) client: Client,
     /// Whether the latest listing of services used up the timeout.
     is_slow: AtomicBool,
+    pub(super) marks: Arc<MarkCache>,
+    warnings: Vec<String>,
 }
 
 impl Nova {
-    /// Reads a cloud from `clouds.yaml` and the `secure.yaml` beside it, without network access.
+    /// Reads a cloud from `clouds.yaml` and the files beside it, or from an `openrc` file, without network access.
     ///
     /// Without a name, the file must define exactly one cloud.
     pub fn from_clouds_yaml(
@@ -54,11 +58,18 @@ impl Nova {
         cloud: Option<&str>,
         timeout: Duration,
     ) -> Result<Nova, CloudsError> {
-        let client = Client::new(clouds::load(path, cloud)?, timeout);
+        let (settings, warnings) = clouds::load(path, cloud)?;
         Ok(Nova {
-            client: client.with_microversion(MICROVERSION),
+            client: Client::new(settings, timeout).with_microversion(MICROVERSION),
             is_slow: AtomicBool::new(false),
+            marks: Arc::default(),
+            warnings,
         })
+    }
+
+    /// What the file contains that has no effect.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// The same with a login of its own.
@@ -66,6 +77,8 @@ impl Nova {
         Nova {
             client: self.client.detached(),
             is_slow: AtomicBool::new(self.is_slow.load(Ordering::Relaxed)),
+            marks: Arc::clone(&self.marks),
+            warnings: Vec::new(),
         }
     }
 
@@ -113,8 +126,11 @@ impl Nova {
         traced: &[String],
     ) -> Result<Inventory, Failure> {
         let deadline = self.listing_deadline() + self.cell_wait();
-        let listed = self.servers_on(host, deadline).await?;
-        let mut servers = BTreeMap::from_iter(listed.into_iter().map(|it| (it.id.clone(), it)));
+        let (listed, marks) = tokio::join!(
+            self.servers_on(host, deadline),
+            self.marks.recent(&self.client)
+        );
+        let mut servers = BTreeMap::from_iter(listed?.into_iter().map(|it| (it.id.clone(), it)));
 
         let mut further = BTreeSet::from_iter(instances.iter().chain(traced));
         further.retain(|id| is_uuid(id) && !servers.contains_key(*id));
@@ -131,6 +147,7 @@ impl Nova {
         let to_trace = servers.values_mut().filter(|it| traced.contains(&it.id));
         concurrently(Vec::from_iter(to_trace.map(|it| self.trace(it, deadline)))).await?;
 
+        servers.values_mut().for_each(|it| marks.apply(it));
         Ok(Inventory {
             servers: servers.into_values().collect(),
             migrations,

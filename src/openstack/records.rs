@@ -12,7 +12,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use super::error::one_line;
-use crate::decider::{Group, Migration, Server, Service};
+use crate::decider::{Group, MARK_KEY, MarkSource, Migration, Server, Service};
 use crate::model::UtcTime;
 
 /// Why a 2xx response cannot be used.
@@ -84,15 +84,7 @@ pub(super) struct ServerFields {
 pub(super) struct Flavor {
     pub(super) vcpus: u64,
     pub(super) ram: u64,
-    extra_specs: Option<ExtraSpecs>,
-}
-
-#[derive(Deserialize)]
-struct ExtraSpecs {
-    #[serde(rename = "hw:tpm_version")]
-    tpm_version: Option<IgnoredAny>,
-    #[serde(rename = "resources:MEMORY_MB")]
-    memory: Option<Value>,
+    extra_specs: Option<Value>,
 }
 
 /// An empty string for an instance that boots from a volume.
@@ -116,7 +108,10 @@ struct Fault {
 impl Flavor {
     /// Ironic's flavors ask for a whole node instead of memory.
     pub(super) fn is_bare_metal(&self) -> bool {
-        let memory = self.extra_specs.as_ref().and_then(|it| it.memory.as_ref());
+        let memory = self
+            .extra_specs
+            .as_ref()
+            .and_then(|it| it.get("resources:MEMORY_MB"));
         memory.is_some_and(|amount| amount == "0")
     }
 }
@@ -127,7 +122,7 @@ impl ServerFields {
             "hides the hosts of instances",
             "os-extended-server-attributes",
         ))?;
-        let metadata = self.metadata.into_iter();
+        let (metadata, specs) = (self.metadata.into_iter(), self.flavor.extra_specs.as_ref());
         Ok(Server {
             id: self.id,
             name: self.name.unwrap_or_default(),
@@ -146,9 +141,29 @@ impl ServerFields {
             },
             volumes: self.volumes.into_iter().map(|it| it.id).collect(),
             has_ports: !self.addresses.is_empty(),
-            has_vtpm: self.flavor.extra_specs.map(|it| it.tpm_version.is_some()),
+            has_vtpm: specs.map(|it| it.get("hw:tpm_version").is_some()),
+            marks: specs
+                .into_iter()
+                .flat_map(marks)
+                .map(|it| (MarkSource::Flavor, it))
+                .collect(),
+            has_unread_marks: false,
         })
     }
+}
+
+/// The values of `evacuable` in an object. A flavor may have it in a namespace, to keep it from the scheduler's filters.
+pub(super) fn marks(object: &Value) -> Vec<String> {
+    let entries = object.as_object().into_iter().flatten();
+    let is_mark = |key: &str| {
+        key.rsplit(':')
+            .next()
+            .is_some_and(|it| it.eq_ignore_ascii_case(MARK_KEY))
+    };
+    let values = entries
+        .filter(|(key, _)| is_mark(key))
+        .filter_map(|(_, it)| it.as_str());
+    values.map(str::to_owned).collect()
 }
 
 fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
@@ -300,4 +315,30 @@ fn parse<T: DeserializeOwned>(what: &'static str, value: &Value) -> Result<T, Re
 
 fn time(text: &str) -> Result<UtcTime, RecordError> {
     UtcTime::parse(text).map_err(|error| RecordError::Malformed("time", error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_flavors_mark_is_read_in_any_case_and_namespace() {
+        for (key, is_mark) in [
+            ("evacuable", true),
+            ("aggregate_instance_extra_specs:Evacuable", true),
+            ("not_evacuable", false),
+        ] {
+            let flavor = json!({"extra_specs": {key: "true"}});
+            let fields =
+                json!({"id": "1", "OS-EXT-SRV-ATTR:host": "a", "metadata": {}, "flavor": flavor});
+            let expected = is_mark.then(|| (MarkSource::Flavor, "true".to_owned()));
+            assert_eq!(
+                server(&fields).unwrap().marks,
+                Vec::from_iter(expected),
+                "{key}"
+            );
+        }
+    }
 }

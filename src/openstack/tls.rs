@@ -12,6 +12,7 @@ use rustls_connector::rustls_pki_types::pem::PemObject;
 use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::error::{Cause, Error};
+use super::trust::Trust;
 
 /// How much of a PEM file is read. A system's whole CA bundle has a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -29,11 +30,14 @@ pub(crate) struct TlsFiles {
 
 /// Reads the files, which blocks. Without any, as for plain HTTP, the result trusts no server.
 pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
-    let roots = files.map_or(Ok(RootCertStore::empty()), |it| roots(it.ca.as_deref()))?;
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|error| unusable(Path::new("TLS"), error))?
-        .with_root_certificates(roots);
+        .map_err(|error| unusable(Path::new("TLS"), error))?;
+    let builder = match files {
+        Some(files) => (builder.dangerous())
+            .with_custom_certificate_verifier(Arc::new(trust(files.ca.as_deref())?)),
+        None => builder.with_root_certificates(RootCertStore::empty()),
+    };
     let Some((certificate, key)) = files.and_then(|files| files.identity.as_ref()) else {
         return Ok(builder.with_no_client_auth());
     };
@@ -44,20 +48,17 @@ pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
         .map_err(|error| unusable(certificate, error))
 }
 
-fn roots(ca: Option<&Path>) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(match ca {
+/// Trusts the certificates in this file, or else the system's.
+pub(crate) fn trust(ca: Option<&Path>) -> Result<Trust, Error> {
+    let trusted = match ca {
         Some(path) => certificates(path)?,
         None => rustls_native_certs::load_native_certs().certs,
-    });
-    if roots.is_empty() {
-        let name = ca.unwrap_or(Path::new(SYSTEM_CAS));
-        return Err(unusable(name, "found no valid certificate"));
-    }
-    Ok(roots)
+    };
+    let name = ca.unwrap_or(Path::new(SYSTEM_CAS));
+    Trust::new(trusted).ok_or_else(|| unusable(name, "found no valid certificate"))
 }
 
-pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(unusable(path, "the file contains no PEM certificate")),

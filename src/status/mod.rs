@@ -31,6 +31,7 @@ mod problems;
 pub mod quarantine;
 mod rows;
 mod selection;
+pub(crate) mod stories;
 mod summary;
 pub(crate) mod table;
 pub(crate) mod text;

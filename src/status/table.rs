@@ -11,6 +11,7 @@ use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
 use super::incidents::incidents_in;
 use super::printer::{Printer, TableOptions, Tone, tied};
+use super::stories::{Story, unexplained};
 use super::text::{age, columns, counted, pad_right, wrap};
 use super::view::{
     FailureView, FleetView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
@@ -40,19 +41,31 @@ const RTT_US_MAX: f64 = 99e6;
 /// pauses all of them at once, and their host must leave room for others. JSON has them all.
 const INSTANCES_LISTED_MAX: usize = 10;
 
+/// How many of the decider's incidents are described. The problems of further hosts are grouped as usual.
+const STORIES_MAX: usize = 5;
+
 /// What is wrong, and the table below it; every line ends in a line feed and is at most `options.width` columns wide.
 pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
-    render_with_details(view, &Details::new(), options)
+    render_with_details(view, &Details::new(), &[], options)
 }
 
 /// Like [`render_table`], with each host's maintenance and announced shutdown.
-pub(crate) fn render_status(status: &FleetStatus, options: &TableOptions) -> String {
-    render_with_details(status, &status.host_details, options)
+pub(crate) fn render_status(
+    status: &FleetStatus,
+    stories: &[Story],
+    options: &TableOptions,
+) -> String {
+    render_with_details(status, &status.host_details, stories, options)
 }
 
-fn render_with_details(view: &FleetView, details: &Details, options: &TableOptions) -> String {
+fn render_with_details(
+    view: &FleetView,
+    details: &Details,
+    stories: &[Story],
+    options: &TableOptions,
+) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, details);
+    print_problems(&mut printer, view, details, stories);
     if !is_empty(view) {
         printer.line("");
         Table::new(&mut printer, view, details).print(view);
@@ -62,17 +75,18 @@ fn render_with_details(view: &FleetView, details: &Details, options: &TableOptio
 
 /// What is wrong, alone.
 pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
-    render_problems_with(view, &Details::new(), options)
+    render_problems_with(view, &Details::new(), &[], options)
 }
 
 /// Like [`render_problems`], with the affected instances.
 pub(crate) fn render_problems_with(
     view: &FleetView,
     details: &Details,
+    stories: &[Story],
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, details);
+    print_problems(&mut printer, view, details, stories);
     printer.text
 }
 
@@ -81,16 +95,36 @@ fn is_empty(view: &FleetView) -> bool {
 }
 
 /// A sentence for each, and whose they are.
-fn print_problems(printer: &mut Printer, view: &FleetView, details: &Details) {
-    let incidents = incidents_in(English, view, &view.problems, details);
+fn print_problems(printer: &mut Printer, view: &FleetView, details: &Details, stories: &[Story]) {
+    let shown = stories.get(..STORIES_MAX).unwrap_or(stories);
+    for story in shown {
+        let tone = if story.urgent {
+            Tone::Bad
+        } else {
+            Tone::Doubtful
+        };
+        printer.hanging("", 2, &story.words, Some(tone));
+        for symptom in story.symptoms.iter().filter(|_| !story.powered_off) {
+            printer.hanging("  - ", 4, &symptom.words, None);
+        }
+    }
+    if stories.len() > shown.len() {
+        let more = format!(
+            "and {} more; see `compute-ha incidents`",
+            stories.len() - shown.len()
+        );
+        printer.line(&more);
+    }
+    let problems = unexplained(&view.problems, shown.iter().map(|it| &*it.host));
+    let incidents = incidents_in(English, view, &problems, details);
     for incident in &incidents {
-        let tone = match incident.is_urgent(&view.problems) {
+        let tone = match incident.is_urgent(&problems) {
             true => Tone::Bad,
             false => Tone::Doubtful,
         };
         printer.hanging("", 2, &incident.words, Some(tone));
     }
-    if !incidents.is_empty() {
+    if !incidents.is_empty() || !stories.is_empty() {
         printer.line("");
     }
     if view.hosts.is_empty() {

@@ -123,6 +123,20 @@ pub(crate) fn is_unprintable(character: char) -> bool {
         )
 }
 
+/// For an error about a file: what copying it from a web page has left in it, if anything.
+pub(crate) fn paste_hint(file: &str) -> String {
+    let found = (1..)
+        .zip(file.lines())
+        .find_map(|(number, line)| match line {
+            _ if line.starts_with("```") => Some((number, "a Markdown code fence")),
+            _ if line.contains('\u{a0}') => Some((number, "a no-break space")),
+            _ => None,
+        });
+    found.map_or(String::new(), |(number, what)| {
+        format!("; line {number} has {what}")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

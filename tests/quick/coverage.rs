@@ -11,8 +11,8 @@ use ceilometer_ha::decider::coverage::{
 };
 use ceilometer_ha::decider::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Group, Guest, GuestDevices, GuestState,
-    Heartbeat, Host, HostRecord, Hosting, Lease, Migration, Mode, PastFence, Policy, Preflight,
-    Probe, ProbeResult, Right, Server, Service, State, Storage, Stored, Verification,
+    Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, Migration, Mode, PastFence, Policy,
+    Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage, Stored, Verification,
 };
 use ceilometer_ha::model::UtcTime;
 use serde_json::json;
@@ -174,6 +174,7 @@ impl Site {
                 commands: Vec::new(),
             },
             cloud: Cloud {
+                unread_marks: BTreeMap::new(),
                 services: HOSTS.map(service).into(),
                 workloads: per_instance(workload),
                 catalog: BTreeSet::new(),
@@ -208,6 +209,10 @@ impl Site {
 
     fn tag(&mut self, key: &str, value: &str) {
         self.server().metadata.insert(key.into(), value.into());
+    }
+
+    fn mark(&mut self, source: MarkSource, value: &str) {
+        self.server().marks.push((source, value.to_owned()));
     }
 
     fn disk(&mut self, disk: &str) {
@@ -399,6 +404,14 @@ const GAPS: &[(Protection, &str, Plant)] = &[
     (Unprotected, ":opted_out", |site| site.tag("HA_Enabled", "false")),
     (Unprotected, ":opted_out", |site| site.input.policy.opt_in = true),
     (Protected, ":", |site| { site.input.policy.opt_in = true; site.tag("evacuable", "yes"); }),
+    (Protected, ":", |site| { site.input.policy.opt_in = true; site.mark(MarkSource::Flavor, "True"); }),
+    (Protected, ":", |site| { site.input.policy.opt_in = true; site.mark(MarkSource::Aggregate, "true"); }),
+    (Unprotected, ":opted_out", |site| { site.mark(MarkSource::Image, "false"); site.tag("evacuable", "true"); }),
+    (Unprotected, ":opted_out", |site| { site.mark(MarkSource::Flavor, "true"); site.tag("evacuable", "false"); }),
+    (Unverified, ":right_unverified", |site| { site.input.policy.opt_in = true; site.server().has_unread_marks = true; }),
+    (Unprotected, ":opted_out", |site| { site.input.policy.excluded_projects.insert(String::new()); site.tag("evacuable", "true"); }),
+    (Unprotected, ":opted_out", |site| { site.input.policy.included_projects.insert("other".into()); site.tag("evacuable", "true"); }),
+    (Protected, ":", |site| { site.input.policy.opt_in = true; site.input.policy.included_projects.insert(String::new()); }),
     (Unprotected, ":local_disk", |site| site.disk("local:vdb")),
     (Unprotected, ":unknown_disk", |site| site.disk("unknown:file")),
     (Unprotected, ":unknown_disk", |site| drop(site.input.guests.remove(0))),
@@ -492,6 +505,8 @@ fn every_reason_is_tested_and_documented() {
         "flavors_hidden",
         "limited_rights",
         "masakari",
+        "unused_setting",
+        "marks_unread",
         "ironic",
     ]));
     let guide = include_str!("../../docs/guide/coverage.md");
@@ -548,8 +563,23 @@ fn observe_mode_is_stated_once_and_shows_what_auto_would_do() {
 
 #[test]
 fn missing_data_loses_only_its_own_check() {
-    let plants: [(&str, Plant); 7] = [
+    let plants: [(&str, Plant); 10] = [
         ("limited_rights", |site| site.deny(Right::Start)),
+        ("unused_setting", |site| {
+            site.input
+                .policy
+                .cluster_modes
+                .insert("East".into(), Mode::Observe);
+        }),
+        ("unused_setting", |site| {
+            site.input.policy.excluded_projects.insert("a name".into());
+        }),
+        ("marks_unread", |site| {
+            site.input
+                .cloud
+                .unread_marks
+                .insert(MarkSource::Image, "503".into());
+        }),
         ("masakari", |site| {
             site.input.cloud.catalog = ["instance-ha".to_owned()].into();
         }),

@@ -23,6 +23,7 @@ pub mod machine;
 pub mod mariadb;
 pub mod node;
 pub mod openstack;
+pub mod pdu;
 pub mod process;
 pub mod publishing;
 pub mod rabbitmq;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ceilometer_ha::config::{self, ConfigText, Problem, Problems, Purpose, Severity};
+use ceilometer_ha::openstack::Nova;
 use ceilometer_ha::pipeline::{self, Against, Pipeline};
 use ceilometer_ha::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
 use ceilometer_ha::pollsters::known_meters;
@@ -192,4 +193,35 @@ fn check_place(problem: &Problem, files: &[ConfigText]) {
     let lines = file.text.replace("\r\n", "\n").replace('\r', "\n");
     let count = lines.split('\n').count();
     assert!((1..=count).contains(&line), "{problem}: of {count} lines");
+}
+
+/// A `clouds.yaml` or `openrc` file. No error or warning quotes the password that follows the input.
+pub(super) fn clouds(bytes: &[u8]) {
+    use std::io::Write;
+    use std::os::unix::fs::OpenOptionsExt;
+
+    let name = format!(
+        "clouds-{}-{:?}",
+        std::process::id(),
+        std::thread::current().id()
+    );
+    let path = std::env::temp_dir().join(name);
+    let mut options = std::fs::File::options();
+    let mut file = options
+        .create_new(true)
+        .write(true)
+        .mode(0o600)
+        .open(&path)
+        .unwrap();
+    file.write_all(bytes).unwrap();
+    writeln!(file, "\nexport OS_PASSWORD={SECRET}").unwrap();
+    let as_script = Nova::from_clouds_yaml(&path, None, Duration::ZERO);
+    file.set_len(bytes.len() as u64).unwrap();
+    let as_given = Nova::from_clouds_yaml(&path, None, Duration::ZERO);
+    std::fs::remove_file(&path).unwrap();
+    for result in [as_script, as_given] {
+        let messages =
+            result.map_or_else(|error| error.to_string(), |nova| nova.warnings().concat());
+        assert!(!messages.contains(SECRET), "{messages}");
+    }
 }

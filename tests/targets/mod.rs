@@ -55,6 +55,10 @@ pub const TARGETS: &[Target] = &[
         run: files::yaml,
     },
     Target {
+        name: "clouds",
+        run: files::clouds,
+    },
+    Target {
         name: "nova_xml",
         run: readings::nova_xml,
     },

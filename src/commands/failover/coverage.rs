@@ -13,7 +13,7 @@ use crate::commands::maintenance::operator;
 use crate::config::Settings;
 use crate::decider::coverage::{
     Counts, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection,
-    Reason, Summary, UNCHECKED,
+    Reason, Summary, UNCHECKED, add_incidents,
 };
 use crate::decider::{Access, Order, Response};
 use crate::model::UtcTime;
@@ -125,12 +125,13 @@ async fn read(
     let latest = latest(journal).await?;
     let (error, summary) = latest.map_or((None, None), |it| (it.error, it.summary));
     let warning = warning.or(error.map(|error| format!("the latest attempt failed: {error}")));
-    let Some(summary) = summary else {
+    let Some(mut summary) = summary else {
         let why = warning.as_deref().unwrap_or("run it without --cached");
         return Err(format!("there is no report yet; {}", harmless(why)).into());
     };
     let rows = journal.published(HOST_KIND).await?.into_iter();
     let mut hosts: Vec<HostRow> = rows.map(|(_, _, row)| row).collect();
+    add_incidents(&mut summary, &mut hosts, &journal.open_incidents().await?);
     if let Some(name) = host {
         let name = resolve(&hosts, name)?;
         hosts.retain(|row| row.host == name);

@@ -1,4 +1,4 @@
-//! Caches the published coverage report. Its rows take megabytes in a large cloud, so they are read once per report.
+//! Caches the published coverage report. Its rows take megabytes in a large cloud, so they are read only when it or an incident changes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +7,9 @@ use tokio::sync::Mutex;
 
 use crate::clock;
 use crate::dashboard::failover::or_empty;
-use crate::decider::coverage::{HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest, Summary};
+use crate::decider::coverage::{
+    HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest, Summary, add_incidents,
+};
 use crate::storage::journal::Journal;
 
 /// How often the database is asked for a newer report while there are clients.
@@ -20,6 +22,8 @@ pub(super) struct Report {
     pub(super) latest: Option<Latest>,
     /// Sorted by name.
     pub(super) hosts: Vec<HostRow>,
+    /// What was published, and the open incidents with their states.
+    basis: (Option<Latest>, Vec<(u64, &'static str)>),
 }
 
 /// The latest report, and when to look for a newer one.
@@ -32,12 +36,22 @@ impl CoverageCache {
         let (report, due) = &mut *cached;
         if due.is_none_or(|due| clock::now() >= due) {
             let latest = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
-            let latest = latest.map(|(_, latest)| latest);
-            if latest != report.latest {
+            let mut latest = latest.map(|(_, latest)| latest);
+            let open = or_empty(journal.open_incidents().await)?;
+            let states = Vec::from_iter(open.iter().map(|it| (it.id, it.state())));
+            let basis = (latest.clone(), states);
+            if basis != report.basis {
                 let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
                 let mut hosts = Vec::from_iter(rows.into_iter().map(|(_, _, row)| row));
                 hosts.sort_by(|a, b| a.host.cmp(&b.host));
-                *report = Arc::new(Report { latest, hosts });
+                if let Some(summary) = latest.as_mut().and_then(|it| it.summary.as_mut()) {
+                    add_incidents(summary, &mut hosts, &open);
+                }
+                *report = Arc::new(Report {
+                    latest,
+                    hosts,
+                    basis,
+                });
             }
             *due = Some(clock::now() + CHECK_PERIOD);
         }

@@ -64,6 +64,8 @@ struct DeciderStatusView<'a> {
     missing: Vec<String>,
     /// How many hosts the leader does not fence because no witness reaches their storage either.
     hosts_in_shared_outage: usize,
+    /// What would stop a failover now, with a description for each code. Only the leader knows.
+    blockers: BTreeMap<&'a str, &'a str>,
 }
 
 /// Open incidents and then closed ones, each newest first.
@@ -286,6 +288,11 @@ fn decider(decider: &RunningDecider) -> DeciderView<'_> {
                 .collect(),
             is_stopped: status.is_stopped,
             hosts_in_shared_outage: status.hosts_in_shared_outage,
+            blockers: status
+                .blockers
+                .iter()
+                .map(|it| (&*it.code, &*it.message))
+                .collect(),
             missing: status.missing.clone(),
         }
     });

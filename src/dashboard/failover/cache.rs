@@ -15,7 +15,7 @@ use crate::decider::{Incident, Phase};
 use crate::log::Chain;
 use crate::model::{Secret, UtcTime};
 use crate::storage::journal::{
-    DeciderStatus, IncidentFilter, Journal, JournalError, LEASE_DURATION, RunningDecider,
+    DeciderStatus, Journal, JournalError, LEASE_DURATION, RunningDecider,
 };
 
 /// The pause between two reads.
@@ -38,7 +38,7 @@ pub(in crate::dashboard) struct Failover {
     /// The leader comes first.
     pub(super) deciders: Vec<RunningDecider>,
     /// Those that need an operator come first, then the newest.
-    pub(super) open: Vec<Incident>,
+    pub(in crate::dashboard) open: Vec<Incident>,
     /// Only those of a leader that is still publishing.
     previews: Vec<LivePreview>,
     last_entry: u64,
@@ -156,12 +156,7 @@ impl Failover {
             return Ok(());
         }
         self.last_entry = journal.last_entry_id().await?;
-        let open = IncidentFilter {
-            host: None,
-            closed_since: self.now,
-            closed_max: 0,
-        };
-        self.open = journal.incidents(open).await?;
+        self.open = journal.open_incidents().await?;
         self.open.sort_by_key(|incident| incident.needs.is_empty());
         if self.leader().is_some() && self.open.iter().any(|it| it.phase == Phase::Failed) {
             let (now, lifetime) = (self.now, LEASE_DURATION.as_secs_f64());
@@ -194,7 +189,7 @@ impl Failover {
         for decider in &self.deciders {
             let status = decider.status.as_ref();
             let outage = status.map(|it| it.hosts_in_shared_outage);
-            let status = status.map(|it| (it.mode, &it.cluster_modes, it.is_stopped));
+            let status = status.map(|it| (it.mode, &it.cluster_modes, it.is_stopped, &it.blockers));
             (&decider.host, decider.is_leader, status, outage).hash(&mut hasher);
         }
         hasher.finish()

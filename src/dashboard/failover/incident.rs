@@ -75,7 +75,7 @@ fn facts(cx: Context, details: &Details) -> Markup {
         ul .facts {
             li { (cx.text("incident-host")) " " (host_link(cx, &printable(&incident.host))) }
             @if !incident.cluster.is_empty() { li { (tr!(cx.language, "host-cluster", cluster = printable(&incident.cluster))) } }
-            li { (cx.text("incident-failed-at")) " " (moment(incident.failed_at)) }
+            li { (cx.text(of_start(incident, "incident-failed-at", "incident-started-at"))) " " (moment(incident.failed_at)) }
             @if let Some(grace) = grace {
                 li {
                     (tr!(cx.language, "incident-grace", seconds = grace.seconds))
@@ -89,10 +89,20 @@ fn facts(cx: Context, details: &Details) -> Markup {
     }
 }
 
+/// Chooses the message about an incident's beginning. A drill begins without a failure.
+fn of_start(incident: &Incident, failure: &'static str, drill: &'static str) -> &'static str {
+    if incident.drill.is_some() {
+        drill
+    } else {
+        failure
+    }
+}
+
 /// The steps from the failure to the end, each with its time once it is reached.
 fn milestones(cx: Context, incident: &Incident) -> Markup {
     let closed_at = incident.closed.as_ref().map(|closure| closure.at);
-    let mut steps = vec![("step-detected", Some(incident.opened_at))];
+    let detected = ("step-detected", Some(incident.opened_at));
+    let mut steps = Vec::from_iter(incident.drill.is_none().then_some(detected));
     let is_spared = incident.returned_at.or(incident.would_fence_at).is_some()
         && [Phase::Failed, Phase::Releasing].contains(&incident.phase);
     if is_spared && incident.fenced_at.is_none() {
@@ -110,7 +120,7 @@ fn milestones(cx: Context, incident: &Incident) -> Markup {
     steps.retain(|(_, at)| at.is_some() || closed_at.is_none());
     html! {
         ol .steps aria-label=(cx.text("column-progress")) {
-            li .done { strong { (cx.text("step-failed")) } (time_of_day(incident.failed_at)) }
+            li .done { strong { (cx.text(of_start(incident, "step-failed", "step-drill"))) } (time_of_day(incident.failed_at)) }
             @for (key, at) in steps {
                 li .done[at.is_some()] {
                     strong { (cx.text(key)) }
@@ -244,7 +254,7 @@ fn timeline(cx: Context, details: &Details) -> Markup {
     };
     let entry_row = |entry: &Entry| row(entry.at, entry_class(entry), &message(incident, entry));
     let rows = html! {
-        (row(incident.failed_at, "major", &cx.text("incident-first-evidence")))
+        (row(incident.failed_at, "major", &cx.text(of_start(incident, "incident-first-evidence", "incident-drill-ordered"))))
         @for entry in first { (entry_row(entry)) }
         @if !omitted.is_empty() { tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } } }
         @for entry in last { (entry_row(entry)) }

@@ -19,4 +19,7 @@ mod list;
 mod summary;
 
 pub(super) use self::cache::{Failover, FailoverCache, FailoverResult, or_empty};
-pub(super) use self::summary::{decider_status, open_incidents, overview};
+pub(super) use self::summary::{
+    decider_status, host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents,
+    overview,
+};

@@ -6,20 +6,23 @@ use maud::{Markup, html};
 
 use super::cache::{Failover, FailoverResult};
 use crate::dashboard::context::Context;
-use crate::dashboard::layout::{countdown, iso};
-use crate::decider::{Assessment, Ending, Incident, InstanceState, Mode, Opener, Phase, Preview};
+use crate::dashboard::layout::{self, countdown, iso};
+use crate::decider::coverage::Reason;
+use crate::decider::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
 use crate::model::UtcTime;
 use crate::status::i18n::tr;
-use crate::status::text::{age, printable};
+use crate::status::text::{age, harmless, printable};
+use crate::status::{HostView, Problem, stories};
 use crate::storage::journal::DeciderStatus;
 
 /// The most incidents on the fleet page; a link leads to the others.
 const CARDS_MAX: usize = 5;
 
-/// The decider's status and the open incidents, of one host or of all.
+/// The decider's status and the open incidents, of one host or of all, each with its symptoms among `problems`.
 pub(in crate::dashboard) fn overview(
     cx: Context,
     failover: &FailoverResult,
+    problems: &[Problem],
     host: Option<&str>,
 ) -> Markup {
     let failover = match failover {
@@ -34,7 +37,7 @@ pub(in crate::dashboard) fn overview(
         @if host.is_none() || !open.is_empty() { (decider_status(cx, failover)) }
         @if !open.is_empty() {
             ul .failovers aria-label=(cx.text("incident-open")) {
-                @for incident in open.iter().take(CARDS_MAX) { (card(cx, failover, incident)) }
+                @for incident in open.iter().take(CARDS_MAX) { (card(cx, failover, incident, problems)) }
                 @if open.len() > CARDS_MAX {
                     li { a href=(cx.url("incidents")) { (tr!(cx.language, "incident-all-open", count = open.len())) } }
                 }
@@ -43,9 +46,50 @@ pub(in crate::dashboard) fn overview(
     }
 }
 
-/// The number of open incidents; 0 if it is unknown.
-pub(in crate::dashboard) fn open_incidents(failover: &FailoverResult) -> usize {
-    failover.as_ref().map_or(0, |failover| failover.open.len())
+/// The open incidents; none if they are unknown.
+pub(in crate::dashboard) fn open_incidents(failover: &FailoverResult) -> &[Incident] {
+    failover.as_ref().map_or(&[], |failover| &failover.open)
+}
+
+/// The hosts whose incidents the fleet page shows.
+pub(in crate::dashboard) fn hosts_with_cards(
+    failover: &FailoverResult,
+) -> impl Iterator<Item = &str> {
+    open_incidents(failover)
+        .iter()
+        .take(CARDS_MAX)
+        .map(|it| it.host.as_str())
+}
+
+/// Whether something would stop a failover.
+pub(in crate::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
+    let status = failover.as_ref().ok().and_then(|it| it.leader_status());
+    status.is_some_and(|it| !it.blockers.is_empty())
+}
+
+/// A host's open incident.
+pub(in crate::dashboard) fn incident_of<'a>(
+    failover: &'a FailoverResult,
+    host: &str,
+) -> Option<&'a Incident> {
+    open_incidents(failover).iter().find(|it| it.host == host)
+}
+
+/// A host's state, and that of its open incident as a link.
+pub(in crate::dashboard) fn host_badges(
+    cx: Context,
+    failover: &FailoverResult,
+    host: &HostView,
+) -> Markup {
+    let incident = incident_of(failover, &host.host);
+    html! {
+        @if incident.is_some_and(stories::is_powered_off) {
+            span .badge.unknown { (cx.text("host-powered-off")) }
+        } @else {
+            (layout::badge(cx, host))
+        }
+        @if let Some(incident) = incident { " " a href=(link(cx, incident)) { (badge(cx, incident)) } }
+    }
 }
 
 /// One line with the mode and the leader, or with why there is none.
@@ -65,8 +109,26 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
             li { (tr!(cx.language, "decider-leader", host = printable(&leader.host))) }
             @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
         }
+        @if let Some(status) = failover.leader_status() { (blockers(cx, status)) }
         @if let Some(count @ 1..) = failover.leader_status().map(|it| it.hosts_in_shared_outage) {
             ul .failovers { li .card.busy { (tr!(cx.language, "decider-shared-outage", count = count)) } }
+        }
+    }
+}
+
+/// The stop file is shown with the modes.
+fn blockers(cx: Context, status: &DeciderStatus) -> Markup {
+    let blockers = status
+        .blockers
+        .iter()
+        .filter(|it| it.code != Reason::StopFile.as_str());
+    html! {
+        @for blocker in blockers {
+            ul .failovers { li .card.urgent {
+                strong { (cx.text("decider-blocked")) }
+                p lang="en" { (harmless(&blocker.message)) }
+                p .faint lang="en" { (harmless(&blocker.remedy)) }
+            } }
         }
     }
 }
@@ -82,11 +144,19 @@ fn modes(cx: Context, status: &DeciderStatus) -> Markup {
     }
 }
 
-fn card(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+fn card(cx: Context, failover: &Failover, incident: &Incident, problems: &[Problem]) -> Markup {
+    let symptoms = Vec::from_iter(
+        problems
+            .iter()
+            .filter(|it| it.symptom_of() == Some(&incident.host)),
+    );
     html! {
         li .card.(tone(incident)) {
             a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
             p { (situation(cx, failover, incident)) }
+            @if !symptoms.is_empty() && !stories::is_powered_off(incident) {
+                ul .symptoms aria-label=(cx.text("incident-symptoms")) { @for symptom in symptoms { li { (symptom.words) } } }
+            }
         }
     }
 }
@@ -96,14 +166,7 @@ pub(super) fn link(cx: Context, incident: &Incident) -> String {
 }
 
 pub(super) fn title(cx: Context, incident: &Incident) -> String {
-    let (host, cause) = (printable(&incident.host), cause(cx, incident));
-    tr!(
-        cx.language,
-        "incident-title",
-        id = incident.id.to_string(),
-        host = host,
-        cause = cause
-    )
+    stories::title(cx.language, incident)
 }
 
 pub(super) fn cause(cx: Context, incident: &Incident) -> String {
@@ -157,29 +220,10 @@ pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
 
 /// One sentence on where the incident stands, with a bar while the grace period runs.
 pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
-    let instances = || incident.instances.values();
-    let total = instances().filter(|it| it.state != InstanceState::Deleted);
-    let recovered = instances().filter(|it| it.state == InstanceState::Recovered);
-    let (total, count) = (total.count(), recovered.count());
-    let key = match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
-        (Some(Ending::Cancelled), _) => "situation-cancelled",
-        (Some(Ending::Recovered), _) => "situation-recovered",
-        (Some(Ending::Abandoned), _) => "situation-abandoned",
-        (None, Phase::Failed) => return before_fence(cx, failover, incident),
-        (None, Phase::Fencing) => "situation-fencing",
-        (None, Phase::Fenced | Phase::Evacuating | Phase::Evacuated)
-            if incident.is_storage_fenced() =>
-        {
-            "situation-blocklisted"
-        }
-        (None, Phase::Fenced) => "situation-fenced",
-        (None, Phase::Evacuating) if total == 0 => "situation-listing",
-        (None, Phase::Evacuating) => "situation-evacuating",
-        (None, Phase::Evacuated) => "situation-evacuated",
-        (None, Phase::Recovering) => "situation-recovering",
-        (None, Phase::Releasing) => "situation-releasing",
-    };
-    html! { (tr!(cx.language, key, count = count, total = total)) }
+    match incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
+        true => before_fence(cx, failover, incident),
+        false => html! { (stories::situation(cx.language, incident)) },
+    }
 }
 
 fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
@@ -199,6 +243,9 @@ fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup
         return html! {
             (cx.text(countdown_key(assessment))) " " strong { (countdown(failover.now, end)) }
             progress max=(grace.seconds) value=(left) data-until=(iso(end)) aria-hidden="true" {}
+            @if assessment.mode != Mode::Observe {
+                span .prevent { (cx.text("situation-prevent")) " " code { "compute-ha abandon " (incident.id) " --reason TEXT" } }
+            }
         };
     }
     let closed = assessment.closed_gates();

@@ -29,7 +29,13 @@ impl Cursor {
     /// reported at all. Any other is reported as opened by the first entry that shows the grace period to be over.
     pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
         self.after = entry.id;
-        let incident = entry.incident?;
+        let Some(incident) = entry.incident else {
+            return match kind_of(entry)? {
+                EventKind::Blocked => Some(Kind::Blocked),
+                EventKind::Unblocked => Some(Kind::Unblocked),
+                _ => None,
+            };
+        };
         match kind_of(entry)? {
             EventKind::Opened if mode == Mode::Observe => {
                 self.unannounced.insert(incident);

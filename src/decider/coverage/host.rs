@@ -7,7 +7,7 @@
 use super::reasons::{Finding, Reason};
 use super::rehearsal::Rehearsal;
 use crate::decider::{
-    Case, Cause, Gate, GateReport, Host, Mode, Stakes, Storage, Verdict, gates, verdict,
+    Case, Cause, Gate, GateReport, Host, Incident, Mode, Stakes, Storage, Verdict, gates, verdict,
 };
 
 pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) -> Vec<Finding> {
@@ -25,8 +25,7 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
         return findings;
     };
     if let Some(incident) = input.state.stored.incidents.get(name) {
-        let message = format!("incident {} is open ({})", incident.id, incident.state());
-        findings.push(Reason::OpenIncident.because(message));
+        findings.push(open_incident(incident));
         return findings;
     }
     if input.policy.mode_of(&host.cluster) == Mode::Approve {
@@ -47,6 +46,11 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
         findings.push(Reason::PingOnly.because(message));
     }
     findings
+}
+
+pub(super) fn open_incident(incident: &Incident) -> Finding {
+    let message = format!("incident {} is open ({})", incident.id, incident.state());
+    Reason::OpenIncident.because(message)
 }
 
 fn closed_gates(case: &Case, verdict: Verdict) -> Vec<GateReport> {

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::decider::{Facts, Guest, Migration, Policy, Preflight, Server, Service, State};
+use crate::decider::{
+    Facts, Guest, MarkSource, Migration, Policy, Preflight, Server, Service, State,
+};
 
 /// The leader's view after one step, and what was read for the report.
 #[derive(Debug, Clone)]
@@ -26,6 +28,8 @@ pub struct Input {
 pub struct Cloud {
     pub services: Vec<Service>,
     pub workloads: Vec<Workload>,
+    /// Why the `evacuable` marks of aggregates or images could not be read.
+    pub unread_marks: BTreeMap<MarkSource, String>,
     /// The service types in Keystone's catalog.
     pub catalog: BTreeSet<String>,
     /// The open migrations, and the others of their instances.

@@ -107,7 +107,9 @@ impl<'a> Reports<'a> {
     fn findings(&self, workload: &Workload, tenancy: Tenancy<'_>) -> Vec<Finding> {
         let server = &workload.server;
         let mut findings = match tenancy.exclusion(server, self.policy) {
-            Some(Exclusion::OptedOut) => return vec![opted_out(server, self.policy)],
+            Some(Exclusion::OptedOut(why)) => {
+                return vec![Reason::OptedOut.because(why.to_string())];
+            }
             Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
             None => self.doubts(server, tenancy),
         };
@@ -169,13 +171,6 @@ fn storage_of_targets(server: &Server, guest: &Guest, tenancy: Tenancy<'_>) -> O
     Some(Reason::TargetsUnverified.because(message))
 }
 
-fn opted_out(server: &Server, policy: &Policy) -> Finding {
-    Reason::OptedOut.because(match policy.opt_in && !server.is_amphora() {
-        true => "opt_in is set, and its metadata does not include it",
-        false => server.why_opted_out(),
-    })
-}
-
 fn ineligible(obstacle: &Obstacle) -> Finding {
     let reason = match obstacle {
         Obstacle::State(_) => Reason::InstanceState,
@@ -185,7 +180,7 @@ fn ineligible(obstacle: &Obstacle) -> Finding {
         Obstacle::Vtpm => Reason::Vtpm,
         Obstacle::Affinity(_) => Reason::Affinity,
         Obstacle::Right(_, Access::Denied(_)) => Reason::MissingRight,
-        Obstacle::Right(..) => Reason::RightUnverified,
+        Obstacle::Right(..) | Obstacle::UnreadMarks => Reason::RightUnverified,
     };
     reason.because(obstacle.to_string())
 }

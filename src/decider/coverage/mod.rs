@@ -9,9 +9,12 @@
 //! | `rehearsal` | the case of a host's death |
 //! | `host`, `instance` | the findings about each |
 //! | `capacity` | the estimate of spare capacity |
+//! | `settings` | the settings and marks that have no effect |
+//! | `blockers` | the findings that stop a failover |
 //!
 //! Pure: no I/O and no clock.
 
+mod blockers;
 mod capacity;
 mod host;
 mod input;
@@ -19,10 +22,13 @@ mod instance;
 mod reasons;
 mod rehearsal;
 mod rows;
+mod settings;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+pub use self::blockers::Blocker;
+pub(crate) use self::blockers::blockers;
 use self::capacity::Spare;
 pub use self::input::*;
 use self::instance::{Reports, Resident};
@@ -31,7 +37,7 @@ pub use self::reasons::{Finding, Protection, Reason};
 use self::rehearsal::Rehearsal;
 pub use self::rows::*;
 use super::targets::Targets;
-use super::{Guest, Mode, Policy, Right, Samples, Service, match_services, sampling};
+use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services, sampling};
 use crate::model::{HostNames, Resolved};
 
 /// The instances on which to test the rights for a report.
@@ -79,6 +85,25 @@ pub fn assess(input: &Input) -> Coverage {
     Coverage {
         summary: summarize(input, &hosts, caveat),
         hosts,
+    }
+}
+
+/// Brings a published report up to date with the incidents that are open now. None is made during a failover.
+pub(crate) fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
+    let open = BTreeMap::from_iter(open.iter().map(|it| (&it.host, it)));
+    for row in rows.iter_mut() {
+        if let Some(incident) = open.get(&row.host) {
+            row.findings = vec![host::open_incident(incident)];
+            row.protection = worst(&row.findings);
+            row.instances
+                .iter_mut()
+                .for_each(|it| it.protection = row.protection);
+        }
+    }
+    if !open.is_empty() {
+        let instances = rows.iter().flat_map(|row| &row.instances);
+        summary.instances = instances.map(|row| row.protection).collect();
+        summary.hosts = rows.iter().map(|row| row.protection).collect();
     }
 }
 
@@ -188,7 +213,11 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
         hosts: hosts.iter().map(|row| row.protection).collect(),
         instances: instances.map(|row| row.protection).collect(),
         instances_without_host: workloads().filter(|one| one.server.host.is_none()).count(),
-        findings: findings.into_iter().flatten().collect(),
+        findings: findings
+            .into_iter()
+            .flatten()
+            .chain(settings::findings(input))
+            .collect(),
         rights: input.preflight.rights.clone(),
     }
 }

@@ -73,6 +73,8 @@ codes! {
         LimitedRights = "limited_rights",
         Masakari = "masakari",
         Ironic = "ironic",
+        UnusedSetting = "unused_setting",
+        MarksUnread = "marks_unread",
     }
 }
 
@@ -122,7 +124,7 @@ impl Reason {
             Reason::OwnHost => (Unprotected, "start a second decider on another host"),
             Reason::NoTargetHost => (Unprotected, "enable or repair another compute host"),
 
-            Reason::OptedOut => (Unprotected, "if that is not intended, set HA_Enabled=true and remove any evacuable=false"),
+            Reason::OptedOut => (Unprotected, "if that is not intended, set HA_Enabled=true, remove any evacuable=false, and check the project lists"),
             Reason::LocalDisk => (Unprotected, "move it to shared storage, or accept the loss of the disk with [decider] evacuate_local_disks"),
             Reason::UnknownDisk => (Unprotected, "check that the host's agent is current and can see libvirt and the disk's path"),
             Reason::InstanceState => (Unprotected, "resume, unrescue, confirm or delete it, so that it is active or stopped"),
@@ -161,6 +163,8 @@ impl Reason {
             Reason::FlavorsHidden => (Protected, "grant the policy rule os_compute_api:servers:show:flavor-extra-specs"),
             Reason::TargetsDiffer => (Protected, "nothing; the decider names a host that has the storage, which takes longer if hosts are full"),
             Reason::LimitedRights => (Protected, "give the decider a credential as docs/guide/credentials.md describes"),
+            Reason::UnusedSetting => (Protected, "correct or remove the entry; cluster names are case-sensitive, and projects are given by ID"),
+            Reason::MarksUnread => (Protected, "check that service, and give the decider a credential as docs/guide/credentials.md describes"),
             Reason::Masakari => (Protected, "remove these hosts from Masakari's failover segments"),
             Reason::Ironic => (Protected, "if Ironic manages the compute hosts, set its [conductor] force_power_state_during_sync = false"),
         }

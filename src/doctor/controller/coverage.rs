@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::decider::Access;
-use crate::decider::coverage::{HostRow, Latest, Protection, Reason, Summary};
+use crate::decider::coverage::{HostRow, Latest, Protection, Reason, Summary, blockers};
 use crate::doctor::{Check, Finding};
 use crate::model::UtcTime;
 
@@ -35,6 +35,11 @@ pub(super) fn findings(
         (None, Some(summary)) => {
             let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
             let mut findings = vec![rights(summary, &age, may_act), gaps(summary, hosts, &age)];
+            // The rights have a finding of their own.
+            let of_hosts = blockers(hosts).into_iter().filter(|it| !it.is_of_cloud);
+            findings.extend(
+                of_hosts.map(|it| Check::Host.about("failover").fail(it.message, it.remedy)),
+            );
             findings.extend(notes(summary));
             findings
         }

@@ -5,20 +5,25 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use super::{Controller, coverage, fence_checks};
 use crate::clock;
 use crate::config::DeciderSettings;
 use crate::decider::coverage::{HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest};
-use crate::decider::{Guest, HostRecord, Incident};
+use crate::decider::{Guest, HostRecord, Incident, Order};
 use crate::doctor::{Check, Finding, some_of};
 use crate::log::Chain;
 use crate::status::text::counted;
 use crate::storage::Database;
-use crate::storage::journal::{IncidentFilter, Journal, JournalError, RunningDecider};
+use crate::storage::journal::{Journal, JournalError, RunningDecider, Ticket};
 
 /// How many hosts or incidents a line names.
 const NAMED: usize = 5;
+
+/// How long the check waits for a new coverage report, and how often it looks for it.
+const REFRESH_WAIT: Duration = Duration::from_secs(30);
+const REFRESH_POLL: Duration = Duration::from_millis(100);
 
 /// What the deciders have stored.
 struct Stored {
@@ -28,6 +33,8 @@ struct Stored {
     guests: Vec<Guest>,
     report: Option<Latest>,
     coverage: Vec<HostRow>,
+    /// Whether the report was made for this check.
+    is_refreshed: bool,
 }
 
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
@@ -37,7 +44,10 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         .as_deref()
         .is_some_and(Path::exists);
     let is_configured = settings.may_act() || has_devices;
-    let stored = match controller.runtime.block_on(read(controller)) {
+    let stored = match controller
+        .runtime
+        .block_on(read(controller, settings.may_act()))
+    {
         Ok(stored) => stored,
         // The database and schema checks report the cause.
         Err(JournalError::NotMigrated | JournalError::Store(_)) if !is_configured => {
@@ -60,7 +70,14 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         lease(&stored.deciders, settings.may_act()),
         incidents(&stored.incidents, is_running),
     ];
-    findings.extend(stop_file(&stored.deciders, &settings.stop_file));
+    findings.extend(stop_file(
+        &stored.deciders,
+        &settings.stop_file,
+        settings.may_act(),
+    ));
+    if !stored.is_refreshed {
+        findings.extend(blockers(&stored.deciders));
+    }
     findings.extend(autostart(&stored.guests));
     if is_running {
         let (report, may_act) = (stored.report.as_ref(), settings.may_act());
@@ -79,22 +96,19 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     findings
 }
 
-async fn read(controller: &Controller) -> Result<Stored, JournalError> {
+async fn read(controller: &Controller, may_act: bool) -> Result<Stored, JournalError> {
     let journal = Journal::new(&controller.settings.database.connection)?;
     let database = Database::new(&controller.settings.database.connection, false)?;
-    let open = IncidentFilter {
-        host: None,
-        closed_since: clock::utc(),
-        closed_max: 0,
-    };
     let stored = async {
+        let is_refreshed = may_act && refresh(&journal).await?;
         let report = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
         let rows = journal.published(HOST_KIND).await?;
         Ok(Stored {
             deciders: journal.deciders().await?,
-            incidents: journal.incidents(open).await?,
+            incidents: journal.open_incidents().await?,
             hosts: journal.host_records().await?,
             guests: database.all_guests().await?,
+            is_refreshed,
             report: report.map(|(_, latest)| latest),
             coverage: rows.into_iter().map(|(_, _, row)| row).collect(),
         })
@@ -103,6 +117,36 @@ async fn read(controller: &Controller) -> Result<Stored, JournalError> {
     journal.close().await;
     database.close().await;
     stored
+}
+
+/// Has the leader test the cloud and its rights now, and returns whether it has. The database may be read-only.
+async fn refresh(journal: &Journal) -> Result<bool, JournalError> {
+    let has_leader = journal.deciders().await?.iter().any(|it| it.is_leader);
+    if !has_leader {
+        return Ok(false);
+    }
+    let (asked_at, deadline) = (journal.now().await?, clock::now() + REFRESH_WAIT);
+    let submitted = journal
+        .submit(Ticket::random(), "doctor", "", Order::RefreshCoverage)
+        .await;
+    while submitted.is_ok() && clock::now() < deadline {
+        tokio::time::sleep(REFRESH_POLL).await;
+        let latest = journal
+            .published_one::<Latest>(LATEST_KIND, LATEST_NAME)
+            .await?;
+        if latest.is_some_and(|(_, it)| it.attempted_at >= asked_at) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The leader's own blockers, which a report that could not be renewed does not show.
+fn blockers(deciders: &[RunningDecider]) -> impl Iterator<Item = Finding> {
+    let leader = deciders.iter().filter(|it| it.is_leader);
+    let blockers = leader.flat_map(|it| &it.status).flat_map(|it| &it.blockers);
+    let blockers = blockers.filter(|it| it.is_of_cloud);
+    blockers.map(|it| Check::Host.about("failover").fail(&it.message, &it.remedy))
 }
 
 fn lease(deciders: &[RunningDecider], may_act: bool) -> Finding {
@@ -134,14 +178,17 @@ fn lease(deciders: &[RunningDecider], may_act: bool) -> Finding {
 }
 
 /// Each decider has its own stop file, and publishes whether it exists.
-fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Finding> {
+fn stop_file(deciders: &[RunningDecider], local: &Path, may_act: bool) -> Option<Finding> {
     let stopped = deciders.iter().filter(|decider| {
         decider
             .status
             .as_ref()
             .is_some_and(|status| status.is_stopped)
     });
-    let hosts: Vec<_> = stopped.map(|decider| decider.host.clone()).collect();
+    let hosts: Vec<_> = stopped
+        .clone()
+        .map(|decider| decider.host.clone())
+        .collect();
     let found = match hosts.is_empty() {
         false => format!(
             "the decider on {} is stopped and changes nothing",
@@ -151,7 +198,11 @@ fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Finding> {
         true => return None,
     };
     let advice = "to resume, remove `[decider] stop_file` there, and let the decider's user search its directory";
-    Some(Check::Host.about("stop file").warn(found, advice))
+    let about = Check::Host.about("stop file");
+    Some(match may_act && stopped.clone().any(|it| it.is_leader) {
+        true => about.fail(found, advice),
+        false => about.warn(found, advice),
+    })
 }
 
 fn autostart(guests: &[Guest]) -> Option<Finding> {

@@ -36,6 +36,15 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
                 path.parent()
                     .and_then(|directory| access(directory, &settings.stop_file)),
             );
+            let advice = "correct or remove the level (docs/guide/fence-devices.md)";
+            let defects = file.defects(settings.fence_timeout).into_iter();
+            findings.extend(defects.map(|it| about.fail(format!("{shown}: {it}"), advice)));
+            let advice = "watch the host go off in `compute-ha drill`";
+            findings.extend(
+                file.unknown_agents()
+                    .into_iter()
+                    .map(|it| about.warn(it, advice)),
+            );
             findings.extend(controller.runtime.block_on(agents(&file)));
             // The database check reports why it cannot be read.
             let fleet = controller.runtime.block_on(fleet(controller));

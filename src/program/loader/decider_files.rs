@@ -17,6 +17,9 @@ use crate::notify::Channel;
 use crate::openstack::Nova;
 use crate::program::DaemonError;
 
+/// The most warnings about single devices; `doctor` lists all.
+const WARNINGS_MAX: usize = 20;
+
 /// The contents of `clouds_file` and `fence_devices_file`; None if one is not configured.
 #[derive(Clone, Default)]
 pub(crate) struct DeciderFiles {
@@ -78,10 +81,26 @@ impl DeciderFiles {
         if !errors.is_empty() {
             return Err(DaemonError::Config(Problems::new(errors)));
         }
+        let mut warn = |option: &OptionSpec, message: String| {
+            warnings.push(Problem::new(Severity::Warning, message).about(option.title()));
+        };
+        for message in nova.iter().flat_map(|it| it.warnings()) {
+            warn(of_clouds, message.clone());
+        }
+        if let Some(file) = &file {
+            let defects = file
+                .defects(settings.fence_timeout)
+                .into_iter()
+                .take(WARNINGS_MAX);
+            let messages = defects
+                .map(|it| it.to_string())
+                .chain(file.unknown_agents());
+            messages.for_each(|it| warn(of_devices, it));
+        }
         if file.is_none() && settings.may_act() {
             let message =
                 "no fence devices are configured, so every fence needs `compute-ha confirm-off`";
-            warnings.push(Problem::new(Severity::Warning, message).about(of_devices.title()));
+            warn(of_devices, message.to_owned());
         }
         Ok(DeciderFiles {
             nova,

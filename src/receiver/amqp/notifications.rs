@@ -56,6 +56,19 @@ impl NotificationListener {
     pub async fn run<E, F>(
         self,
         store: impl Fn(Vec<NovaNotification>) -> F,
+        stop: watch::Receiver<bool>,
+    ) where
+        E: Error + Send + Sync + 'static,
+        F: Future<Output = Result<(), E>>,
+    {
+        self.run_on("nova".to_owned(), store, stop).await;
+    }
+
+    /// The same on another exchange than Nova's default.
+    pub(crate) async fn run_on<E, F>(
+        self,
+        exchange: String,
+        store: impl Fn(Vec<NovaNotification>) -> F,
         mut stop: watch::Receiver<bool>,
     ) where
         E: Error + Send + Sync + 'static,
@@ -63,7 +76,8 @@ impl NotificationListener {
     {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
-        let (declared, queues) = queues::notifications(&self.topics, &self.settings.declared);
+        let (declared, queues) =
+            queues::notifications(&exchange, &self.topics, &self.settings.declared);
         let mut waiting_for_nova: Option<Backoff> = None;
         let vhost = self.settings.virtual_host.as_str();
         loop {
@@ -84,7 +98,7 @@ impl NotificationListener {
                 if waiting_for_nova.is_none() {
                     tracing::warn!(
                         vhost,
-                        "no nova exchange on this virtual host; waiting for Nova to create it"
+                        "no {exchange} exchange on this virtual host; waiting for Nova to create it"
                     );
                     waiting_for_nova = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
                 }

@@ -28,8 +28,6 @@ const QUARANTINE_BYTES_MAX: u32 = 64 << 20;
 
 /// The queue of Nova's notifications. Two collectors share it, so each comes once.
 pub(super) const NOTIFICATIONS: &str = "ceilometer_ha.notifications";
-/// Nova's exchange, where its `control_exchange` isn't changed.
-const NOVA: &str = "nova";
 /// How long the queue of Nova's notifications outlives the last collector.
 const NOTIFICATIONS_IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Notifications that may wait there: those of some thousand instances. Beyond it the oldest go.
@@ -74,7 +72,11 @@ pub(super) fn quarantine(topic: &str, declared: &Declared) -> Queue {
 }
 
 /// Where Nova's notifications come from, and their queue, once for each routing key that leads to it.
-pub(super) fn notifications(topics: &[String], declared: &Declared) -> (Declared, Vec<Queue>) {
+pub(super) fn notifications(
+    exchange: &str,
+    topics: &[String],
+    declared: &Declared,
+) -> (Declared, Vec<Queue>) {
     let own = lasting(
         declared,
         &[
@@ -92,7 +94,7 @@ pub(super) fn notifications(topics: &[String], declared: &Declared) -> (Declared
         own: Some(own.clone()),
     };
     let declared = Declared {
-        exchange: NOVA.to_owned(),
+        exchange: exchange.to_owned(),
         ..declared.clone()
     };
     (declared, keys.map(queue).collect())

@@ -308,6 +308,7 @@ fleet-hosts =
     }
 fleet-loading = Loading { $hosts }
 fleet-partial = Showing host states only. Gateways and instances are still loading.
+fleet-blocked = Failover is blocked on a fleet of { $hosts }
 fleet-healthy = No problems on { $hosts }
 fleet-warnings = No urgent problems on { $hosts }
 fleet-urgent =
@@ -348,6 +349,8 @@ host-boot-id = Boot ID: { $id }
 host-system-uuid = System UUID: { $id }
 host-addresses = Addresses: { $addresses }
 host-gateways = Storage gateways
+host-powered-off = powered off
+host-evacuated-to = evacuated to { $host }
 host-stale = stale: { $status }
 host-sources = Publishers and external probes
 host-publisher-active = active
@@ -426,6 +429,7 @@ decider-mode = Failover mode:
 decider-cluster-mode = Cluster { $cluster }:
 decider-leader = Leader: { $host }
 decider-standbys = Standby: { $hosts }
+decider-blocked = Failover is blocked
 decider-stopped = The stop file suspends all actions
 decider-shared-outage = Shared storage outage on { $count ->
         [one] { $count } host
@@ -503,6 +507,14 @@ protection-unprotected = unprotected
 
 ## Where an incident stands. A countdown follows the messages that end in "in".
 
+situation-prevent = To prevent the fence, run
+situation-unfenced = The host is not fenced
+situation-back = The host came back by itself; the incident closes if it stays healthy
+situation-drill-preparing = Closing the host to new instances before the drill powers it off
+situation-drill-stopped = The drill ended before the host was fenced
+story-plain = { $title }. { $situation }
+story-pending = { $title }. { $situation }; `compute-ha explain { $host }` shows whether it will be, and `compute-ha abandon { $id } --reason TEXT` prevents that
+story-needs = { $title }. { $situation }. An operator is needed: see `compute-ha incidents { $id }`
 situation-fencing-in = Unless the host recovers, it will be fenced in
 situation-observing-in = Observe mode changes nothing. The grace period ends in
 situation-held-in = A closed gate will hold the fence back. The grace period ends in
@@ -536,6 +548,9 @@ incident-count =
         [one] { $count } open incident
        *[other] { $count } open incidents
     }
+incident-symptoms = Symptoms
+incident-started-at = Started at:
+incident-drill-ordered = the drill was ordered
 incident-open = Open incidents
 incident-all-open = Show all { $count } open incidents
 incident-open-truncated = First { $shown } of { $count } open incidents
@@ -557,13 +572,14 @@ incident-needs = Needs an operator
 incident-next = Next step
 incident-instances-truncated = First { $shown } of { $count } instances, those with problems first
 incident-gates-now = Gates: all must be open for a fence
-incident-gates-then = Gates, as recorded { $age } after the failure
+incident-gates-then = Gates, as recorded { $age } into the incident
 incident-gate-open = open
 incident-gate-closed = closed
 incident-gate-remedy = To open it: { $remedy }
 incident-timeline = Timeline
 incident-first-evidence = first evidence of the failure
 incident-entries-omitted = Entries omitted: { $count }
+step-drill = Drill ordered
 step-failed = Failure
 step-detected = Detected
 step-would-fence = Would be fenced

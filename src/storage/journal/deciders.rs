@@ -9,6 +9,7 @@ use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
 use super::lease::LEASE_DURATION;
 use crate::decider::Mode;
+use crate::decider::coverage::Blocker;
 use crate::model::{UtcTime, as_text};
 use crate::storage::session::{Existing, SqlTable, table, values};
 
@@ -31,6 +32,9 @@ pub struct DeciderStatus {
     /// How many hosts the leader does not fence because no witness reaches their storage either.
     #[serde(default)]
     pub hosts_in_shared_outage: usize,
+    /// What would stop a failover now, as far as the leader knows.
+    #[serde(default)]
+    pub blockers: Vec<Blocker>,
 }
 
 /// A decider that has announced itself within [`LEASE_DURATION`].

@@ -39,6 +39,16 @@ pub struct Entry {
 }
 
 impl Journal {
+    /// The incidents that are not closed.
+    pub(crate) async fn open_incidents(&self) -> Result<Vec<Incident>, JournalError> {
+        let open = IncidentFilter {
+            host: None,
+            closed_since: UtcTime::from_unix_micros(0),
+            closed_max: 0,
+        };
+        self.incidents(open).await
+    }
+
     /// The open incidents and then the closed ones, each newest first.
     pub async fn incidents(
         &self,

@@ -1,7 +1,9 @@
 //! Each of these takes about ten minutes.
 
+mod access;
 mod credentials;
 mod disks;
 mod operations;
+mod outlets;
 mod rights;
 mod runbooks;

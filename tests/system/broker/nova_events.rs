@@ -58,12 +58,12 @@ fn events_describe_reverts_retries_and_service_changes() {
     let (server, site) = (Server::start(), Site::new());
     let url = server.url();
     let collector = site.collector_with(&format!(
-        "notifier = no\nnotification_topics = notifications\n[DEFAULT]\ntransport_url = {url}-other\n\
+        "notifier = no\nnotification_topics = notifications\n[DEFAULT]\ntransport_url = {url}-other\nnova_control_exchange = east\n\
          [notification]\nmessaging_urls = kafka://unsupported\nmessaging_urls = {url}"
     ));
-    collector.wait_for_log("no nova exchange");
+    collector.wait_for_log("no east exchange");
     let client = Client::of(&server);
-    client.declare_at("nova", "ceilometer", QueueDeclareOptions::default());
+    client.declare_at("east", "ceilometer", QueueDeclareOptions::default());
     collector.wait_for_log("listening to Nova's notifications");
     let start = clock::utc().before(600.0);
     let bodies = (0_u8..).zip(&sequence).map(|(index, (message, _))| {
@@ -72,7 +72,7 @@ fn events_describe_reverts_retries_and_service_changes() {
         message["timestamp"] = start.before(f64::from(100 - index)).to_sql_text().into();
         message.to_string().into_bytes()
     });
-    client.publish_at("nova", "notifications.info", &Vec::from_iter(bodies));
+    client.publish_at("east", "notifications.info", &Vec::from_iter(bodies));
 
     let expected = sequence.iter().rev().map(|(_, words)| (*words).to_owned());
     let expected: Vec<String> = expected.filter(|words| !words.is_empty()).collect();

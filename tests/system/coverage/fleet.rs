@@ -136,6 +136,7 @@ impl Contents {
                     Json::from_iter(hosts().map(|host| (host.clone(), summary.clone())));
                 json!({"allocation_requests": [], "provider_summaries": summaries})
             }
+            "/v2.1/os-aggregates" => json!({"aggregates": []}),
             "/v2.1/os-server-groups" => json!({"server_groups": []}),
             _ => return self.probe(path, &request.body),
         };

@@ -5,6 +5,7 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use super::{compute_ha, configure, start, wait_for_metric};
+use crate::support::fence_devices::write_script;
 use crate::support::site::{Daemon, HOST, Site};
 use crate::support::{run, run_unchecked, sqlite3, wait_for_value, write_private};
 
@@ -26,9 +27,9 @@ fn write_devices(site: &Site, text: &str) {
 }
 
 fn dummy_device(site: &Site) -> String {
-    let file = site.path("power");
-    fs::write(&file, "on").unwrap();
-    format!("hosts: {{{HOST}: {{levels: [{{agent: fence_dummy, status_file: {file:?}}}]}}}}")
+    let agent = site.path("agent");
+    write_script(&agent, "#!/bin/sh\necho Status: ON\n");
+    format!("hosts: {{{HOST}: {{levels: [{{agent: {agent:?}}}]}}}}")
 }
 
 #[track_caller]

@@ -22,6 +22,7 @@ async fn switches_and_identifies(protocol: Protocol) {
     bmc.on_power_off(&format!("touch {}", site.path("cut").display()));
     let (fencer, ids) = site.fencer(&device(&bmc, ""));
     let expected = LevelCheck {
+        outlets_off: Vec::new(),
         level: ids[0].clone(),
         power: Ok(Power::On),
         system_uuid: Some(UUID.to_owned()),
@@ -51,6 +52,16 @@ async fn switches_and_identifies(protocol: Protocol) {
         "{failure}"
     );
     assert!(!failure.message.contains("hunter2") && bmc.is_on());
+    if protocol == Protocol::Redfish {
+        let problem = fencer
+            .check("n")
+            .await
+            .unwrap()
+            .remove(0)
+            .power
+            .unwrap_err();
+        assert!(problem.contains("refused the login with 401"), "{problem}");
+    }
 }
 
 #[tokio::test]

@@ -123,6 +123,7 @@ async fn the_lease_incidents_and_stored_checks_are_reported() {
         is_stopped: true,
         missing: Vec::new(),
         hosts_in_shared_outage: 0,
+        blockers: Vec::new(),
     };
     fs::create_dir(site.path("decider")).unwrap();
     write_private(&site.path("decider/fence_devices.yaml"), "hosts:");

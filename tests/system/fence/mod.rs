@@ -7,6 +7,7 @@ mod ceph_file;
 mod doctor;
 mod file;
 mod kdump;
+mod power;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -52,6 +52,7 @@ impl Cloud {
             is_stopped: false,
             missing: Vec::new(),
             hosts_in_shared_outage: 0,
+            blockers: Vec::new(),
         };
         journal.announce("ctl-1", &status).await.unwrap();
         acquire(&journal).await.unwrap();
@@ -208,6 +209,7 @@ impl World {
             }
             (Action::CheckDevices, _) => {
                 return Ok(Outcome::Devices(vec![LevelCheck {
+                    outlets_off: Vec::new(),
                     level: "bmc".to_owned(),
                     power: Ok(Power::On),
                     system_uuid: None,

@@ -64,6 +64,7 @@ on_each_engine! {
             is_stopped: true,
             missing: vec!["Nova".to_owned()],
 hosts_in_shared_outage: 0,
+blockers: Vec::new(),
         };
         leader.announce("ctl-2", &status).await.unwrap();
         standby.announce("ctl-1", &status).await.unwrap();

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use super::server::{HTTP_PORT, Server, make_certificates};
+use super::server::{HTTP_PORT, Server, make_certificates, make_self_signed};
 use super::{SECRET, both_channels, close, compute_ha, configure, incidents, start, text};
 use crate::support::site::Site;
 use crate::support::store::Scratch;
@@ -95,6 +95,7 @@ fn a_test_notification_uses_tls_and_the_login_and_reports_their_failures() {
 
         let other = format!("{lines}smtp_ca_file = other.pem\nwebhook_ca_file = other.pem");
         test(&other, 1, "webhook: invalid peer certificate");
+        test(&other, 1, "UnknownIssuer; check smtp_host and smtp_ca_file");
         write_private(&site.path("password"), "wrong s3cret");
         test(&lines, 1, "SMTP login failed: the server answered 535");
         assert_eq!(smtp.received().len(), 1);
@@ -146,4 +147,92 @@ async fn a_mail_that_failed_to_log_in_is_sent_after_the_password_is_reloaded() {
     assert!(mail["is_encrypted"] == true && mail["is_authenticated"] == true);
     decider.wait_for_log("SMTP password");
     assert!(!decider.log().contains(SECRET));
+}
+
+#[test]
+fn a_self_signed_certificate_is_trusted_only_for_its_name_and_lifetime() {
+    let site = Site::new();
+    make_certificates(&site);
+    let lines = encrypted_channels(&site, "starttls");
+    let alternative = format!("-subj /CN=x -addext subjectAltName=IP:{}", site.ip);
+    let common = format!("-subj /O=ops/CN={}", site.ip);
+    let overridden = format!("{common} -addext subjectAltName=DNS:other.example.org");
+    let others = "smtp_ca_file = other.pem\nwebhook_ca_file = other.pem";
+    for (launcher, names, options, is_trusted) in [
+        ("", &*alternative, "", true),
+        ("", &common, "", true),
+        ("", "-subj /CN=other.example.org", "", false),
+        ("", &overridden, "", false),
+        ("faketime '3 days ago'", &alternative, "", false),
+        ("", &alternative, others, false),
+    ] {
+        make_self_signed(&site, launcher, names);
+        let (smtp, http) = (
+            Server::smtp(&site, "starttls"),
+            Server::http(&site, "implicit"),
+        );
+        let expected = if is_trusted {
+            "delivered"
+        } else {
+            "invalid peer certificate"
+        };
+        assert_run(
+            &site,
+            "test-notification",
+            &format!("{lines}{options}"),
+            i32::from(!is_trusted),
+            expected,
+        );
+        let received = [&smtp, &http].map(|it| it.received().len());
+        assert_eq!(received, [usize::from(is_trusted); 2], "{launcher} {names}");
+    }
+}
+
+#[test]
+fn the_wrong_kind_of_smtp_port_is_named() {
+    let site = Site::new();
+    make_certificates(&site);
+    for (offered, configured, expected) in [
+        ("implicit", "starttls", "set smtp_tls = implicit"),
+        ("starttls", "implicit", "set smtp_tls = starttls"),
+    ] {
+        let _smtp = Server::smtp(&site, offered);
+        let lines = encrypted_channels(&site, configured) + "notification_timeout = 5";
+        assert_run(&site, "test-notification", &lines, 1, expected);
+    }
+}
+
+#[test]
+fn each_chat_service_gets_its_format_and_a_refusal_is_quoted() {
+    let site = Site::new();
+    let http = Server::http(&site, "none");
+    let lines = both_channels(&site) + "mail_to =\nsmtp_host =";
+    let post = |path: &str, code, expected| {
+        write_private(
+            &site.path("url"),
+            format!("http://{}:{HTTP_PORT}{path}", site.ip),
+        );
+        assert_run(&site, "test-notification", &lines, code, expected);
+        http.received().pop().unwrap()
+    };
+    let teams = post(
+        "/workflows/1/triggers/manual/paths/invoke?sig=s3cret",
+        0,
+        "delivered",
+    );
+    let card = &teams["attachments"][0]["content"];
+    assert_eq!(card["type"], "AdaptiveCard");
+    assert_eq!(
+        card["body"][0]["inlines"][0]["text"],
+        "[compute-ha] Test notification"
+    );
+    let google = post("/v1/spaces/A/messages?key=s3cret", 0, "delivered");
+    assert!(
+        text(&google).contains("This is a test")
+            && google["events"].is_null()
+            && google["id"].is_null()
+    );
+    // The server explains a refusal with the request's path.
+    http.reply("404");
+    post("/gone/s3cret", 1, "404 Not Found: /gone/***");
 }

@@ -1,11 +1,13 @@
 //! Notifications, from the real daemon to aiosmtpd and Python's HTTP server. Python's `email` parses the mail.
 
+mod blocked;
 mod configuration;
 mod content;
 mod delivery;
 mod server;
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
 use ceilometer_ha::clock;
@@ -31,17 +33,19 @@ fn both_channels(site: &Site) -> String {
     )
 }
 
-/// Writes the decider's configuration. The cluster `east` is in `approve` mode, and no Keystone listens.
+/// Writes the decider's configuration. The cluster `east` is in `approve` mode, and Keystone takes long to time out.
 fn configure(site: &Site, database: &str, lines: &str) {
     let (ip, address) = (site.ip, site.http_address(Daemon::Decider));
     let clouds = format!(
         "clouds: {{one: {{auth: {{auth_url: 'http://{ip}:15000', username: a, password: b, project_name: c}}}}}}"
     );
+    // A refused connection would soon be notified too. The socket lasts as long as the test.
+    std::mem::forget(TcpListener::bind((ip, 15000)));
     write_private(&site.path("clouds.yaml"), &clouds);
     let text = format!(
         "[DEFAULT]\nhost = ctl-1\ndebug = true\n[database]\nconnection = {database}\n[decider]\n\
          http_listen = {address}\nclouds_file = clouds.yaml\ncluster_modes = east:approve\n\
-         notification_interval = 1\n{lines}\n"
+         notification_interval = 1\napi_timeout = 300\n{lines}\n"
     );
     fs::write(site.path("decider.conf"), text).unwrap();
 }

@@ -33,6 +33,8 @@ impl Server {
         command.args(["-c", include_str!("servers.py"), protocol, security]);
         command.args([site.ip.to_string(), port.to_string()]);
         let log = site.path(&format!("{protocol}-{security}.log"));
+        // An earlier server may have left one.
+        fs::write(&log, "").unwrap();
         let process = Process::start(command.current_dir(site.folder.path()), &log);
         process.wait_for_log("listening");
         let reply = site.path(&format!("{protocol}.reply"));
@@ -70,6 +72,17 @@ impl Server {
     pub(super) fn accepted(&self, count: usize) -> Vec<Value> {
         self.wait_for(count, "2")
     }
+}
+
+/// Writes a `server.pem` that is its own CA, as `openssl req -x509` makes it, and a copy of it as `ca.pem`.
+pub(super) fn make_self_signed(site: &Site, launcher: &str, names: &str) {
+    let line = format!(
+        "{launcher} openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 \
+         -keyout server.key -out server.pem {names} && cp server.pem ca.pem"
+    );
+    run(Command::new("sh")
+        .args(["-c", &line])
+        .current_dir(site.folder.path()));
 }
 
 /// Writes `ca.pem`, which has signed the servers' certificate, and `other.pem`, which has not.

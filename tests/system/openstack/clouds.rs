@@ -15,7 +15,10 @@ async fn login(clouds: &str, secure: Option<&str>, name: Option<&str>) -> Json {
     let keystone = HttpServer::start(None, |_| Response::json(401, "", &Json::Null));
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("clouds.yaml");
-    write_private(&path, clouds.replace("URL", &keystone.url));
+    let parts = clouds
+        .split("_URL")
+        .map(|it| it.replace("URL", &keystone.url));
+    write_private(&path, Vec::from_iter(parts).join("_URL"));
     if let Some(secure) = secure {
         write_private(&folder.path().join("secure.yaml"), secure);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
@@ -96,4 +99,117 @@ fn errors_name_the_cause_and_never_the_password() {
     assert!(Nova::from_clouds_yaml(&path, None, LIMIT).is_ok());
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
     assert!(error(&path, None).contains("all users can read it"));
+}
+
+#[tokio::test]
+async fn an_openrc_file_is_read_and_never_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let trace = folder.path().join("ran");
+    let script = format!(
+        "\u{feff}#!/usr/bin/env bash\r\ntouch {}\r\n\
+         for key in $( set | awk '{{FS=\"=\"}} /^OS_/ {{print $1}}' ); do unset $key ; done\n\
+         base=URL\nexport OS_AUTH_URL=${{base}}/v3 # Keystone's\n\
+         export OS_USERNAME=ha OS_USER_DOMAIN_NAME=\"Our Domain\"; export OS_TENANT_ID=old\n\
+         if [ -z \"$OS_USER_DOMAIN_NAME\" ]; then unset OS_USER_DOMAIN_NAME; fi\n\
+         unset OS_TENANT_ID\nOS_PROJECT_NAME=${{PROJECT:-service}}\n\
+         declare -x OS_PASSWORD='a$b#'\\''c '\"\\$d\"\nexport PS1=\"$(whoami)\"\n",
+        trace.display()
+    );
+    let auth = login(&script, None, Some("any")).await;
+    let user = json!({"name": "ha", "domain": {"name": "Our Domain"}, "password": "a$b#'c $d"});
+    assert_eq!(auth["identity"]["password"]["user"], user);
+    assert_eq!(auth["scope"]["project"]["name"], "service");
+    assert!(!trace.exists());
+}
+
+#[test]
+fn an_openrc_value_that_is_not_certain_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("openrc");
+    let uncertain = "line 3: OS_PASSWORD depends on";
+    for (lines, expected) in [
+        ("read -sr INPUT\nexport OS_PASSWORD=$INPUT", uncertain),
+        ("\nread -s OS_PASSWORD", uncertain),
+        ("\nexport OS_PASSWORD=$(cat hunter2)", uncertain),
+        ("\nexport OS_PASSWORD=`cat hunter2`", uncertain),
+        ("\nexport OS_PASSWORD=\"pa$$hunter2\"", uncertain),
+        ("if true; then\nexport OS_PASSWORD=hunter2\nfi", uncertain),
+        ("true &&\nexport OS_PASSWORD=hunter2", uncertain),
+        ("login() {\nexport OS_PASSWORD=hunter2\n}", uncertain),
+        (
+            "export OS_PASSWORD=my hunter2",
+            "line 2: write NAME='value'",
+        ),
+        ("export OS_PASSWORD = hunter2", "line 2: write NAME='value'"),
+        (
+            "export OS_PASSWORD='hunter2",
+            "line 2: a quote or bracket is not closed",
+        ),
+    ] {
+        write_private(&path, format!("export OS_USERNAME=ha\n{lines}\n"));
+        let error = error(&path, None);
+        assert!(
+            error.contains(expected) && !error.contains("hunter2"),
+            "{lines}: {error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_first_region_and_its_values_apply() {
+    let clouds = "clouds:\n  a:\n    auth: {auth_url: 'http://127.0.0.1:1', username: u, password: p, project_name: x}\n    \
+        regions:\n    - {name: east, values: {auth: {auth_url: 'URL', project_name: eastern}}}\n    - west\n";
+    assert_eq!(
+        login(clouds, None, None).await["scope"]["project"]["name"],
+        "eastern"
+    );
+}
+
+#[test]
+fn unknown_keys_are_reported_and_the_files_beside_it_are_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| write_private(&folder.path().join(name), text);
+    write(
+        "clouds-public.yaml",
+        "public-clouds: {vendor: {auth: {auth_url: 'http://127.0.0.1:1'}}}",
+    );
+    write("secure.yml", "clouds: {a: {auth: {password: p}}}");
+    write(
+        "clouds.yaml",
+        "clouds: {a: {profile: vendor, regoin_name: r, volume_api_version: 3, image_interface: public, \
+         auth: {username: u, project_name: x, user_domian_name: d}}}",
+    );
+    let nova = Nova::from_clouds_yaml(&folder.path().join("clouds.yaml"), None, LIMIT).unwrap();
+    let meant = nova
+        .warnings()
+        .iter()
+        .map(|it| it.rsplit(' ').next().unwrap());
+    assert_eq!(Vec::from_iter(meant), ["region_name?", "user_domain_name?"]);
+}
+
+#[test]
+fn what_a_web_page_left_in_a_file_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("clouds.yaml");
+    for (text, expected) in [
+        (
+            "```yaml\nclouds: {}\n```\n",
+            "line 1 has a Markdown code fence",
+        ),
+        (
+            "clouds:\n  a:\n    x:\u{a0}1\n    y: 2\n",
+            "line 3 has a no-break space",
+        ),
+        (
+            "# Old Mac\rexport OS_USERNAME=u\r",
+            "auth.auth_url is missing",
+        ),
+    ] {
+        write_private(&path, text);
+        assert!(
+            error(&path, None).contains(expected),
+            "{}",
+            error(&path, None)
+        );
+    }
 }

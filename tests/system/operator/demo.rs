@@ -97,6 +97,32 @@ fn a_browser_follows_an_incident_from_failure_to_recovery_without_a_reload() {
 }
 
 #[test]
+fn a_fenced_host_is_one_incident_with_its_symptoms() {
+    let demo = Demo::start(&[]);
+    demo.wait_for_text("/coverage", "ci-runner");
+    demo.press("action=cut-power&host=compute-1", "same-origin");
+    demo.wait_for_text("/hosts/compute-1", "The host is off");
+    demo.wait_for_text("/hosts/compute-1", "evacuated to compute-");
+    demo.wait_for_text("/hosts/compute-4", "class=\"symptoms\"");
+    let page = |path: &str| get(&format!("{}{path}", demo.url), &[]).1;
+    for path in ["/", "/hosts/compute-1"] {
+        assert!(!page(path).contains("compute-ha forget"), "{}", page(path));
+    }
+    let of_host = |list: &Json| {
+        let mut items = list.as_array().unwrap().iter();
+        items.find(|it| it["host"] == "compute-1").unwrap().clone()
+    };
+    let json = |path| serde_json::from_str::<Json>(&page(path)).unwrap();
+    for status in [demo.compute_ha("status"), json("/v1/fleet")] {
+        let symptom = &of_host(&status["incidents"])["symptoms"][0];
+        assert_eq!(symptom["host"], "compute-1", "{status}");
+    }
+    let row = of_host(&demo.compute_ha("coverage --cached")["hosts"]);
+    assert_eq!(row["findings"][0]["reason"], "open_incident");
+    demo.wait_for_text("/v1/coverage", "open_incident");
+}
+
+#[test]
 fn a_stopped_agent_and_a_shared_outage_fence_nothing_but_a_power_cut_does() {
     let demo = Demo::start(&[]);
     let press = |form: &str| assert_eq!(demo.press(form, "same-origin"), 303);

@@ -148,6 +148,19 @@ fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, 
         NeedCode::InstanceBlocked if !strays(world, Some(host)).is_empty() => {
             at_once(strays(world, Some(host)))
         }
+        // The runbook allows a retry only once a failed target is off.
+        _ if incident
+            .instances
+            .keys()
+            .any(|id| world.cloud.nova.is_moving(id)) =>
+        {
+            let targets = incident
+                .instances
+                .values()
+                .filter_map(|it| it.destination.as_ref());
+            let failed = targets.filter(|it| !world.cloud.machines[*it].is_working());
+            at_once(failed.map(|it| format!("{it} resets 60")).collect())
+        }
         NeedCode::RecoveryStalled | NeedCode::NovaRefuses
             if machine.is_connected() && !is_unfenced =>
         {

@@ -291,6 +291,7 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
         let (power, delay) = power_status(policy, machine, level);
         longest = longest.max(delay);
         checks.push(LevelCheck {
+            outlets_off: Vec::new(),
             level: level.clone(),
             system_uuid: machine.uuid_at(level).filter(|_| power.is_ok()),
             power: power.map_err(|failure| failure.message),
@@ -298,6 +299,7 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
         });
     }
     checks.extend(machine.devices.storage.iter().map(|level| LevelCheck {
+        outlets_off: Vec::new(),
         level: level.id.clone(),
         system_uuid: None,
         power: cloud.ceph().map(|_| Power::On).map_err(|it| it.message),

@@ -96,6 +96,8 @@ faults! {
         BmcAlwaysReportsOff = "bmc-always-reports-off",
         /// It belongs to another machine.
         BmcMiswired = "bmc-miswired",
+        /// It has a UUID that is no host's, as on some Supermicro boards.
+        BmcOwnUuid = "bmc-own-uuid",
         BmcWithoutUuid = "bmc-without-uuid",
         /// It reports the first three fields of the UUID in the other byte order.
         BmcSwapsUuid = "bmc-swaps-uuid",

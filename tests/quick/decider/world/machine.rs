@@ -106,6 +106,8 @@ impl Machine {
         if level != "bmc" || self.faults.has(BmcWithoutUuid) {
             None
         } else if self.faults.has(BmcMiswired) {
+            Some(format!("0a0b0c0d-1a1b-2a2b-8000-{:012x}", self.index + 1))
+        } else if self.faults.has(BmcOwnUuid) {
             Some("99999999-1a1b-2a2b-8000-999999999999".to_owned())
         } else if self.faults.has(BmcSwapsUuid) {
             Some(format!("0D0C0B0A-1B1A-2B2A-8000-{:012X}", self.index))

@@ -1,0 +1,63 @@
+//! Knows which fence agents cut the power. It covers all agents of Debian 12, and later ones that do not.
+//!
+//! Pure: no I/O and no clock.
+
+/// Agents that make a devices file invalid, and why.
+const REFUSED: [(&str, &str); 3] = [
+    (
+        "kdump",
+        "a kdump notice is not a fence; use the host's kdump key",
+    ),
+    ("compute evacuate", "it reports Nova's state, not the power"),
+    ("zvmip", "it reports a missing guest as off"),
+];
+
+/// Agents whose "off" leaves the host running, and what they do instead.
+const WITHOUT_POWER: [(&str, &str); 7] = [
+    (
+        "scsi mpath",
+        "it only removes the host's key from some LUNs",
+    ),
+    ("brocade cisco_mds sanbox2", "it only disables a SAN port"),
+    ("ifmib aws_vpc_net", "it only cuts a network connection"),
+    ("heuristics_ping", "it only pings an address"),
+    (
+        "sbd watchdog sanlock crosslink",
+        "it asks the host to reset itself",
+    ),
+    ("rcd_serial ovh", "it only reboots the host"),
+    ("dummy ack_manual", "it controls no device"),
+];
+
+/// Agents for BMCs, blade chassis, PDUs and hypervisors, and the demo's own.
+const WITH_POWER: &str = "aliyun alom amt amt_ws apc apc_snmp aws azure_arm bladecenter cdu cisco_ucs \
+    cyberpower_ssh demo docker drac drac5 eaton_snmp eaton_ssh ecloud emerson eps epsr2 gce hds_cb hpblade ibm_powervs \
+    ibm_vpc ibmblade ibmz idrac ilo ilo2 ilo3 ilo3_ssh ilo4 ilo4_ssh ilo5 ilo5_ssh ilo_moonshot ilo_mp ilo_ssh imm \
+    intelmodular ipdu ipmilan ipmilanplus ironic kubevirt ldom lindypdu lpar netio nutanix_ahv openstack powerman pve \
+    raritan raritan_px3 redfish rhevm rsa rsb skalar tripplite_snmp vbox virsh virt vmware vmware_rest vmware_soap \
+    vmware_vcloud wti xenapi xvm";
+
+/// What an agent's "off" means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    CutsPower,
+    /// A level with it is never used. Earlier releases accepted it, so the file stays valid.
+    LeavesRunning(&'static str),
+    Refused(&'static str),
+    /// It is used once an operator has verified its level.
+    Unknown,
+}
+
+pub(super) fn effect_of(agent: &str) -> Effect {
+    let is_in = |names: &str| {
+        let mut names = names.split(' ');
+        names.any(|name| agent.strip_prefix("fence_") == Some(name))
+    };
+    let reason = |table: &[(&str, &'static str)]| Some(table.iter().find(|it| is_in(it.0))?.1);
+    match (reason(&REFUSED), reason(&WITHOUT_POWER)) {
+        (Some(reason), _) => Effect::Refused(reason),
+        (_, Some(reason)) => Effect::LeavesRunning(reason),
+        _ if is_in(WITH_POWER) => Effect::CutsPower,
+        _ => Effect::Unknown,
+    }
+}

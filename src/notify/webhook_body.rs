@@ -1,0 +1,83 @@
+//! Builds the JSON that a webhook's service displays. The URL shows which service it is.
+//!
+//! Pure: no I/O and no clock.
+
+use reqwest::Url;
+use serde_json::{Map, Value, json};
+
+use super::message::Notification;
+
+/// The size at which the text takes no further events, and counts them instead. Chat servers cut or refuse long messages.
+const TEXT_BYTES_MAX: usize = 3500;
+
+pub(super) fn body(url: &Url, notification: &Notification) -> Value {
+    let path = url.path();
+    // Google Chat refuses fields that it does not know.
+    if path.starts_with("/v1/spaces/") && path.ends_with("/messages") {
+        return json!({"text": paragraphs(notification, escape_for_google).join("\n\n")});
+    }
+    let text = paragraphs(notification, escape).join("\n\n");
+    let mut body = Map::from_iter([
+        ("id".to_owned(), json!(notification.id)),
+        ("decider".to_owned(), json!(notification.decider)),
+        ("text".to_owned(), json!(text)),
+        ("events".to_owned(), json!(notification.events)),
+    ]);
+    // A Teams workflow accepts any JSON, but shows only cards.
+    if path.contains("/workflows/") && path.contains("/triggers/") {
+        body.insert("type".to_owned(), json!("message"));
+        body.insert("attachments".to_owned(), json!([card(notification)]));
+    }
+    body.into()
+}
+
+/// An Adaptive Card. Unlike a `TextBlock`, a `TextRun` is not read as Markdown.
+fn card(notification: &Notification) -> Value {
+    let mut blocks = Vec::new();
+    for paragraph in paragraphs(notification, str::to_owned) {
+        for (number, line) in paragraph.lines().enumerate() {
+            let (weight, spacing) = if number == 0 {
+                ("Bolder", "Default")
+            } else {
+                ("Default", "None")
+            };
+            let run = json!({"type": "TextRun", "text": line.trim_start(), "weight": weight});
+            blocks.push(json!({"type": "RichTextBlock", "spacing": spacing, "inlines": [run]}));
+        }
+    }
+    json!({
+        "contentType": "application/vnd.microsoft.card.adaptive",
+        "content": {"type": "AdaptiveCard", "version": "1.2", "body": blocks},
+    })
+}
+
+/// The subject and the first events.
+fn paragraphs(notification: &Notification, escape: fn(&str) -> String) -> Vec<String> {
+    let mut shown = vec![escape(&notification.subject())];
+    let paragraphs = notification.paragraphs();
+    for (index, paragraph) in paragraphs.iter().enumerate() {
+        let paragraph = escape(paragraph);
+        let bytes: usize = shown.iter().map(|it| it.len() + 2).sum();
+        if index > 0 && bytes + paragraph.len() > TEXT_BYTES_MAX {
+            let more = paragraphs.len() - index;
+            shown.push(format!("And {more} more; run compute-ha incidents"));
+            break;
+        }
+        shown.push(paragraph);
+    }
+    shown
+}
+
+/// Disarms Slack's `<!channel>` and `<URL|label>`, other servers' `@all`, and Markdown's `[label](URL)`.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('@', "\u{ff20}")
+        .replace("](", "] (")
+}
+
+/// Disarms `<users/all>` and `<URL|label>`. Google Chat has no entities.
+fn escape_for_google(text: &str) -> String {
+    text.replace('<', "\u{ff1c}").replace('>', "\u{ff1e}")
+}

@@ -1,0 +1,224 @@
+//! Turns one cloud's keys into the client's settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use crate::config::nearest::nearest;
+use crate::log::Chain;
+use crate::model::Secret;
+use crate::openstack::auth::{Credentials, Named, Reference};
+use crate::openstack::catalog::Endpoint;
+use crate::openstack::client::Settings;
+use crate::openstack::http::parse_url;
+use crate::openstack::tls::{self, TlsFiles};
+
+/// The keys that are read, in a cloud or its `auth`.
+const KEYS: &str = "auth_type auth_url username user_id password user_domain_id user_domain_name \
+    project_id project_name tenant_id tenant_name project_domain_id project_domain_name domain_id domain_name \
+    default_domain application_credential_id application_credential_name application_credential_secret \
+    region_name compute_region_name interface compute_interface endpoint_type compute_endpoint_override \
+    compute_endpoint_type cacert cert key verify insecure profile";
+
+/// Keys that openstacksdk or its users know, and that the decider does not need.
+const UNUSED_KEYS: &str = "cloud cloudname name description default_interface default_domain_id default_domain_name \
+    api_timeout timeout no_cache networks external_network internal_network floating_ip_source secgroup_source \
+    image_format image_api_use_tasks disable_vendor_agent force_ipv4 requires_floating_ip system_scope status message \
+    log_file log_level operation_log metrics cache timing split_loggers vendor_hook private auth_version auth_plugin \
+    auth_strategy collect_timing volume_type";
+
+/// How the keys of single services end.
+const SERVICE_SUFFIXES: &str = "_api_version _endpoint _endpoint_override _endpoint_type _interface _service_type \
+    _service_name _region_name _default_microversion _retries _retry_delay rate_limit concurrency";
+
+/// A cloud's non-empty values, exactly as written: the password `007` is not a number.
+#[derive(Default, Clone)]
+pub(super) struct Cloud {
+    values: BTreeMap<String, String>,
+    /// Each with the values that apply only there.
+    pub(super) regions: Vec<(String, Cloud)>,
+    unknown_keys: BTreeSet<String>,
+}
+
+impl Cloud {
+    pub(super) fn reads(key: &str) -> bool {
+        KEYS.split(' ').any(|known| known == key)
+    }
+
+    /// Stores a value. That of a key which is not read is not needed.
+    pub(super) fn set(&mut self, key: String, value: Option<String>) {
+        let is_of_a_service = SERVICE_SUFFIXES.split(' ').any(|it| key.ends_with(it));
+        if Cloud::reads(&key) {
+            self.values
+                .extend(value.filter(|it| !it.is_empty()).map(|it| (key, it)));
+        } else if !is_of_a_service && !UNUSED_KEYS.split(' ').any(|known| known == key) {
+            self.unknown_keys.insert(key);
+        }
+    }
+
+    /// Adds the keys of another, which take precedence.
+    pub(super) fn merge(&mut self, other: Cloud) {
+        self.values.extend(other.values);
+        self.unknown_keys.extend(other.unknown_keys);
+        if !other.regions.is_empty() {
+            self.regions = other.regions;
+        }
+    }
+
+    /// Applies the region that `region_name` names, or else the first.
+    pub(super) fn enter_region(&mut self) {
+        let named = self.get(&["region_name"]);
+        let mut regions = std::mem::take(&mut self.regions).into_iter();
+        if let Some((name, values)) =
+            regions.find(|it| named.as_ref().is_none_or(|name| *name == it.0))
+        {
+            self.merge(values);
+            self.set("region_name".to_owned(), Some(name));
+        }
+    }
+
+    /// One warning for each key that nothing reads. A typing mistake can turn a password into a key, so only words are quoted.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.unknown_keys.iter().map(|key| {
+            let is_word =
+                key.len() <= 64 && key.bytes().all(|it| it.is_ascii_alphabetic() || it == b'_');
+            match nearest(key, KEYS.split(' ').chain(["auth", "regions"])) {
+                Some(meant) => format!("ignoring the unknown key {key:?}; did you mean {meant}?"),
+                None if is_word => format!("ignoring the unknown key {key:?}"),
+                None => "ignoring an unknown key".to_owned(),
+            }
+        })
+    }
+
+    /// The value of the first of these keys that is set.
+    pub(super) fn get(&self, keys: &[&str]) -> Option<String> {
+        keys.iter().find_map(|key| self.values.get(*key)).cloned()
+    }
+
+    fn require(&self, key: &str) -> Result<String, String> {
+        let missing = || format!("auth.{key} is missing");
+        self.get(&[key]).ok_or_else(missing)
+    }
+
+    pub(super) fn settings(&self, directory: &Path) -> Result<Settings, String> {
+        let region = self.get(&["region_name"]).unwrap_or_default();
+        let auth_url = self.require("auth_url")?.replace("{region_name}", &region);
+        parse_url(&auth_url, "auth_url").map_err(|error| error.to_string())?;
+        Ok(Settings {
+            auth_url,
+            credentials: self.credentials()?,
+            endpoint: self.endpoint()?,
+            tls: self.tls(directory)?,
+        })
+    }
+
+    fn credentials(&self) -> Result<Credentials, String> {
+        let application = ["application_credential_id", "application_credential_name"];
+        match self.get(&["auth_type"]).as_deref() {
+            Some("v3applicationcredential") => self.application_credential(),
+            None if self.get(&application).is_some() => self.application_credential(),
+            None | Some("password" | "v3password") => Ok(Credentials::Password {
+                user: self.user()?,
+                password: Secret::new(self.require("password")?),
+                project: self.project()?,
+            }),
+            Some(other) => Err(format!(
+                "auth_type {other:?} is not supported; use password or v3applicationcredential"
+            )),
+        }
+    }
+
+    fn application_credential(&self) -> Result<Credentials, String> {
+        let secret = Secret::new(self.require("application_credential_secret")?);
+        let id = self.require("application_credential_id");
+        match (id, self.get(&["application_credential_name"])) {
+            (Err(_), Some(name)) => {
+                let user = self.user()?;
+                Ok(Credentials::NamedApplication { name, user, secret })
+            }
+            (id, _) => Ok(Credentials::Application { id: id?, secret }),
+        }
+    }
+
+    fn user(&self) -> Result<Reference, String> {
+        if let Some(id) = self.get(&["user_id"]) {
+            return Ok(Reference::Id(id));
+        }
+        let (name, domain) = (self.require("username")?, self.domain("user"));
+        Ok(Reference::Name { name, domain })
+    }
+
+    fn project(&self) -> Result<Reference, String> {
+        if let Some(id) = self.get(&["project_id", "tenant_id"]) {
+            return Ok(Reference::Id(id));
+        }
+        let name = self.get(&["project_name", "tenant_name"]);
+        let name = name.ok_or("auth.project_name is missing; Nova needs a project scope")?;
+        let domain = self.domain("project");
+        Ok(Reference::Name { name, domain })
+    }
+
+    fn domain(&self, owner: &str) -> Named {
+        let with_prefix = |prefix: &str| {
+            let id = self.get(&[&format!("{prefix}domain_id")]).map(Named::Id);
+            id.or_else(|| {
+                self.get(&[&format!("{prefix}domain_name")])
+                    .map(Named::Name)
+            })
+        };
+        let default = self.get(&["default_domain"]);
+        let domain = with_prefix(&format!("{owner}_")).or_else(|| with_prefix(""));
+        domain.unwrap_or_else(|| Named::Id(default.unwrap_or_else(|| "default".to_owned())))
+    }
+
+    fn endpoint(&self) -> Result<Endpoint, String> {
+        let url_option = "compute_endpoint_override";
+        let url = self.get(&[url_option]);
+        if let Some(url) = &url {
+            parse_url(url, url_option).map_err(|error| error.to_string())?;
+        }
+        let interface = self.get(&[
+            "compute_interface",
+            "compute_endpoint_type",
+            "interface",
+            "endpoint_type",
+        ]);
+        Ok(Endpoint {
+            service: "compute",
+            version: "v2.1",
+            interface: interface.unwrap_or_else(|| "public".to_owned()),
+            region: self.get(&["compute_region_name", "region_name"]),
+            url,
+            url_option,
+        })
+    }
+
+    /// Also checks the files, so that a wrong path is reported at startup.
+    fn tls(&self, directory: &Path) -> Result<TlsFiles, String> {
+        let is = |key, words: [&str; 3]| {
+            let value = self.get(&[key]).unwrap_or_default();
+            words.contains(&value.to_ascii_lowercase().as_str())
+        };
+        if is("verify", ["false", "no", "off"]) || is("insecure", ["true", "yes", "on"]) {
+            return Err(
+                "certificate verification cannot be disabled; set cacert instead".to_owned(),
+            );
+        }
+        let file = |keys: &[&str]| self.get(keys).map(|name| locate(directory, &name));
+        let files = TlsFiles {
+            ca: file(&["cacert"]),
+            identity: file(&["cert"]).zip(file(&["key", "cert"])),
+        };
+        if files != TlsFiles::default() {
+            tls::config(Some(&files)).map_err(|error| Chain(&error).to_string())?;
+        }
+        Ok(files)
+    }
+}
+
+/// A path relative to the file's directory, or with `~/` to the user's home.
+fn locate(directory: &Path, name: &str) -> PathBuf {
+    match name.strip_prefix("~/").zip(std::env::home_dir()) {
+        Some((rest, home)) => home.join(rest),
+        None => directory.join(name),
+    }
+}

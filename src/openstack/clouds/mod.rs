@@ -1,0 +1,125 @@
+//! Reads one cloud's settings from `clouds.yaml` and the files beside it, as openstacksdk does, or from an `openrc` file.
+
+mod cloud;
+mod openrc;
+mod shell;
+mod yaml;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use self::cloud::Cloud;
+use super::client::Settings;
+use crate::status::text::paste_hint;
+
+/// The largest file. One cloud takes a few hundred bytes.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// How many cloud names an error lists, and how many unknown keys are reported.
+const LISTED_MAX: usize = 12;
+
+const READ_BY_OTHERS: u32 = 0o004;
+
+const SECRETS: [&str; 2] = ["password", "application_credential_secret"];
+
+/// Why a cloud's settings cannot be used. It never quotes a secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {problem}", .path.display())]
+pub struct CloudsError {
+    path: PathBuf,
+    problem: String,
+}
+
+type Clouds = BTreeMap<String, Cloud>;
+
+/// Returns the settings, and warnings about keys that are ignored.
+pub(super) fn load(
+    path: &Path,
+    name: Option<&str>,
+) -> Result<(Settings, Vec<String>), CloudsError> {
+    let error = |problem| CloudsError {
+        path: path.to_owned(),
+        problem,
+    };
+    let mut clouds = read(path, name).map_err(error)?;
+    for (name, cloud) in read_beside(path, "secure")? {
+        clouds.entry(name).or_default().merge(cloud);
+    }
+    let (name, own) = select(&clouds, name).map_err(error)?;
+    let (mut cloud, mut warnings) = (Cloud::default(), Vec::new());
+    if let Some(profile) = own.get(&["profile"]) {
+        match read_beside(path, "clouds-public")?.remove(&profile) {
+            Some(found) => cloud = found,
+            None => warnings.push(format!("ignoring the profile {profile:?}, which no clouds-public.yaml beside the file defines")),
+        }
+    }
+    cloud.merge(own.clone());
+    cloud.enter_region();
+    warnings.extend(cloud.warnings().take(LISTED_MAX));
+    match cloud.settings(path.parent().unwrap_or(path)) {
+        Ok(settings) => {
+            let located = warnings
+                .iter()
+                .map(|it| format!("{}: cloud {name:?}: {it}", path.display()));
+            Ok((settings, located.collect()))
+        }
+        Err(problem) => {
+            let problems = [vec![problem], warnings].concat().join("; ");
+            Err(error(format!("cloud {name:?}: {problems}")))
+        }
+    }
+}
+
+/// Reads the first file with this stem in the same directory, if there is one.
+fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
+    let paths = ["yaml", "yml", "json"].map(|it| main.with_file_name(format!("{stem}.{it}")));
+    let Some(path) = paths.into_iter().find(|it| it != main && it.exists()) else {
+        return Ok(Clouds::new());
+    };
+    read(&path, None).map_err(|problem| CloudsError { path, problem })
+}
+
+/// The only cloud of an `openrc` file gets this name.
+fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
+    let mut bytes = Vec::new();
+    let mut reading = || -> io::Result<u32> {
+        let file = File::open(path)?;
+        let mode = file.metadata()?.permissions().mode();
+        let mut file = file.take(FILE_BYTES_MAX as u64 + 1);
+        file.read_to_end(&mut bytes).map(|_| mode)
+    };
+    let mode = reading().map_err(|error| format!("cannot read the file: {error}"))?;
+    if bytes.len() > FILE_BYTES_MAX {
+        return Err("the file exceeds 1 MiB".to_owned());
+    }
+    let text = str::from_utf8(&bytes).ok().filter(|it| !it.contains('\0'));
+    let text = text
+        .ok_or("the file is not UTF-8 text")?
+        .trim_start_matches('\u{feff}');
+    let text = &text.replace("\r\n", "\n").replace('\r', "\n");
+    let clouds = match openrc::is_script(text) {
+        true => Clouds::from([(name.unwrap_or("openrc").to_owned(), openrc::parse(text)?)]),
+        false => yaml::parse(text).map_err(|problem| problem + &paste_hint(text))?,
+    };
+    let has_secret = clouds.values().any(|cloud| cloud.get(&SECRETS).is_some());
+    if has_secret && mode & READ_BY_OTHERS != 0 {
+        return Err(
+            "the file contains a secret and all users can read it; run chmod o-r".to_owned(),
+        );
+    }
+    Ok(clouds)
+}
+
+fn select<'a>(clouds: &'a Clouds, name: Option<&str>) -> Result<(&'a String, &'a Cloud), String> {
+    let names = Vec::from_iter(clouds.keys().take(LISTED_MAX));
+    match (name, clouds.first_key_value()) {
+        (_, None) => Err("no cloud is defined under the key \"clouds\"".to_owned()),
+        (None, Some(only)) if clouds.len() == 1 => Ok(only),
+        (None, _) => Err(format!("several clouds are defined; name one of {names:?}")),
+        (Some(name), _) => (clouds.get_key_value(name))
+            .ok_or_else(|| format!("cloud {name:?} is not defined; the file has {names:?}")),
+    }
+}

@@ -1,0 +1,124 @@
+//! Verifies servers' certificates, including a self-signed one that is its own CA.
+
+use std::sync::Arc;
+
+use rustls_connector::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use rustls_connector::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls_connector::rustls::crypto::ring;
+use rustls_connector::rustls::server::ParsedCertificate;
+use rustls_connector::rustls::{
+    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
+use rustls_connector::rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_connector::webpki;
+
+/// The DER encoding of the object identifier of a common name.
+const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
+
+/// The usual verification, and what OpenSSL allows beyond it for a certificate that is itself among the trusted ones:
+/// it may be marked as a CA, and have its name only in its subject. Its dates and its name are still checked.
+#[derive(Debug)]
+pub(crate) struct Trust {
+    usual: Arc<WebPkiServerVerifier>,
+    trusted: Vec<CertificateDer<'static>>,
+}
+
+impl Trust {
+    /// None if no certificate is valid.
+    pub(super) fn new(trusted: Vec<CertificateDer<'static>>) -> Option<Trust> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let provider = Arc::new(ring::default_provider());
+        let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+        Some(Trust {
+            usual: usual.build().ok()?,
+            trusted,
+        })
+    }
+}
+
+impl ServerCertVerifier for Trust {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let usual = &self.usual;
+        let result = usual.verify_server_cert(certificate, intermediates, name, ocsp_response, now);
+        let is_trusted = self.trusted.iter().any(|it| it == certificate);
+        // The dates are checked before the CA mark, and the name after it.
+        let result = match result {
+            Err(error) if is_about_the_ca_mark(&error) && is_trusted => {
+                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
+            }
+            Err(error) if is_about_the_ca_mark(&error) => {
+                Err(CertificateError::UnknownIssuer.into())
+            }
+            result => result.map(drop),
+        };
+        match result {
+            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+                presented,
+                ..
+            })) if presented.is_empty() && is_trusted && has_common_name(certificate, name) => {}
+            result => result?,
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.usual
+            .verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.usual
+            .verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.usual.supported_verify_schemes()
+    }
+}
+
+fn is_about_the_ca_mark(error: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(other)) = error else {
+        return false;
+    };
+    matches!(
+        other.0.downcast_ref(),
+        Some(webpki::Error::CaUsedAsEndEntity)
+    )
+}
+
+fn has_common_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
+    let Ok(certificate) = webpki::EndEntityCert::try_from(certificate) else {
+        return false;
+    };
+    let (subject, name) = (certificate.subject(), name.to_str());
+    (0..subject.len()).any(|start| {
+        let field = subject
+            .get(start..)
+            .and_then(|it| it.strip_prefix(&COMMON_NAME));
+        let Some([_string_type, length, rest @ ..]) = field else {
+            return false;
+        };
+        let value = rest.get(..usize::from(*length));
+        value.is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()))
+    })
+}

@@ -1,0 +1,18 @@
+//! A simulated PDU for the real `fence_apc_snmp`.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// Creates it in `directory`, and returns the device's entry for an agent that sees the directory as `seen_as`.
+pub(crate) fn install(directory: &Path, seen_as: &Path, plugs: &str) -> String {
+    let mut entry = format!(
+        "{{agent: fence_apc_snmp, ip: 127.0.0.1, community: private, plug: '{plugs}', power_wait: 0, power_timeout: 2"
+    );
+    for tool in ["snmpwalk", "snmpget", "snmpset"] {
+        fs::write(directory.join(tool), include_str!("pdu.sh")).unwrap();
+        fs::set_permissions(directory.join(tool), Permissions::from_mode(0o755)).unwrap();
+        entry += &format!(", {tool}_path: {}", seen_as.join(tool).display());
+    }
+    entry + "}"
+}
