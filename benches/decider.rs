@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!(is_fast && is_sound)))
 }
 
-/// Returns whether the median steps are within their limits.
+/// Returns whether all steps are within their limits.
 fn time_steps() -> bool {
     let hosts = |count: usize| {
         Vec::from_iter((0..count).map(|index| host(index * (HOSTS / count)))).join(",")
@@ -104,7 +104,7 @@ fn time_steps() -> bool {
         } else {
             MASS_OUTAGE_LIMIT_MS
         };
-        is_fast &= median.max(listed) <= limit;
+        is_fast &= all[all.len() - 1] <= limit;
     }
     is_fast
 }

@@ -35,6 +35,8 @@ pub struct State {
     pub(super) crashes: Option<(UtcTime, Vec<Crash>)>,
     /// When a search last found no device check due.
     pub(super) devices_idle_at: Option<UtcTime>,
+    /// The host at which that search goes on; empty for the first.
+    pub(super) devices_searched_from: String,
 }
 
 impl State {

@@ -3,6 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use super::actions::{Action, LevelCheck, Outcome, Request};
@@ -38,6 +39,9 @@ const DEVICE_CHECKS_MAX: usize = 4;
 
 /// How often to look for device checks that are due.
 const DEVICE_SEARCH_INTERVAL: Duration = seconds(5);
+
+/// The most hosts that one step looks at for that; the next step goes on from there.
+const DEVICE_SEARCH_HOSTS_MAX: usize = 1000;
 
 /// The most hosts without an incident or a command that one step assesses.
 const TURNS_MAX: usize = 1000;
@@ -336,11 +340,15 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut V
     {
         return;
     }
-    let (mut hosts, mut records) = (
-        facts.hosts.iter().peekable(),
-        state.stored.hosts.iter().peekable(),
+    let rest = (
+        Bound::Included(state.devices_searched_from.as_str()),
+        Bound::Unbounded,
     );
-    let due = facts.devices.iter().filter(|(name, devices)| {
+    let mut hosts = facts.hosts.range::<str, _>(rest).peekable();
+    let mut records = state.stored.hosts.range::<str, _>(rest).peekable();
+    let mut entries = facts.devices.range::<str, _>(rest);
+    let searched = entries.by_ref().take(DEVICE_SEARCH_HOSTS_MAX);
+    let due = searched.filter(|(name, devices)| {
         let host = seek(&mut hosts, name).filter(|host| host.is_alive());
         let record = seek(&mut records, name);
         host.is_some_and(|host| {
@@ -350,7 +358,12 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut V
             && !state.stored.incidents.contains_key(*name)
     });
     let due = Vec::from_iter(due.take(free));
-    state.devices_idle_at = (due.len() < free).then_some(timer.now);
+    state.devices_idle_at = None;
+    if due.len() < free {
+        let next = entries.next().map(|(name, _)| name.clone());
+        state.devices_idle_at = next.is_none().then_some(timer.now);
+        state.devices_searched_from = next.unwrap_or_default();
+    }
     for (name, _) in due {
         actions.push(
             state
