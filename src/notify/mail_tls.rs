@@ -30,6 +30,7 @@ impl MailTls {
         let unusable = |error: &dyn Error| invalid(&Options::smtp_ca_file, Chain(error));
         let parameters = TlsParameters::builder(host.to_owned())
             .certificate_store(CertificateStore::None)
+            .dangerous_accept_invalid_hostnames(true)
             .dangerous_accept_invalid_certs(true);
         Ok(MailTls {
             parameters: parameters.build_rustls().map_err(|it| unusable(&it))?,

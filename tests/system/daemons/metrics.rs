@@ -117,8 +117,10 @@ fn standalone(site: &Site) -> Process {
 
 /// Metrics that a healthy daemon doesn't show: they count what has not happened, or belong to what the
 /// shipped configuration doesn't run.
-const NOT_SHOWN: [&str; 21] = [
+const NOT_SHOWN: [&str; 23] = [
     "ceilometer_ha_broker_connected",
+    "ceilometer_ha_decider_blocked",
+    "ceilometer_ha_decider_host_incident",
     "ceilometer_ha_decider_coverage_failing",
     "ceilometer_ha_decider_coverage_gaps",
     "ceilometer_ha_decider_coverage_hosts",

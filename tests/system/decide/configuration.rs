@@ -27,7 +27,7 @@ fn write_devices(site: &Site, text: &str) {
 }
 
 fn dummy_device(site: &Site) -> String {
-    let agent = site.path("agent");
+    let agent = site.path("fence_test");
     write_script(&agent, "#!/bin/sh\necho Status: ON\n");
     format!("hosts: {{{HOST}: {{levels: [{{agent: {agent:?}}}]}}}}")
 }

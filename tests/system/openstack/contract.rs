@@ -162,7 +162,7 @@ fn the_role_has_no_other_rights(lab: &OpenStack, id: &str) {
         ("POST /flavors", json!({"flavor": flavor})),
         ("DELETE /os-services/SERVICE", Json::Null),
         ("GET /os-hypervisors", Json::Null),
-        ("GET /os-aggregates", Json::Null),
+        ("POST /os-aggregates", json!({"aggregate": {"name": "x"}})),
     ];
     let actions = actions.map(|action| ("POST /servers/ID/action", action));
     for (line, body) in actions.into_iter().chain(others) {
