@@ -11,7 +11,6 @@ use std::time::Duration;
 use ceilometer_ha::agent::readiness::{Readiness, makes_unready};
 use ceilometer_ha::clock;
 use ceilometer_ha::collector::readiness::Readiness as CollectorReadiness;
-use ceilometer_ha::config::foreign::{EXPECTED, Expected};
 use ceilometer_ha::config::options::OPTIONS;
 use ceilometer_ha::config::spec::{OptionSpec, Reload};
 use ceilometer_ha::config::{self, ConfigText, Purpose};
@@ -65,7 +64,7 @@ fn code_spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// Every document that a person reads.
+/// The paths of all Markdown documents.
 fn documents() -> Vec<String> {
     let mut names: Vec<String> = [
         "README.md",
@@ -80,9 +79,8 @@ fn documents() -> Vec<String> {
     names
 }
 
-/// Compares the generated parts of a document, each between two marks, with what the code says; or
-/// puts that in their place.
-fn hold(document: &str, parts: &[(&str, String)]) {
+/// Compares the marked parts of a document with the generated text. `BLESS=1` rewrites them instead.
+fn assert_generated(document: &str, parts: &[(&str, String)]) {
     let before = read(document);
     let mut after = before.clone();
     for (name, expected) in parts {
@@ -92,17 +90,17 @@ fn hold(document: &str, parts: &[(&str, String)]) {
             .unwrap_or_else(|| panic!("{document} has no mark {mark}"));
         let (_, tail) = rest
             .split_once("<!-- end -->")
-            .expect("an end to every mark");
+            .expect("a generated part has no end mark");
         after = format!("{head}{mark}{expected}<!-- end -->{tail}");
     }
     if std::env::var_os("BLESS").is_some() {
         fs::write(root().join(document), after).unwrap();
         return;
     }
-    for (number, (is, should)) in before.lines().zip(after.lines()).enumerate() {
+    for (number, (actual, expected)) in before.lines().zip(after.lines()).enumerate() {
         assert_eq!(
-            is,
-            should,
+            actual,
+            expected,
             "{document}:{} is stale: run the test with BLESS=1",
             number + 1
         );
@@ -120,6 +118,10 @@ fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [Stri
 
 fn code(text: impl std::fmt::Display) -> String {
     format!("`{text}`")
+}
+
+fn code_list(items: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+    Vec::from_iter(items.into_iter().map(code)).join(", ")
 }
 
 #[test]
@@ -153,30 +155,17 @@ fn every_meter_is_described_with_its_type_and_unit() {
 
 #[test]
 fn reason_codes_and_advice_match_the_code() {
-    // Messages cite pages by path; the manual links to them.
-    let linked = |text: &str| {
-        text.replace("docs/guide/plugins.md", "[Plug-ins](plugins.md)")
-            .replace(
-                "docs/guide/troubleshooting.md",
-                "[below](#gateway-statuses)",
-            )
-    };
     let reasons = FailReason::ALL.map(|reason| {
-        let mark = if makes_unready(reason) { "" } else { " †" };
-        [
-            reason.code().to_string(),
-            code(reason) + mark,
-            reason.words().to_owned(),
-            linked(reason.advice()),
-        ]
+        let (number, name, words) = (reason.code().to_string(), code(reason), reason.words());
+        // `--check` prints the advice for the failures that `/readyz` reports.
+        match makes_unready(reason) {
+            true => [number, name, words.to_owned()],
+            false => [number, name + " †", format!("{words}; {}", reason.advice())],
+        }
     });
     let statuses = GatewayStatus::ALL.map(|status| {
-        [
-            status.code().to_string(),
-            code(status),
-            status.words().to_owned(),
-            linked(status.advice()),
-        ]
+        let advice = status.advice().to_owned();
+        [status.code().to_string(), code(status), advice]
     });
     let problems = ProblemKind::ALL.iter().map(|kind| {
         let name = serde_json::to_value(kind).unwrap();
@@ -184,22 +173,14 @@ fn reason_codes_and_advice_match_the_code() {
         let source = include_str!("../../src/status/problem.rs");
         let (before, _) = source.split_once(&format!("\n    {kind:?} =>")).unwrap();
         let (_, meaning) = before.rsplit_once("/// ").unwrap();
-        [
-            code(name.as_str().unwrap()),
-            meaning.to_owned(),
-            linked(kind.advice()),
-        ]
+        [code(name.as_str().unwrap()), meaning.to_owned()]
     });
-    let header = ["Code", "Name", "Message", "What to do"];
-    hold(
+    assert_generated(
         "docs/guide/troubleshooting.md",
         &[
-            ("reasons", table(header, reasons)),
-            ("gateways", table(header, statuses)),
-            (
-                "problems",
-                table(["Kind", "Meaning", "What to do"], problems),
-            ),
+            ("reasons", table(["Code", "Name", "Meaning"], reasons)),
+            ("gateways", table(["Code", "Name", "What to do"], statuses)),
+            ("problems", table(["Kind", "Meaning"], problems)),
         ],
     );
 }
@@ -218,21 +199,21 @@ fn explained_checks(heading: &str) -> Vec<String> {
 fn every_check_is_explained() {
     let checks_of = |subject| {
         let checks = Check::ALL.iter();
-        let its = checks.filter(move |check| check.of().contains(&subject));
-        its.map(|check| check.to_string()).collect::<Vec<_>>()
+        let matching = checks.filter(move |check| check.of().contains(&subject));
+        matching.map(|check| check.to_string()).collect::<Vec<_>>()
     };
-    let of_nodes = explained_checks("Node checks");
-    assert_eq!(of_nodes, checks_of(Subject::Node));
-    let of_controllers = explained_checks("Controller checks");
-    assert_eq!(of_controllers, checks_of(Subject::Controller));
+    let node_checks = explained_checks("Node checks");
+    assert_eq!(node_checks, checks_of(Subject::Node));
+    let controller_checks = explained_checks("Controller checks");
+    assert_eq!(controller_checks, checks_of(Subject::Controller));
 }
 
-/// Publishers with a message broker that is away, and one that takes nothing.
-const AWAY: &str = "notifier://?topic=away";
+/// A publisher whose broker is unavailable, and one that its broker has blocked.
+const UNAVAILABLE: &str = "notifier://?topic=unavailable";
 const BLOCKED: &str = "notifier://?topic=blocked";
 
-/// What `/readyz` can say beside `/healthz`, as each part says it.
-fn everything_unready() -> Vec<String> {
+/// Triggers every `/readyz` message that `/healthz` does not also return.
+fn all_readiness_messages() -> Vec<String> {
     let start = clock::now();
     let later = start + Duration::from_secs(10);
     let mut agent = Readiness::default();
@@ -243,7 +224,7 @@ fn everything_unready() -> Vec<String> {
     for path in ["udp://unsent:1", "udp://refused:1"] {
         agent.expect_publisher(path);
     }
-    for path in [AWAY, BLOCKED] {
+    for path in [UNAVAILABLE, BLOCKED] {
         agent.expect_notifier(path, start);
     }
     agent.self_fencing(Some("x".to_owned()));
@@ -269,23 +250,24 @@ fn everything_unready() -> Vec<String> {
     receivers.expect_topic("TOPIC", start);
     receivers.queue_full(0, start);
     receivers.dropped_unread(start);
-    receivers.dated(&of_another_time(), later);
-    let [mut unstored, mut unproven, mut deaf] = [(); 3].map(|()| CollectorReadiness::default());
-    unstored.deaf();
-    unstored.unstored("x".to_owned(), start);
-    unproven.expect_signs(start);
-    deaf.expect_signs(start);
-    deaf.proven(Ok(Some((start, 3))), later);
+    receivers.dated(&outdated_reading(), later);
+    let [mut failing, mut no_heartbeat, mut no_readings] =
+        [(); 3].map(|()| CollectorReadiness::default());
+    failing.deaf();
+    failing.unstored("x".to_owned(), start);
+    no_heartbeat.expect_signs(start);
+    no_readings.expect_signs(start);
+    no_readings.proven(Ok(Some((start, 3))), later);
     let mut lines = agent.troubles(later);
     lines.extend(receivers.troubles(later));
     lines.extend(receivers.clock_trouble([].into_iter(), later));
-    let collectors = [unstored, unproven, deaf];
+    let collectors = [failing, no_heartbeat, no_readings];
     lines.extend(collectors.iter().flat_map(|one| one.troubles(later)));
     lines
 }
 
-/// A reading whose time is too long ago.
-fn of_another_time() -> Received {
+/// A reading whose timestamp is older than the clock tolerance.
+fn outdated_reading() -> Received {
     Received {
         identity: Some(Identity {
             observer: "n".to_owned(),
@@ -335,8 +317,8 @@ fn every_line_of_readyz_is_explained() {
             .fold(text.to_owned(), |text, name| text.replace(name, "NAME"));
         plain.split(' ').map(str::to_owned).collect()
     };
-    // A name or a number stands for any; what comes after a colon is the reason's or the error's own.
-    let is_like = |shown: &[String], pattern: &[String]| {
+    // A placeholder or a number matches any word. A final placeholder matches the rest of the line.
+    let matches_pattern = |shown: &[String], pattern: &[String]| {
         let same = |(shown, pattern): (&String, &String)| {
             let any = pattern.contains("NAME") || pattern.chars().all(|c| c.is_ascii_digit());
             any || shown == pattern
@@ -349,29 +331,31 @@ fn every_line_of_readyz_is_explained() {
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split('`').next().map(words))
         .collect();
-    let lines = everything_unready();
+    let lines = all_readiness_messages();
     assert_eq!(lines.len(), patterns.len(), "{lines:#?}");
     for line in lines {
         let shown: Vec<String> = line.split(' ').map(str::to_owned).collect();
         assert!(
-            patterns.iter().any(|pattern| is_like(&shown, pattern)),
+            patterns
+                .iter()
+                .any(|pattern| matches_pattern(&shown, pattern)),
             "docs/guide/troubleshooting.md doesn't explain {line:?}"
         );
     }
 }
 
-/// What is declared of the metrics of a daemon, by name.
+/// A daemon's metric declarations, by name.
 fn declared(lists: &[Metrics]) -> BTreeMap<&'static str, Declaration> {
     let metrics = lists.iter().copied().flatten();
     let declared = metrics.map(|metric| metric.declaration().clone());
     let declared: Vec<Declaration> = declared.collect();
     let by_name = declared.iter().map(|one| (one.name, one.clone()));
     let by_name = BTreeMap::from_iter(by_name);
-    assert_eq!(by_name.len(), declared.len(), "two metrics have one name");
+    assert_eq!(by_name.len(), declared.len(), "duplicate metric name");
     by_name
 }
 
-/// Those of all daemons.
+/// The metric declarations of all daemons, by name.
 fn all_declared() -> BTreeMap<&'static str, Declaration> {
     let mut all = declared(agent::METRICS);
     all.extend(declared(collector::METRICS));
@@ -379,48 +363,74 @@ fn all_declared() -> BTreeMap<&'static str, Declaration> {
     all
 }
 
-/// A table of those of these metrics whose names belong there.
-fn metrics_table(metrics: &BTreeMap<&str, Declaration>, is_there: impl Fn(&str) -> bool) -> String {
-    let rows = metrics.values().filter(|metric| is_there(metric.name));
+/// Lists the selected metrics with their labels. `/metrics` itself has the help texts.
+fn metrics_table(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) -> bool) -> String {
+    let rows = metrics.values().filter(|metric| selects(metric.name));
     let rows = rows.map(|metric| {
+        let is_counter = metric.kind == "counter";
+        assert_eq!(
+            is_counter,
+            metric.name.ends_with("_total"),
+            "{}",
+            metric.name
+        );
         let mut labels: Vec<String> = metric.labels.iter().map(code).collect();
+        let enumerated = metric.last_label_is.map(|values| {
+            let values = label_values(metric.name, &values());
+            format!("{}: {values}", labels.pop().unwrap())
+        });
         labels.sort();
-        let (kind, help) = (metric.kind.to_owned(), metric.help.to_owned());
-        [code(metric.name), kind, labels.join(", "), help]
+        labels.extend(enumerated);
+        let mark = match metric.kind {
+            "histogram" => " (histogram)",
+            _ => "",
+        };
+        [code(metric.name) + mark, labels.join(", ")]
     });
-    table(["Metric", "Type", "Labels", "Meaning"], rows)
+    table(["Metric", "Labels"], rows)
 }
 
 #[test]
-fn metrics_are_those_of_the_daemons() {
+fn documented_metrics_match_the_daemons() {
     let (agent, collector) = (declared(agent::METRICS), declared(collector::METRICS));
     for lists in [agent::METRICS, collector::METRICS, decide::METRICS] {
-        // It refuses a name that Prometheus doesn't allow.
+        // These panic on a name that Prometheus does not allow.
         ceilometer_ha::metrics::begin(lists, &[]);
         ceilometer_ha::metrics::render(lists, clock::now(), || {});
     }
-    let is_of_both = |name: &str| agent.contains_key(name) && collector.contains_key(name);
-    let all = all_declared();
-    let lists = all.values().filter_map(|metric| {
-        let values = label_values(&metric.last_label_is?());
-        let name = metric.name.trim_start_matches("ceilometer_ha_");
-        Some([code(name), code(metric.labels.last()?), values])
-    });
-    let own = |name: &str| !is_of_both(name);
-    hold(
+    let is_shared = |name: &str| agent.contains_key(name) && collector.contains_key(name);
+    let own = |name: &str| !is_shared(name);
+    assert_generated(
         "docs/reference/metrics.md",
         &[
-            ("both", metrics_table(&agent, is_of_both)),
+            ("both", metrics_table(&agent, is_shared)),
             ("agent", metrics_table(&agent, own)),
             ("collector", metrics_table(&collector, own)),
             ("decider", metrics_table(&declared(decide::METRICS), own)),
-            ("closed lists", table(["Metric", "Label", "Values"], lists)),
         ],
     );
 }
 
-/// Lists a label's values, with a link in place of a list that another page has.
-fn label_values(values: &[&str]) -> String {
+/// Metrics whose label values a guide explains: the metric, the link text, the page and its anchor.
+#[rustfmt::skip]
+const LABELS_IN_GUIDES: [(&str, &str, &str, &str); 5] = [
+    ("decider_blocked", "blocker", "coverage.md", "#blockers"),
+    ("decider_coverage_gaps", "coverage reason", "coverage.md", "#reasons"),
+    ("decider_needs", "runbook", "runbooks.md", ""),
+    ("publisher_spool_lost_readings_total", "spool loss", "rabbitmq.md", "#disk-spool"),
+    ("publisher_undelivered_total", "failed attempt", "rabbitmq.md", "#publisher-options"),
+];
+
+/// Lists the values of a metric's last label, or links to the page that lists them.
+fn label_values(metric: &str, values: &[&str]) -> String {
+    let metric = metric.trim_start_matches("ceilometer_ha_");
+    if let Some((_, text, page, anchor)) = LABELS_IN_GUIDES.iter().find(|entry| entry.0 == metric) {
+        let guide = read(&format!("docs/guide/{page}"));
+        for value in values {
+            assert!(guide.contains(&code(value)), "{page} lacks {value}");
+        }
+        return format!("a [{text}](../guide/{page}{anchor})");
+    }
     let elsewhere: [(&[&str], &str); 3] = [
         (
             &Refusal::ALL.map(|reason| reason.as_str()),
@@ -460,13 +470,13 @@ fn every_alert_has_a_severity_and_an_explanation() {
 }
 
 #[test]
-fn alerts_and_dashboards_name_metrics_and_labels_that_there_are() {
+fn alerts_and_dashboards_use_existing_metrics_and_labels() {
     for document in ["docs/alerts.yml", "docs/grafana.json"] {
-        assert_names_metrics(document);
+        assert_metrics_exist(document);
     }
 }
 
-fn assert_names_metrics(document: &str) {
+fn assert_metrics_exist(document: &str) {
     let metrics = all_declared();
     let text = read(document);
     let mut named = 0;
@@ -488,7 +498,7 @@ fn assert_names_metrics(document: &str) {
         let value = value.trim_matches(['=', '~', '"', '\\']);
         let values = metric.last_label_is.map(|values| values());
         let values = values.filter(|_| metric.labels.last() == Some(&label));
-        let values = values.unwrap_or_else(|| panic!("{name} has no closed label {label}"));
+        let values = values.unwrap_or_else(|| panic!("{name} has no enumerated label {label}"));
         for one in value.split('|') {
             assert!(values.contains(&one), "{name} never has {label} {one}");
         }
@@ -497,89 +507,89 @@ fn assert_names_metrics(document: &str) {
 }
 
 #[test]
-fn refusals_are_those_of_the_wire_and_of_the_tables() {
-    let on_the_wire = Refusal::ALL.map(|refusal| [code(refusal.as_str()), refusal.to_string()]);
-    let in_the_tables = RowRefusal::ALL
+fn documented_rejection_reasons_match_the_code() {
+    // Only these need an explanation; the names of the others describe how a message is malformed.
+    let is_explained = |refusal: &Refusal| {
+        let words = [
+            "signature",
+            "proof",
+            "host",
+            "path",
+            "epoch",
+            "unknown_key",
+            "expired_key",
+        ];
+        words.iter().any(|word| refusal.as_str().contains(word))
+    };
+    let (explained, malformed): (Vec<_>, Vec<_>) = Refusal::ALL.into_iter().partition(is_explained);
+    let rows = explained
         .iter()
-        .map(|refusal| [code(refusal), refusal.words().to_owned()]);
-    let header = ["Reason", "Meaning"];
-    hold(
+        .map(|refusal| [code(refusal.as_str()), refusal.to_string()]);
+    let refusals = format!(
+        "{}\nThe other reasons mean a malformed message: {}.\n",
+        table(["Reason", "Meaning"], rows),
+        code_list(malformed.iter().map(|refusal| refusal.as_str()))
+    );
+    let row_refusals = format!("{}.\n", code_list(RowRefusal::ALL));
+    assert_generated(
         "docs/reference/wire.md",
-        &[
-            ("refusals", table(header, on_the_wire)),
-            ("row refusals", table(header, in_the_tables)),
-        ],
+        &[("refusals", refusals), ("row refusals", row_refusals)],
     );
 }
 
-fn option_row(spec: &OptionSpec) -> [String; 4] {
-    let mut help = spec.help.to_owned();
-    if !spec.deprecated.is_empty() {
-        let names: Vec<String> = spec
-            .deprecated
-            .iter()
-            .map(|(group, name)| format!("`[{group}] {name}`"))
-            .collect();
-        write!(help, " Deprecated names: {}.", names.join(", ")).unwrap();
-    }
-    let default = if spec.default.is_empty() {
-        String::new()
-    } else {
-        code(spec.default)
-    };
-    let mark = match spec.reload {
-        Reload::Live => "",
-        Reload::Restart => " (restart)",
-    };
-    [code(spec.name) + mark, spec.allowed_values(), default, help]
-}
-
-fn options_by_section() -> String {
-    let mut text = String::new();
-    let groups: Vec<&str> = OPTIONS.iter().fold(Vec::new(), |mut groups, spec| {
+/// Makes a list item of each section for whose options `describe` returns a text.
+fn list_by_section(describe: impl Fn(&[&OptionSpec]) -> String) -> String {
+    let mut groups: Vec<&str> = Vec::new();
+    for spec in OPTIONS {
         if !groups.contains(&spec.group) {
             groups.push(spec.group);
         }
-        groups
-    });
-    for group in groups {
-        let rows = OPTIONS
-            .iter()
-            .filter(|spec| spec.group == group)
-            .map(option_row);
-        let header = ["Option", "Type", "Default", "Description"];
-        write!(text, "\n### [{group}]\n\n{}", table(header, rows)).unwrap();
     }
-    text
+    let mut list = String::new();
+    for group in groups {
+        let options = Vec::from_iter(OPTIONS.iter().filter(|spec| spec.group == group));
+        let text = describe(&options);
+        if !text.is_empty() {
+            writeln!(list, "- `[{group}]`: {text}").unwrap();
+        }
+    }
+    list
 }
 
-/// What an operator would expect to have an effect.
-fn expected_elsewhere() -> String {
-    let rows = EXPECTED.iter().map(|expected| {
-        let Expected {
-            group,
-            name,
-            harmless,
-            instead,
-        } = expected;
-        let harmless: Vec<String> = harmless.iter().map(code).collect();
-        let harmless = harmless.join(", ");
-        [
-            code(format!("[{group}] {name}")),
-            harmless,
-            (*instead).to_owned(),
-        ]
+fn restart_options(options: &[&OptionSpec]) -> String {
+    let needs_restart = |spec: &&&OptionSpec| matches!(spec.reload, Reload::Restart);
+    let names = Vec::from_iter(options.iter().filter(needs_restart).map(|spec| spec.name));
+    match names.len() == options.len() {
+        true => "all options".to_owned(),
+        false => code_list(names),
+    }
+}
+
+/// Lists each option's former names, omitting the section or the name where it is unchanged.
+fn deprecated_names(options: &[&OptionSpec]) -> String {
+    let renamed = options.iter().filter(|spec| !spec.deprecated.is_empty());
+    let entries = renamed.map(|spec| {
+        let former = spec.deprecated.iter().map(|&(group, name)| {
+            if group == spec.group {
+                name.to_owned()
+            } else if name == spec.name {
+                format!("[{group}]")
+            } else {
+                format!("[{group}] {name}")
+            }
+        });
+        format!("`{}` ({})", spec.name, code_list(former))
     });
-    table(["Option", "No warning for", "Behaviour"], rows)
+    Vec::from_iter(entries).join(", ")
 }
 
 #[test]
-fn options_are_those_of_the_table() {
-    hold(
+fn documented_restart_options_and_deprecated_names_match_the_code() {
+    assert_generated(
         "docs/reference/configuration.md",
         &[
-            ("read", options_by_section()),
-            ("expected", expected_elsewhere()),
+            ("restart", list_by_section(restart_options)),
+            ("deprecated", list_by_section(deprecated_names)),
         ],
     );
 }
@@ -595,17 +605,17 @@ fn every_key_of_the_pipeline_is_explained_once() {
         let (_, part) = document.split_once(heading).unwrap();
         let part = part.split("\n## ").next().unwrap();
         let rows = part.lines().filter_map(|line| line.strip_prefix("| `"));
-        let told: Vec<&str> = rows
+        let documented: Vec<&str> = rows
             .filter_map(|row| Some(row.split_once('`')?.0))
             .collect();
-        assert_eq!(told, keys, "{heading}");
+        assert_eq!(documented, keys, "{heading}");
     }
 }
 
 /// A fenced block of a document.
 struct Block {
     language: String,
-    /// What stands behind the language.
+    /// The rest of the opening line, after the language.
     words: String,
     text: String,
     line: usize,
@@ -632,11 +642,11 @@ fn blocks(document: &str) -> Vec<Block> {
             (None, false) => {}
         }
     }
-    assert!(!is_open, "{document} has a fence without an end");
+    assert!(!is_open, "{document} has an unclosed code block");
     blocks
 }
 
-/// Every option is known by name and section, so that a block of configuration is known by its look.
+/// Recognises a block that sets a known option or is a pipeline.
 fn looks_like_configuration(text: &str) -> bool {
     let is_ini = text.lines().any(|line| {
         let name = line
@@ -652,8 +662,8 @@ fn looks_like_configuration(text: &str) -> bool {
             .any(|line| matches!(line.trim_end(), "sources:" | "sinks:"))
 }
 
-fn against(strict: bool) -> pipeline::Against {
-    // What docs/guide/plugins.md and the shipped configuration declare as examples.
+fn pipeline_context(strict: bool) -> pipeline::Against {
+    // The example plug-ins of docs/guide/plugins.md and the shipped configuration.
     let plugins = ["load", "entropy"];
     let known = pollsters::TABLE.iter().flat_map(|entry| entry.meters);
     let known = known.map(|meter| meter.name.as_ref());
@@ -666,7 +676,7 @@ fn against(strict: bool) -> pipeline::Against {
     }
 }
 
-/// Holds the place of a secret, which everybody makes for himself.
+/// The placeholder for the secret that each site generates.
 const PLACEHOLDER: &str = "the-same-48-hex-digits-on-every-host";
 
 fn load_ini(document: &str, text: &str) {
@@ -681,7 +691,7 @@ fn load_ini(document: &str, text: &str) {
 }
 
 fn load_yaml(document: &str, text: &str) {
-    match pipeline::parse(Path::new(document), text, &against(true)) {
+    match pipeline::parse(Path::new(document), text, &pipeline_context(true)) {
         Ok((_, warnings)) => assert_eq!(warnings, [], "{document}:\n{text}"),
         Err(problems) => panic!("{problems}\n{text}"),
     }
@@ -694,22 +704,22 @@ fn load_hosts(document: &str, text: &str) {
     assert!(list.targets().count() > 0, "{document}:\n{text}");
 }
 
-/// A block that is no file says so behind its language: ```` ```ini excerpt ````.
-const NO_FILE: &str = "excerpt";
+/// Marks a block that is not loaded, after its language: ```` ```ini excerpt ````.
+const EXCERPT: &str = "excerpt";
 
 #[test]
-fn every_snippet_of_configuration_loads_without_a_word() {
+fn configuration_examples_load_without_warnings() {
     let mut seen = BTreeMap::from([("ini", 0), ("yaml", 0), ("hosts", 0)]);
     for document in documents() {
         for block in blocks(&document) {
             let place = format!("{document}:{}", block.line);
             assert!(
-                matches!(&*block.words, "" | NO_FILE),
+                matches!(&*block.words, "" | EXCERPT),
                 "{place}: {}",
                 block.words
             );
             let load = match &*block.language {
-                _ if block.words == NO_FILE => continue,
+                _ if block.words == EXCERPT => continue,
                 "ini" => load_ini,
                 "yaml" => load_yaml,
                 "hosts" => load_hosts,
@@ -728,13 +738,12 @@ fn every_snippet_of_configuration_loads_without_a_word() {
     }
     assert!(
         seen.values().all(|count| *count > 0),
-        "the documents show no configuration any more: {seen:?}"
+        "a kind of configuration has no example: {seen:?}"
     );
 }
 
-/// What stands in a comment of a shipped file, to be put in force by taking the `#` away, loads as well.
 #[test]
-fn every_commented_sample_loads_without_a_word() {
+fn commented_out_examples_in_shipped_files_load_without_warnings() {
     let yaml = uncommented(&read("pipeline_ha.yaml"), |line| {
         line.starts_with([' ', '-'])
             && (line.contains(": ") || line.ends_with(':') || line.trim_start().starts_with("- "))
@@ -744,14 +753,14 @@ fn every_commented_sample_loads_without_a_word() {
     let ini = uncommented(&read("ceilometer_ha.conf"), |line| {
         let name = line.split(" =").next().unwrap_or_default();
         let is_option = |name: &str| OPTIONS.iter().any(|spec| spec.name == name);
-        // A secret stands here or in a file of its own, never in both.
-        let has_other_place = name.strip_suffix("_file").is_some_and(is_option);
-        line.contains(" =") && is_option(name) && !has_other_place
+        // An option and its `*_file` variant cannot both be set.
+        let is_file_variant = name.strip_suffix("_file").is_some_and(is_option);
+        line.contains(" =") && is_option(name) && !is_file_variant
     });
     load_ini("ceilometer_ha.conf", &ini);
 }
 
-/// The text without the `#` before lines that look like what they comment out.
+/// Removes the `#` from each comment line that `is_sample` accepts.
 fn uncommented(text: &str, is_sample: fn(&str) -> bool) -> String {
     let line = |line: &str| {
         let indent = line.len() - line.trim_start().len();
@@ -788,7 +797,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_link_between_documents_leads_somewhere() {
+fn links_between_documents_resolve() {
     for document in documents() {
         let text = read(&document);
         let folder = root().join(&document).parent().unwrap().to_owned();
@@ -891,22 +900,21 @@ fn examples_contain_no_secret_that_could_be_copied() {
     }
 }
 
-/// Constants that are named like bounds and aren't: the exponents at which Python changes its way of
-/// writing a number.
-const NO_BOUNDS: &[&str] = &["EXPONENT_MAX_OLD", "EXPONENT_MAX_REPR"];
+/// Constants that are named like limits but are the exponents at which Python switches its float notation.
+const NOT_LIMITS: &[&str] = &["EXPONENT_MAX_OLD", "EXPONENT_MAX_REPR"];
 
 /// The names and values of a file's limit constants, outside its tests. Each must have a comment.
-fn bounds_of(file: &str) -> Vec<(String, String)> {
+fn limit_constants(file: &str) -> Vec<(String, String)> {
     let text = read(file);
     let code = text.split("#[cfg(test)]").next().unwrap();
-    let bounds = code.match_indices("const ").filter_map(|(at, word)| {
+    let limits = code.match_indices("const ").filter_map(|(at, word)| {
         let (name, rest) = code[at + word.len()..].split_once(": ")?;
         let (_, value) = rest.split(';').next()?.split_once(" = ")?;
-        let is_bound = name
+        let is_limit = name
             .split('_')
             .any(|word| matches!(word, "MAX" | "LIMIT" | "HORIZON"));
         let is_name = name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-        if !is_bound || !is_name || NO_BOUNDS.contains(&name) {
+        if !is_limit || !is_name || NOT_LIMITS.contains(&name) {
             return None;
         }
         let line = code[..at].rfind('\n').unwrap_or(0);
@@ -918,7 +926,7 @@ fn bounds_of(file: &str) -> Vec<(String, String)> {
         );
         Some((name.to_owned(), value.to_owned()))
     });
-    bounds.collect()
+    limits.collect()
 }
 
 /// How the source writes a documented value such as `1,000`, `64 MiB` or `10 s`, without underscores.
@@ -935,24 +943,74 @@ fn spellings(value: &str) -> Vec<String> {
     }
 }
 
+/// The rows of docs/reference/limits.md, in order, with the constant for each of their values.
+#[rustfmt::skip]
+const LIMITS: &[(&str, &[&str])] = &[
+    ("gateways; storage services; probes per poll", &["GATEWAYS_MAX", "SERVICES_MAX", "PROBES_MAX"]),
+    ("`storage_paths`; bytes in each", &["PATHS_MAX", "PATH_BYTES_MAX"]),
+    ("addresses of external probes per source; their networks", &["ADDRESSES_MAX", "NETWORKS_MAX"]),
+    ("characters per name in `hosts_file`; bytes per line", &["NAME_CHARS_MAX", "LINE_BYTES_MAX"]),
+    ("plug-ins; words per plug-in or IPMI command", &["PLUGINS_MAX", "WORDS_MAX"]),
+    ("host tags; brokers; mail recipients", &["HOST_TAGS_MAX", "BROKERS_MAX", "RECIPIENTS_MAX"]),
+    ("host key file", &["KEYS_BYTES_MAX"]),
+    ("fence levels per host, and devices per level", &["LIST_MAX"]),
+    ("`addresses` or `ignore_addresses` of a Ceph level", &["ADDRESSES_MAX"]),
+    ("addresses per gateway name; learned addresses of external probes", &["ADDRESSES_MAX", "LEARNED_ADDRESSES_MAX"]),
+    ("libvirt domains", &["DOMAINS_MAX"]),
+    ("domain XML", &["XML_BYTES_MAX"]),
+    ("addresses in `compute.host`", &["ADDRESSES_MAX"]),
+    ("disks or interfaces per domain; IPMI sensors", &["DEVICES_MAX", "SENSORS_MAX"]),
+    ("polls queued per publisher; spool files", &["ROUNDS_MAX", "SEGMENTS_MAX"]),
+    ("a poll with `--once`", &["ROUND_LIMIT"]),
+    ("bytes; messages per datagram", &["DATAGRAM_BYTES_MAX", "MESSAGES_MAX"]),
+    ("readings; decoded size of a compact frame", &["READINGS_MAX", "DECODED_BYTES_MAX"]),
+    ("messages; size of an AMQP body", &["BODY_MESSAGES_MAX", "BODY_BYTES_MAX"]),
+    ("values; nesting depth of a message", &["ENTRIES_MAX", "DEPTH_MAX"]),
+    ("[signed text](wire.md#signature) beyond four times the size of the keys and values", &["SIGNED_BYTES_MAX"]),
+    ("characters per name; per `message_id`; bytes of metadata as JSON", &["MAX_TEXT", "MAX_MESSAGE_ID", "MAX_METADATA_BYTES"]),
+    ("datagrams awaiting verification", &["UNREAD_MAX", "UNREAD_BYTES_MAX"]),
+    ("messages in the write queue", &["WAITING_MAX", "WAITING_BYTES_MAX"]),
+    ("current states kept while that queue is full", &["STATES_MAX", "STATES_BYTES_MAX"]),
+    ("waiting readings of repeated frames", &["REPEATED_READINGS_MAX", "REPEATED_BYTES_MAX"]),
+    ("RabbitMQ backlog in memory", &["BACKLOG_MAX", "BACKLOG_BYTES_MAX"]),
+    ("`TOPIC.live`", &["LIVE_LENGTH_MAX", "LIVE_BYTES_MAX"]),
+    ("`TOPIC.quarantine`", &["QUARANTINE_LENGTH_MAX", "QUARANTINE_BYTES_MAX"]),
+    ("queued Nova notifications", &["NOTIFICATIONS_LENGTH_MAX", "NOTIFICATIONS_BYTES_MAX"]),
+    ("messages quarantined in the database", &["QUARANTINE_ROWS_MAX"]),
+    ("gaps in an epoch's sequence numbers", &["MAX_GAPS"]),
+    ("epochs per host", &["MAX_EPOCHS"]),
+    ("paths per host", &["MAX_PATHS"]),
+    ("paths per collector", &["PATHS_MAX"]),
+    ("hosts tracked as sending rejected messages", &["HOSTS_MAX"]),
+    ("hosts tracked as having their own keys", &["OWNERS_MAX"]),
+    ("row cache (about 10,000 hosts)", &["REMEMBERED_BYTES_MAX"]),
+    ("characters per unit in Gnocchi", &["UNIT_CHARS_MAX"]),
+    ("instances with an open migration whose history a coverage report reads", &["HISTORIES_MAX"]),
+    ("a response from OpenStack", &["BODY_BYTES_MAX"]),
+    ("queued log lines", &["LINES_MAX"]),
+    ("a log field; a syslog or journal message", &["TEXT_BYTES_MAX", "MESSAGE_BYTES_MAX"]),
+    ("connections to the metrics port; their duration", &["CONNECTIONS_MAX", "CONNECTION_LIMIT"]),
+    ("dashboard connections; pages with live updates", &["CONNECTIONS_MAX", "FOLLOWERS_MAX"]),
+    ("hosts; instances per dashboard page", &["LISTED_MAX", "LISTED_MAX"]),
+    ("changes; Nova notifications per events query", &["CHANGES_MAX", "NOTIFICATIONS_MAX"]),
+    ("closed incidents in `compute-ha incidents`", &["CLOSED_MAX"]),
+];
+
 #[test]
 fn limits_are_explained_and_documented_values_match() {
     let sources = files_below("src")
         .into_iter()
         .filter(|file| file.ends_with(".rs"));
-    let bounds: Vec<_> = sources.flat_map(|file| bounds_of(&file)).collect();
+    let limits: Vec<_> = sources.flat_map(|file| limit_constants(&file)).collect();
     let text = read("docs/reference/limits.md");
     let rows: Vec<_> = table_rows(&text).filter(|row| row[0] != "Limit").collect();
-    assert!(rows.len() > 20, "found only {} limits", rows.len());
-    for row in rows {
-        assert_eq!(
-            code_spans(row[3]).count(),
-            row[1].split("; ").count(),
-            "{row:?}"
-        );
-        for (name, value) in code_spans(row[3]).zip(row[1].split("; ")) {
+    assert_eq!(rows.len(), LIMITS.len());
+    for (row, &(label, constants)) in rows.iter().zip(LIMITS) {
+        assert_eq!(row[0], label);
+        assert_eq!(constants.len(), row[1].split("; ").count(), "{row:?}");
+        for (&name, value) in constants.iter().zip(row[1].split("; ")) {
             let spellings = spellings(value);
-            let mut named = bounds.iter().filter(|(constant, _)| constant == name);
+            let mut named = limits.iter().filter(|(constant, _)| constant == name);
             assert!(
                 named.any(|(_, actual)| spellings.contains(&actual.replace('_', ""))),
                 "no constant {name} has the documented value {value}"
