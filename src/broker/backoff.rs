@@ -6,11 +6,11 @@ use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-/// The first pause; it doubles up to the longest.
+/// The initial delay. It doubles after each failure, up to the maximum.
 const FIRST: Duration = Duration::from_millis(200);
 
-/// Pauses that grow with each failure. A part of each is chance, so that a fleet doesn't come back all at
-/// once to a broker that has just started.
+/// Delays that grow with each failure. Each is partly random, so that a fleet doesn't reconnect all at once to a broker
+/// that has just started.
 #[derive(Debug)]
 pub struct Backoff {
     longest: Duration,
@@ -20,7 +20,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses up to this one: how late a broker that is back is noticed.
+    /// Creates a backoff with this maximum delay, which bounds how late a recovered broker is noticed.
     pub fn up_to(longest: Duration) -> Self {
         Backoff {
             longest,
@@ -30,16 +30,16 @@ impl Backoff {
         }
     }
 
-    /// The pause after one more failure: of its length half is sure.
+    /// Returns the delay after another failure: a random value between half and all of the current step.
     pub fn pause(&mut self) -> Duration {
-        let whole = self.next;
-        self.next = (whole * 2).min(self.longest);
+        let step = self.next;
+        self.next = (step * 2).min(self.longest);
         self.tries += 1;
-        let chance = self.random.hash_one(self.tries) % 1000;
-        whole / 2 + whole / 2 * u32::try_from(chance).unwrap_or(0) / 1000
+        let jitter = self.random.hash_one(self.tries) % 1000;
+        step / 2 + step / 2 * u32::try_from(jitter).unwrap_or(0) / 1000
     }
 
-    /// It worked: the next failure is a first one.
+    /// Resets the delay to its initial value after a success.
     pub fn worked(&mut self) {
         self.next = FIRST;
     }
@@ -50,19 +50,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_up_to_the_limit_and_half_of_each_is_sure() {
+    fn delays_double_up_to_the_limit_with_at_most_half_jitter() {
         for longest in [5, 10].map(Duration::from_secs) {
             let mut backoff = Backoff::up_to(longest);
-            let mut whole = FIRST;
+            let mut step = FIRST;
             for _ in 0..100 {
                 let pause = backoff.pause();
-                assert!(
-                    (whole / 2..=whole).contains(&pause),
-                    "{pause:?} of {whole:?}"
-                );
-                whole = (whole * 2).min(longest);
+                assert!((step / 2..=step).contains(&pause), "{pause:?} of {step:?}");
+                step = (step * 2).min(longest);
             }
-            assert_eq!(whole, longest);
+            assert_eq!(step, longest);
             backoff.worked();
             assert!(backoff.pause() <= FIRST);
         }

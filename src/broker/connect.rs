@@ -22,24 +22,25 @@ use super::{BrokerError, reactor, tls};
 use crate::clock;
 use crate::config::{BrokerMember, BrokerSettings};
 
-/// How long one member may take until it has let us in. The next one is tried then.
+/// Timeout for connecting and logging in to one cluster node. The next attempt uses the next node.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// How long an answer may take that the broker has at hand, such as that to a declaration.
+/// Timeout for a request that the broker can answer immediately, such as a declaration.
 pub const REPLY_LIMIT: Duration = Duration::from_secs(5);
 
-/// A cluster of brokers that can be connected to.
+/// A RabbitMQ cluster to connect to.
 #[derive(Debug)]
 pub struct Broker {
     settings: Arc<BrokerSettings>,
-    /// What the broker's operator sees as the connection's name.
+    /// The connection name shown in RabbitMQ's management tools.
     name: String,
-    /// Which member is next.
+    /// Index of the cluster node to try next.
     next: AtomicUsize,
     /// Set once the cluster has refused a transient queue. Shared with its connections.
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
 }
 
-/// A connection to one member. Dropped without a goodbye it is cut, and all that goes over it fails.
+/// A connection to one cluster node. Dropping it without [`Link::close`] shuts the socket down, which fails all pending
+/// operations.
 #[derive(Debug)]
 pub struct Link {
     connection: Connection,
@@ -47,11 +48,11 @@ pub struct Link {
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
     /// Set while the shared exchange is missing and the fallback exchange replaces it.
     pub(super) uses_fallback: AtomicBool,
-    _cut: ShutdownGuard,
+    _shutdown_guard: ShutdownGuard,
 }
 
 impl Broker {
-    /// Knows the cluster; connects to nobody yet.
+    /// Creates the client without connecting.
     pub fn new(settings: Arc<BrokerSettings>, name: impl Into<String>) -> Self {
         Broker {
             settings,
@@ -61,16 +62,16 @@ impl Broker {
         }
     }
 
-    /// How exchange and queues are declared there.
+    /// The broker settings, including how the exchange and queues are declared.
     pub fn settings(&self) -> &BrokerSettings {
         &self.settings
     }
 
-    /// Connects to the member whose turn it is. After a failure, the turn is the next one's.
+    /// Connects to the current cluster node. After a failure, the next call tries the next node.
     pub async fn connect(&self) -> Result<Link, BrokerError> {
         let members = &self.settings.members;
-        let turn = self.next.load(Ordering::Relaxed) % members.len().max(1);
-        let Some(member) = members.get(turn) else {
+        let index = self.next.load(Ordering::Relaxed) % members.len().max(1);
+        let Some(member) = members.get(index) else {
             return Err(BrokerError::TooLate {
                 doing: "failed to connect to RabbitMQ: no host is configured".to_owned(),
                 limit: Duration::ZERO,
@@ -78,36 +79,36 @@ impl Broker {
         };
         let connected = self.connect_to(member).await;
         if connected.is_err() {
-            self.next.store(turn + 1, Ordering::Relaxed);
+            self.next.store(index + 1, Ordering::Relaxed);
         }
         connected
     }
 
     async fn connect_to(&self, member: &BrokerMember) -> Result<Link, BrokerError> {
         let deadline = clock::now() + CONNECT_LIMIT;
-        let too_late = |doing: &str| BrokerError::TooLate {
+        let timed_out = |doing: &str| BrokerError::TooLate {
             doing: format!("failed to {doing} RabbitMQ at {member}"),
             limit: CONNECT_LIMIT,
         };
         let opening = socket::open(member, self.settings.tls.as_ref(), CONNECT_LIMIT);
-        let (stream, cut) = timeout(CONNECT_LIMIT, opening)
+        let (stream, guard) = timeout(CONNECT_LIMIT, opening)
             .await
-            .map_err(|_| too_late("connect to"))??;
+            .map_err(|_| timed_out("connect to"))??;
         let left = deadline.saturating_duration_since(clock::now());
-        // A failure drops `cut`, and the thread that waits for an answer ends.
+        // A failure drops `guard`, which ends the thread that waits for the broker's reply.
         let connection = timeout(left, self.log_in(member, stream))
             .await
-            .map_err(|_| too_late("log in to"))??;
+            .map_err(|_| timed_out("log in to"))??;
         Ok(Link {
             connection,
             member: member.to_string(),
             refuses_transient_queues: Arc::clone(&self.refuses_transient_queues),
             uses_fallback: AtomicBool::new(false),
-            _cut: cut,
+            _shutdown_guard: guard,
         })
     }
 
-    /// Speaks AMQP over a socket until the broker has let us into the virtual host.
+    /// Performs the AMQP handshake on `stream`, up to opening the virtual host.
     async fn log_in(
         &self,
         member: &BrokerMember,
@@ -116,7 +117,7 @@ impl Broker {
         let properties =
             ConnectionProperties::default().with_connection_name(self.name.as_str().into());
         let failed = |error| self.login_error(member, error);
-        // It is asked for once: nothing is tried again here.
+        // lapin requests the stream only once, because its reconnection is not used.
         let stream = Mutex::new(Some(stream));
         let hand_over = async move |_, _| {
             let mut stream = stream.lock();
@@ -128,7 +129,7 @@ impl Broker {
             .map_err(failed)
     }
 
-    /// What a broker's reply to a login means.
+    /// Classifies a failed login by the broker's reply.
     fn login_error(&self, member: &BrokerMember, source: lapin::Error) -> BrokerError {
         let user = member.user.clone();
         let member_name = member.to_string();
@@ -161,7 +162,7 @@ impl Broker {
     fn uri(&self, member: &BrokerMember) -> AMQPUri {
         let heartbeat = self.settings.heartbeat.map_or(0, |time| time.as_secs());
         AMQPUri {
-            // TLS, if any, is spoken below.
+            // TLS, if enabled, is handled by the underlying stream.
             scheme: AMQPScheme::AMQP,
             authority: AMQPAuthority {
                 userinfo: AMQPUserInfo {
@@ -181,12 +182,12 @@ impl Broker {
 }
 
 impl Link {
-    /// The member that this leads to, for people.
+    /// The connected cluster node, formatted for messages.
     pub fn member(&self) -> &str {
         &self.member
     }
 
-    /// The connection, for its events and its state.
+    /// The underlying lapin connection, which provides events and status.
     pub fn connection(&self) -> &Connection {
         &self.connection
     }
@@ -201,7 +202,7 @@ impl Link {
         .await
     }
 
-    /// Opens a channel on which the broker confirms what is published.
+    /// Opens a channel with publisher confirms enabled.
     pub async fn confirming_channel(&self) -> Result<Channel, BrokerError> {
         let channel = self.channel().await?;
         let select = channel.confirm_select(ConfirmSelectOptions::default());
@@ -209,7 +210,7 @@ impl Link {
         Ok(channel)
     }
 
-    /// Lets the broker hand out what comes to a queue: so much at once before the first is acknowledged, where it has to be.
+    /// Starts consuming from a queue. `prefetch` limits the unacknowledged deliveries, if acknowledgements are enabled.
     pub async fn consume(
         &self,
         queue: &str,
@@ -237,7 +238,7 @@ impl Link {
         Ok((channel, deliveries))
     }
 
-    /// Throws away what waits in a queue.
+    /// Deletes all messages waiting in a queue.
     pub async fn purge(&self, queue: &str) -> Result<(), BrokerError> {
         let channel = self.channel().await?;
         let purging = channel.queue_purge(queue.into(), QueuePurgeOptions::default());
@@ -250,10 +251,10 @@ impl Link {
         .map(drop)
     }
 
-    /// Says goodbye, for as long as a reply may take.
+    /// Closes the connection gracefully, waiting at most [`REPLY_LIMIT`].
     pub async fn close(&self) {
         let closing = self.connection.close(200, "bye".into());
-        // Who doesn't answer a goodbye is gone as well.
+        // The connection is abandoned anyway, so an error or timeout doesn't matter.
         let _ = in_time(
             "failed to close the RabbitMQ connection",
             REPLY_LIMIT,
@@ -263,7 +264,7 @@ impl Link {
     }
 }
 
-/// Waits for an answer of the broker, but not for longer than this.
+/// Awaits a broker reply for at most `limit`. `doing` becomes the error message.
 pub async fn in_time<T>(
     doing: impl Display,
     limit: Duration,

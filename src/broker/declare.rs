@@ -22,14 +22,14 @@ const DELIVERY_LIMIT: i32 = i32::MAX;
 /// The options and arguments of a queue declaration.
 type Properties = (QueueDeclareOptions, FieldTable);
 
-/// A queue, and the routing key that leads to it.
+/// A queue and the routing key that it is bound with.
 #[derive(Debug, Clone)]
 pub struct Queue {
-    /// Its name.
+    /// The queue name.
     pub name: String,
-    /// The routing key that it is bound with; None for one that is reached by its name alone.
+    /// The binding's routing key, or `None` for a queue that is only addressed by name.
     pub routing_key: Option<String>,
-    /// Its own options and arguments; None for the deployment's.
+    /// Options and arguments specific to this queue, or `None` to use the configured ones.
     pub own: Option<(QueueDeclareOptions, FieldTable)>,
 }
 
@@ -49,9 +49,9 @@ impl Queue {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     AsConfigured,
-    /// It is a quorum queue instead of a transient one.
+    /// The queue is a quorum queue instead of a transient one.
     Replaced,
-    /// It already existed with other properties.
+    /// The queue already existed with other properties.
     Different,
 }
 
@@ -145,7 +145,10 @@ impl Link {
         declared: &Declared,
         queue: &Queue,
     ) -> Result<Outcome, BrokerError> {
-        let (options, arguments) = queue.own.clone().unwrap_or_else(|| usual(declared));
+        let (options, arguments) = queue
+            .own
+            .clone()
+            .unwrap_or_else(|| configured_properties(declared));
         let is_transient = !options.durable && !options.exclusive;
         let is_refused = is_transient && self.refuses_transient_queues.load(Ordering::Relaxed);
         let configured = (Outcome::AsConfigured, (options, arguments.clone()));
@@ -248,11 +251,11 @@ fn quorum() -> AMQPValue {
     AMQPValue::LongString("quorum".into())
 }
 
-/// Of each once.
+/// Logs a warning for each name, once per process.
 fn warn_differing(names: &[String]) {
-    static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut told = TOLD.lock();
-    for name in names.iter().filter(|name| told.insert((*name).clone())) {
+    static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut logged = LOGGED.lock();
+    for name in names.iter().filter(|name| logged.insert((*name).clone())) {
         tracing::warn!(
             name,
             "RabbitMQ queue or exchange already exists with different properties; using it unchanged"
@@ -260,8 +263,8 @@ fn warn_differing(names: &[String]) {
     }
 }
 
-/// What the deployment's queues are declared with; the arguments are oslo.messaging's.
-fn usual(declared: &Declared) -> Properties {
+/// The configured queue properties, with the same arguments that oslo.messaging sends.
+fn configured_properties(declared: &Declared) -> Properties {
     let mut arguments = FieldTable::default();
     if declared.mirrored {
         let all = AMQPValue::LongString("all".into());
@@ -283,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_with_other_properties_is_logged_once() {
+    fn property_mismatch_is_logged_once_per_name() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = tracing_subscriber::fmt()
             .with_writer(std::sync::Mutex::new(file.reopen().unwrap()))
@@ -294,8 +297,8 @@ mod tests {
             warn_differing(&names);
         });
         let text = std::fs::read_to_string(file.path()).unwrap();
-        let told = text.matches("exists with different properties");
-        assert_eq!(told.count(), 2, "{text}");
+        let logged = text.matches("exists with different properties");
+        assert_eq!(logged.count(), 2, "{text}");
         assert!(text.contains("a.sample") && text.contains("b.sample"));
     }
 }

@@ -16,73 +16,73 @@ pub(super) const PRECONDITION_FAILED: u16 = 406;
 /// AMQP reply code: the virtual host doesn't exist, or the user has no access to it.
 pub(super) const NOT_ALLOWED: u16 = 530;
 
-/// What went wrong.
+/// A failed RabbitMQ operation.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
-    /// The broker, the network or the protocol said no.
+    /// The operation failed with a broker, network or protocol error.
     #[error("{doing}")]
     Failed {
-        /// What was being done.
+        /// The message that names the failed operation.
         doing: String,
-        /// What was said.
+        /// The underlying AMQP error.
         source: lapin::Error,
     },
-    /// No connection to it could be made.
+    /// The TCP connection to a cluster node failed.
     #[error("failed to connect to RabbitMQ at {member}")]
     Unreachable {
-        /// Where it is.
+        /// The address of the cluster node.
         member: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// TLS with it failed.
+    /// The TLS handshake with a cluster node failed.
     #[error("failed to connect to RabbitMQ at {member}: {why}")]
     Tls {
-        /// Where it is.
+        /// The address of the cluster node.
         member: String,
-        /// What is wrong, and where it would be set right.
+        /// The cause, and the option to check if there is one.
         why: String,
-        /// What was said.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// It doesn't know the user, or not with this password.
+    /// The user is unknown or the password is wrong.
     #[error("failed to log in to RabbitMQ at {member}: wrong password or unknown user {user}")]
     Login {
-        /// Where it is.
+        /// The address of the cluster node.
         member: String,
-        /// Who wanted in.
+        /// The user name that was rejected.
         user: String,
-        /// What was said.
+        /// The underlying AMQP error.
         source: Box<lapin::Error>,
     },
-    /// It knows the user, but not there.
+    /// The credentials are valid, but the virtual host is missing or not accessible to the user.
     #[error(
         "failed to log in to RabbitMQ at {member}: virtual host {virtual_host:?} does not exist, or user {user} has no access to it"
     )]
     VirtualHost {
-        /// Where it is.
+        /// The address of the cluster node.
         member: String,
-        /// Who wanted in.
+        /// The user name.
         user: String,
-        /// Where to.
+        /// The requested virtual host.
         virtual_host: String,
-        /// What was said.
+        /// The underlying AMQP error.
         source: Box<lapin::Error>,
     },
-    /// No answer came in time.
+    /// The operation timed out.
     #[error("{doing}: timed out after {} s", .limit.as_secs_f64())]
     TooLate {
-        /// What was being done.
+        /// The message that names the failed operation.
         doing: String,
-        /// How long it was waited for.
+        /// The timeout that expired.
         limit: Duration,
     },
-    /// A file that TLS needs can't be read, or not be used.
+    /// A TLS certificate or key file is unreadable or invalid.
     #[error("failed to read {path}")]
     File {
-        /// Its path.
+        /// The file's path.
         path: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
@@ -95,7 +95,7 @@ impl BrokerError {
     }
 }
 
-/// The code of a reply by which a broker refuses something.
+/// The AMQP reply code of a protocol error, or `None` for other errors.
 pub(super) fn reply_code(error: &lapin::Error) -> Option<u16> {
     match error.kind() {
         ErrorKind::ProtocolError(error) => Some(error.get_id()),
@@ -103,12 +103,12 @@ pub(super) fn reply_code(error: &lapin::Error) -> Option<u16> {
     }
 }
 
-/// What was done; None if the broker refused it with this code.
+/// Maps a refusal with this reply code to `Ok(None)`, and passes other results through.
 pub(super) fn unless_refused<T>(
     code: u16,
-    done: Result<T, BrokerError>,
+    result: Result<T, BrokerError>,
 ) -> Result<Option<T>, BrokerError> {
-    match done {
+    match result {
         Err(BrokerError::Failed { source, .. }) if reply_code(&source) == Some(code) => Ok(None),
         other => other.map(Some),
     }

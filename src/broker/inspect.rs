@@ -11,54 +11,54 @@ use lapin::{BasicProperties, Channel, Event};
 use super::connect::{Link, REPLY_LIMIT, in_time};
 use super::error::{BrokerError, NOT_FOUND, unless_refused};
 
-/// The routing key of a message that is for no queue. Nobody names one so.
-const NOWHERE: &str = "ceilometer-ha.is-anybody-there";
+/// A routing key that matches no queue, for test messages.
+const UNROUTABLE_KEY: &str = "ceilometer-ha.is-anybody-there";
 
-/// How long a broker may take to hand back a message that is for nobody; it takes milliseconds.
+/// Timeout for the broker to return an unroutable message, which normally takes milliseconds.
 const HANDED_BACK_LIMIT: Duration = Duration::from_secs(3);
 
-/// A queue that is there.
+/// The state of an existing queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueState {
-    /// Messages that wait for somebody to take them.
+    /// Number of messages ready for delivery.
     pub messages: u32,
-    /// Who takes them.
+    /// Number of consumers.
     pub consumers: u32,
 }
 
 impl Link {
-    /// A queue as it is; None if there is none of that name.
+    /// Returns the state of a queue, or `None` if it doesn't exist.
     pub async fn queue_state(&self, name: &str) -> Result<Option<QueueState>, BrokerError> {
-        // A refusal ends its channel, so each look has one of its own.
+        // A refusal closes the channel, so each request has its own.
         let channel = self.channel().await?;
         let options = QueueDeclareOptions {
             passive: true,
             ..QueueDeclareOptions::default()
         };
-        let looking = channel.queue_declare(name.into(), options, FieldTable::default());
+        let declaring = channel.queue_declare(name.into(), options, FieldTable::default());
         let doing = format!("failed to inspect queue {name}");
-        let found = in_time(doing, REPLY_LIMIT, looking).await;
+        let found = in_time(doing, REPLY_LIMIT, declaring).await;
         Ok(unless_refused(NOT_FOUND, found)?.map(|queue| QueueState {
             messages: queue.message_count(),
             consumers: queue.consumer_count(),
         }))
     }
 
-    /// Why the broker takes no messages; None if it does. Only who publishes is told, so messages are
-    /// published that are for no queue: the broker hands them back and keeps nothing. It may still take the
-    /// first one, and block at the next.
+    /// Returns why the broker blocks publishers, or `None` if it doesn't. RabbitMQ only notifies connections that
+    /// publish, so this sends unroutable messages, which the broker returns without storing them. It sends two, because
+    /// the broker may accept the first and block only the second.
     pub async fn why_blocked(&self) -> Result<Option<String>, BrokerError> {
         let mut events = pin!(self.connection().events_listener());
         let channel = self.confirming_channel().await?;
         for _ in 0..2 {
-            let mut handed_back = pin!(publish_for_nobody(&channel));
+            let mut returned = pin!(publish_unroutable(&channel));
             loop {
                 tokio::select! {
                     biased;
                     Some(event) = events.next() => if let Event::ConnectionBlocked(why) = event {
                         return Ok(Some(why));
                     },
-                    answer = &mut handed_back => {
+                    answer = &mut returned => {
                         answer?;
                         break;
                     }
@@ -69,15 +69,16 @@ impl Link {
     }
 }
 
-/// Returns when the broker has handed it back.
-async fn publish_for_nobody(channel: &Channel) -> Result<(), BrokerError> {
+/// Publishes an unroutable message and waits until the broker returns it.
+async fn publish_unroutable(channel: &Channel) -> Result<(), BrokerError> {
     let options = BasicPublishOptions {
         mandatory: true,
         immediate: false,
     };
     let publishing = async {
         let properties = BasicProperties::default();
-        let sent = channel.basic_publish("".into(), NOWHERE.into(), options, &[], properties);
+        let sent =
+            channel.basic_publish("".into(), UNROUTABLE_KEY.into(), options, &[], properties);
         sent.await?.await
     };
     let doing = "failed to publish a test message";

@@ -14,12 +14,12 @@ use async_rs::{Runtime, Tokio};
 use futures_util::io::{AsyncRead, AsyncWrite};
 use futures_util::{Stream, TryFutureExt};
 
-/// What speaks AMQP can be spoken over: a TCP socket, or TLS over one.
+/// A stream that can carry AMQP: plain TCP, or TLS over TCP.
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
-/// The runtime that this is called in, for lapin.
+/// Wraps the current tokio runtime for lapin.
 pub(super) fn runtime() -> Runtime<RuntimeParts<Tokio, AnySocket>> {
     Runtime::new(RuntimeParts::new(
         Tokio::current(),
@@ -27,7 +27,7 @@ pub(super) fn runtime() -> Runtime<RuntimeParts<Tokio, AnySocket>> {
     ))
 }
 
-/// Tokio's reactor, but for the type of its sockets.
+/// Tokio's reactor with a boxed [`Socket`] as its stream type.
 #[derive(Debug, Clone)]
 pub(super) struct AnySocket(Tokio);
 

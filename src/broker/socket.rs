@@ -14,22 +14,22 @@ use super::reactor::Socket;
 use super::{BrokerError, tls};
 use crate::config::{BrokerMember, BrokerTls};
 
-/// A socket as the protocol above takes it.
+/// The stream type that lapin expects.
 pub(super) type Stream = AsyncTcpStream<Box<dyn Socket>>;
 
-/// Cuts the socket when it is dropped: whoever still reads or writes there learns that it is over, so
-/// that no thread waits for a broker that hangs.
+/// Shuts the socket down when dropped. Pending reads and writes then fail, so no thread keeps waiting for a hung
+/// broker.
 #[derive(Debug)]
 pub(super) struct ShutdownGuard(std::net::TcpStream);
 
 impl Drop for ShutdownGuard {
     fn drop(&mut self) {
-        // It may be over already.
+        // The socket may be closed already.
         let _ = self.0.shutdown(Shutdown::Both);
     }
 }
 
-/// Opens one. `limit` is for all of the member's addresses: each has its share of it.
+/// Opens a stream to a cluster node. `limit` is divided equally among the node's IP addresses.
 pub(super) async fn open(
     member: &BrokerMember,
     settings: Option<&BrokerTls>,
@@ -40,14 +40,14 @@ pub(super) async fn open(
         member: member.to_string(),
         source,
     };
-    let socket = reach(member, limit).await.map_err(failed)?;
-    let cut = ShutdownGuard(socket.as_fd().try_clone_to_owned().map_err(failed)?.into());
+    let socket = connect_tcp(member, limit).await.map_err(failed)?;
+    let guard = ShutdownGuard(socket.as_fd().try_clone_to_owned().map_err(failed)?.into());
     let plain = Compat::new(socket);
     let Some(connector) = connector else {
-        return Ok((Stream::Plain(Box::new(plain)), cut));
+        return Ok((Stream::Plain(Box::new(plain)), guard));
     };
-    let spoken = connector.connect_async(&member.host, plain).await;
-    let secured = spoken.map_err(|error| match tls::reason(&error, &member.host) {
+    let handshake = connector.connect_async(&member.host, plain).await;
+    let secured = handshake.map_err(|error| match tls::reason(&error, &member.host) {
         Some(why) => BrokerError::Tls {
             member: member.to_string(),
             why,
@@ -55,10 +55,11 @@ pub(super) async fn open(
         },
         None => failed(error),
     })?;
-    Ok((Stream::Plain(Box::new(secured)), cut))
+    Ok((Stream::Plain(Box::new(secured)), guard))
 }
 
-/// What speaks TLS, if that is asked for. Files may be on a disk that hangs, and then a thread waits for it that nobody else needs.
+/// Builds the TLS connector, or returns `None` if TLS is disabled. The files are read on a blocking thread, so a hung
+/// disk doesn't stall the runtime.
 async fn connector(settings: Option<&BrokerTls>) -> Result<Option<RustlsConnector>, BrokerError> {
     let Some(settings) = settings.cloned() else {
         return Ok(None);
@@ -71,7 +72,7 @@ async fn connector(settings: Option<&BrokerTls>) -> Result<Option<RustlsConnecto
     connector.map(Some)
 }
 
-async fn reach(member: &BrokerMember, limit: Duration) -> io::Result<TcpStream> {
+async fn connect_tcp(member: &BrokerMember, limit: Duration) -> io::Result<TcpStream> {
     let found = lookup_host((member.host.as_str(), member.port)).await?;
     let addresses: Vec<SocketAddr> = found.collect();
     let share = limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);

@@ -14,12 +14,12 @@ use rustls_connector::{RustlsConnector, RustlsConnectorConfig};
 use super::BrokerError;
 use crate::config::BrokerTls;
 
-/// The longest file of certificates or keys that is read, in bytes. A system's whole collection has 250
-/// KB; a longer one is something else, and the connection isn't made.
+/// Maximum number of bytes read from a certificate or key file. A complete system CA bundle has about 250 KB, so a
+/// larger file is probably the wrong one.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What speaks TLS as the settings say. It reads their files, so that renewed ones count from the next
-/// connection on.
+/// Builds a TLS connector from the settings. The files are read on each call, so renewed certificates apply from the
+/// next connection.
 pub(super) fn connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError> {
     let trusted = match &tls.ca {
         Some(path) => {
@@ -44,7 +44,7 @@ pub(super) fn connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError>
         .map_err(|error| unusable(certificate, error))
 }
 
-/// What TLS says is wrong, if it is TLS that says something: for the broker's host and our settings.
+/// Explains a TLS error in terms of the broker's host name and our options. Returns `None` for other errors.
 pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String> {
     let mut causes = causes(error);
     Some(match causes.find_map(|error| error.downcast_ref::<TlsError>())? {
@@ -64,7 +64,7 @@ pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String
             }
             _ => "the server certificate is invalid".to_owned(),
         },
-        TlsError::AlertReceived(alert) if is_about_us(*alert) => {
+        TlsError::AlertReceived(alert) if is_client_certificate_alert(*alert) => {
             "the client certificate is missing or was rejected; check [oslo_messaging_rabbit] ssl_cert_file".to_owned()
         }
         TlsError::InvalidMessage(_) => "the server does not use TLS on this port".to_owned(),
@@ -72,10 +72,10 @@ pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String
     })
 }
 
-/// What it means that a connection was closed right after TLS was agreed upon. A certificate of ours is
-/// looked at only then, and the alert about it may get lost on the way.
+/// Explains a connection that was closed right after the TLS handshake. The server checks the client certificate only
+/// at that point, and its alert may be lost.
 pub(super) fn closed(error: &(dyn Error + 'static)) -> Option<String> {
-    let is_end = |kind| {
+    let is_disconnect = |kind| {
         matches!(
             kind,
             io::ErrorKind::ConnectionReset
@@ -84,15 +84,15 @@ pub(super) fn closed(error: &(dyn Error + 'static)) -> Option<String> {
                 | io::ErrorKind::UnexpectedEof
         )
     };
-    let mut ends = causes(error).filter_map(|error| error.downcast_ref::<io::Error>());
-    ends.any(|error| is_end(error.kind())).then(|| {
+    let mut io_errors = causes(error).filter_map(|error| error.downcast_ref::<io::Error>());
+    io_errors.any(|error| is_disconnect(error.kind())).then(|| {
         "the server closed the connection, probably because the client certificate is missing or was rejected; \
          check [oslo_messaging_rabbit] ssl_cert_file"
             .to_owned()
     })
 }
 
-fn is_about_us(alert: AlertDescription) -> bool {
+fn is_client_certificate_alert(alert: AlertDescription) -> bool {
     matches!(
         alert,
         AlertDescription::CertificateRequired
@@ -107,7 +107,7 @@ fn is_about_us(alert: AlertDescription) -> bool {
     )
 }
 
-/// An error and its causes; what an IO error wraps is not called its cause.
+/// Iterates over an error and its causes, including errors wrapped in `io::Error`, which `source()` skips.
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     iter::successors(Some(error), |&error| {
         let wrapped = error

@@ -12,7 +12,7 @@ use crate::program::Configuration;
 use crate::storage::Database;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
-/// How long the start waits for the first answer from the database.
+/// How long startup waits for the first database query.
 const FIRST_POLL_WAIT: Duration = Duration::from_secs(1);
 
 type Apply = Box<dyn Fn(&Configuration) + Send>;

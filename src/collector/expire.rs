@@ -8,11 +8,11 @@ use crate::config::{Loaded, Problem, Problems, Purpose, Severity};
 use crate::program::{ConfigArgs, DaemonError, check_config, output, signals};
 use crate::storage::{Database, Expired, Reach, StoreError, Sweep};
 
-/// How often long work says how far it has come.
+/// Interval between progress reports.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
-/// Deletes it, or with `is_dry` says what would go. May be interrupted at any time, and runs beside
-/// collectors.
+/// Deletes expired history, or with `is_dry` reports what would be deleted. Safe to interrupt, and to run while
+/// collectors are running.
 pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
     let Some(Loaded { settings, .. }) = check_config::load(args, Purpose::Collector)? else {
         return Ok(());
@@ -50,7 +50,7 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
     output::say!(
         "{would} data older than {} s: {}",
         keep.as_secs(),
-        words(swept, is_dry)
+        summary(swept, is_dry)
     )
 }
 
@@ -61,23 +61,23 @@ async fn sweep(database: &Database, keep: Duration, is_dry: bool) -> Result<Expi
         Sweep::new(Some(keep), Reach::Whole, i64::MIN)
     };
     let mut expired = Expired::default();
-    let mut told = clock::now();
+    let mut last_report = clock::now();
     while !sweep.is_over() {
         expired.add(retention::step(database, &mut sweep).await?);
-        tell(&mut told, expired, is_dry);
+        report_progress(&mut last_report, expired, is_dry);
     }
     Ok(expired)
 }
 
-fn tell(told: &mut Instant, expired: Expired, is_dry: bool) {
+fn report_progress(last_report: &mut Instant, expired: Expired, is_dry: bool) {
     let now = clock::now();
-    if now.saturating_duration_since(*told) >= PROGRESS_EVERY {
-        *told = now;
-        output::complain(format_args!("so far: {}", words(expired, is_dry)));
+    if now.saturating_duration_since(*last_report) >= PROGRESS_EVERY {
+        *last_report = now;
+        output::complain(format_args!("so far: {}", summary(expired, is_dry)));
     }
 }
 
-fn words(expired: Expired, is_dry: bool) -> String {
+fn summary(expired: Expired, is_dry: bool) -> String {
     let Expired {
         samples,
         resources,

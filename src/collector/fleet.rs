@@ -8,24 +8,24 @@ use std::time::{Duration, Instant};
 use crate::metrics::{self, metrics};
 use crate::status::{FleetStatus, HostState, ProblemKind};
 
-/// How many hosts are named. Somebody is woken by the first, and a fault of more hosts than that is none of theirs;
-/// the others are counted.
+/// Maximum number of hosts with their own series; further hosts are only counted. One host is enough to raise an alert,
+/// and a fault on more hosts than this is not specific to any of them.
 const HOSTS_NAMED_MAX: usize = 100;
 
-/// How many clusters are named, those with the most hosts. The others are one.
+/// Maximum number of clusters with their own label. The largest are kept and the rest are summed.
 const CLUSTERS_MAX: usize = 50;
 
-/// What the other clusters are called.
+/// The `cluster` label for the sum of the remaining clusters.
 const OTHER_CLUSTERS: &str = "(others)";
 
 /// The state of a host in maintenance.
 const MAINTENANCE: &str = "maintenance";
 
-/// How old the newest look may be. What is older is no longer shown: unknown has no value.
+/// Maximum age of the fleet snapshot. Older series are removed, because their values are unknown.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
 metrics! {
-    /// What is shown of the fleet.
+    /// Fleet metrics.
     METRICS:
     HOSTS = Gauge::new("ceilometer_ha_fleet_hosts", &["cluster", "state"],
         "Hosts that report storage connectivity, by cluster and state; hosts in maintenance count only as such")
@@ -50,9 +50,9 @@ fn states() -> impl Iterator<Item = &'static str> {
         .chain([MAINTENANCE])
 }
 
-/// Forgets a look that is too old.
+/// Removes the fleet series if the last snapshot is older than `AGE_MAX`.
 pub(super) fn measure(now: Instant) {
-    // It is there from the start.
+    // Export this series from startup.
     UNNAMED.one(&[]);
     if AGE.of(&[], now) > AGE_MAX.as_secs_f64() {
         clear();
@@ -67,7 +67,7 @@ fn clear() {
     UNNAMED.set(&[], 0_u32);
 }
 
-/// Shows the fleet as it was just now.
+/// Updates the metrics from a new fleet snapshot.
 pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     let cluster = |cluster: &Option<String>| cluster.clone().unwrap_or_default();
     let details = |host: &String| fleet.host_details.get(host);
@@ -97,7 +97,7 @@ pub(super) fn show(fleet: &FleetStatus, now: Instant) {
             ProblemKind::HostDead | ProblemKind::HostSilent => &SILENT,
             _ => return None,
         };
-        // A silent host that turns out to be dead does not start over.
+        // When a silent host is declared dead, its silence still counts from when it was last seen.
         let last_seen = last_seen.get(problem.host.as_deref()?).copied();
         let last_seen = last_seen.filter(|_| problem.kind == ProblemKind::HostDead);
         let held = last_seen
@@ -113,7 +113,7 @@ pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     });
     metrics::change(|| {
         clear();
-        for (cluster, counts) in fewer(clusters) {
+        for (cluster, counts) in limit_clusters(clusters) {
             for (state, count) in states().zip(counts) {
                 HOSTS.set(&[&cluster, state], count);
             }
@@ -134,19 +134,21 @@ pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     });
 }
 
-/// The clusters with the most hosts, and all others as one.
-fn fewer<const N: usize>(clusters: BTreeMap<String, [usize; N]>) -> BTreeMap<String, [usize; N]> {
+/// Keeps the `CLUSTERS_MAX` largest clusters and sums the rest under `OTHER_CLUSTERS`.
+fn limit_clusters<const N: usize>(
+    clusters: BTreeMap<String, [usize; N]>,
+) -> BTreeMap<String, [usize; N]> {
     let mut clusters: Vec<(String, [usize; N])> = clusters.into_iter().collect();
     clusters.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.iter().sum::<usize>()));
     let others = clusters.split_off(clusters.len().min(CLUSTERS_MAX));
-    let mut fewer: BTreeMap<String, [usize; N]> = clusters.into_iter().collect();
+    let mut limited: BTreeMap<String, [usize; N]> = clusters.into_iter().collect();
     for (_, others) in others {
-        let counts = fewer.entry(OTHER_CLUSTERS.to_owned()).or_insert([0; N]);
+        let counts = limited.entry(OTHER_CLUSTERS.to_owned()).or_insert([0; N]);
         for (count, more) in counts.iter_mut().zip(others) {
             *count += more;
         }
     }
-    fewer
+    limited
 }
 
 #[cfg(test)]
@@ -155,7 +157,7 @@ mod tests {
     use crate::clock;
     use crate::model::{Fleet, StateRow, UnknownReason, UtcTime, Verdict, meters};
 
-    /// Hosts by name, cluster and what is made of their storage; each is so for 7 s.
+    /// Builds a fleet from (host, cluster, storage verdict) tuples. Each verdict has held for 7 s.
     fn fleet(hosts: impl Iterator<Item = (String, String, Verdict)>) -> FleetStatus {
         let state = |(host, cluster, verdict): (String, String, Verdict)| StateRow {
             resource_id: host.clone(),
@@ -189,7 +191,7 @@ mod tests {
         )
     }
 
-    fn shown(now: Instant) -> Vec<String> {
+    fn rendered(now: Instant) -> Vec<String> {
         let text = metrics::render(&[METRICS], now, || measure(now));
         let lines = text
             .lines()
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_lost_or_silent_is_named_until_it_is_back_or_nobody_knows() {
+    fn per_host_series_vanish_on_recovery_or_stale_snapshot() {
         let start = clock::now();
         let silent = Verdict::Unknown(UnknownReason::Silent);
         let hosts = |a| {
@@ -210,7 +212,7 @@ mod tests {
             )
         };
         show(&hosts(Verdict::Down), start);
-        let text = shown(start + Duration::from_secs(3));
+        let text = rendered(start + Duration::from_secs(3));
         for line in [
             "fleet_hosts{cluster=\"x\",state=\"lost\"} 1",
             "fleet_hosts{cluster=\"x\",state=\"reachable\"} 1",
@@ -221,17 +223,17 @@ mod tests {
             "fleet_age_seconds 3",
         ] {
             assert!(
-                text.iter().any(|shown| shown == line),
+                text.iter().any(|rendered| rendered == line),
                 "no {line}: {text:#?}"
             );
         }
         show(&hosts(Verdict::Up), start);
-        let text = shown(start);
+        let text = rendered(start);
         assert!(
             !text.iter().any(|line| line.starts_with("host_lost")),
             "{text:#?}"
         );
-        let text = shown(start + AGE_MAX * 2);
+        let text = rendered(start + AGE_MAX * 2);
         assert_eq!(text, ["fleet_age_seconds 120", "fleet_unnamed_hosts 0"]);
     }
 
@@ -240,7 +242,7 @@ mod tests {
         let now = clock::now();
         let hosts = (0..10_000).map(|n| (format!("n{n}"), format!("c{}", n % 90), Verdict::Down));
         show(&fleet(hosts), now);
-        let text = shown(now);
+        let text = rendered(now);
         let states = states().count();
         assert_eq!(
             text.len(),

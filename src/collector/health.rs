@@ -15,7 +15,7 @@ use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::Outlet;
 use crate::web::Health;
 
-/// What `/healthz`, `/readyz` and `/metrics` show.
+/// The state behind `/healthz`, `/readyz` and `/metrics`.
 pub(super) struct CollectorHealth {
     pub(super) receivers: Arc<ReceiverHealth>,
     metrics: &'static [Metrics],
@@ -25,7 +25,7 @@ pub(super) struct CollectorHealth {
 }
 
 impl CollectorHealth {
-    /// Of a collector that serves these metrics.
+    /// Creates the health state of a collector that exports these metrics.
     pub(super) fn new(metrics: &'static [Metrics], intake: Outlet) -> Self {
         metrics::begin(metrics, &[]);
         CollectorHealth {
@@ -37,18 +37,18 @@ impl CollectorHealth {
         }
     }
 
-    /// What keeps it from storing and from knowing that it hears.
+    /// Locks the readiness state: problems with storing readings or with the collector heartbeat.
     pub(super) fn readiness(&self) -> MutexGuard<'_, Readiness> {
         self.readiness.lock()
     }
 
-    /// Who is heard.
+    /// Locks the table of hosts that readings were received from.
     pub(super) fn observers(&self) -> MutexGuard<'_, Observers> {
         self.observers.lock()
     }
 
-    /// How long ago something was lost that had arrived. With a wrong clock of our own everything is, because
-    /// nothing seems to be about now.
+    /// Time since a received message was last dropped. Zero while the collector's own clock is wrong, because every
+    /// reading is then rejected for its timestamp.
     pub(super) fn lost_ago(&self, now: Instant) -> Option<Duration> {
         if self.clock_trouble(now).is_some() {
             return Some(Duration::ZERO);

@@ -1,4 +1,4 @@
-//! Sends and records the collector's heartbeat, which tells a silent host from a failed collector.
+//! Sends and records the collector's heartbeat, which distinguishes a silent host from a failed collector.
 //!
 //! Every 0.75 s a signed reading passes through the collector's own socket and queue. When it reaches the
 //! writer, all earlier messages are stored. A new connection then checks which hosts were seen, and
@@ -28,69 +28,70 @@ use crate::storage::{CollectorHeartbeat, Database, Listened, ListeningCollector}
 use crate::wire::keys::{HostKey, KeyRing};
 use crate::wire::{self, Signing};
 
-/// How often one is sent. Each also releases the waiting frames of unchanged hosts, so this sets how often those are
-/// written, and how late at most.
+/// The heartbeat interval. Each heartbeat also flushes the queued frames of unchanged hosts, so this sets their write
+/// interval and maximum delay.
 const EVERY: Duration = Duration::from_millis(750);
 
-/// The number of the key that they are proven by where hosts have keys: one that nobody issues.
+/// The key ID that authenticates heartbeats when host keys are in use. It is never issued to a host.
 const KEY: u32 = u32::MAX;
 
-/// What they measure: microseconds since the start. Nothing of it is stored.
+/// The heartbeat's meter: microseconds since startup. These readings are not stored.
 const METER: Meter = Meter::new("collector.sign_of_life", MeterType::Cumulative, "us");
 
-/// Who they are from, and which of them are through.
+/// The heartbeat's identity, and the latest heartbeat that has reached the writer.
 #[derive(Clone)]
 pub(super) struct Heartbeat {
-    /// Made at each start, and known to this process alone.
+    /// Generated at startup and known only to this process.
     key: HostKey,
-    /// They are numbered by the microseconds since then.
+    /// The start time. A heartbeat's sequence number is the microseconds elapsed since then.
     began: Instant,
-    through: Arc<watch::Sender<u64>>,
+    completed: Arc<watch::Sender<u64>>,
 }
 
-/// How they are sent.
+/// How heartbeats reach the writer.
 pub(super) enum HeartbeatTransport {
-    /// To the collector's socket, by this one.
+    /// Through this socket, which is connected to the collector's own UDP port.
     Socket(UdpSocket),
-    /// Into the queue, where there is no socket.
+    /// Directly through the writer's queue, if UDP is disabled.
     Queue(Inlet),
 }
 
 impl Heartbeat {
-    /// Those of a collector on this machine.
+    /// Creates the heartbeat of a collector on this host.
     pub(super) fn of(host: &str) -> io::Result<Self> {
-        // No host has an `@` in its name.
+        // Host names never contain `@`, so this name can't collide with one.
         let observer = format!("collector@{host}");
         Ok(Heartbeat {
             key: HostKey::new(&observer, KEY, secret::random()?),
             began: clock::now(),
-            through: Arc::new(watch::Sender::new(0)),
+            completed: Arc::new(watch::Sender::new(0)),
         })
     }
 
-    /// How they are signed. Who believes hosts by their keys believes the collector by its own.
+    /// The signing settings for heartbeats. If host keys are in use, heartbeats are authenticated with the collector's
+    /// own key.
     pub(super) fn signing(&self, configuration: &Configuration, secret: &Secret) -> Signing {
         let signing = Signing::new(&configuration.settings.sample_source, secret.clone());
-        signing.proving(asks_for_keys(configuration).then(|| self.key.clone()))
+        signing.proving(uses_host_keys(configuration).then(|| self.key.clone()))
     }
 
-    /// The keys that the collector believes.
+    /// The host keys that the collector accepts, including its own heartbeat key if keys are in use.
     pub(super) fn ring(&self, configuration: &Configuration) -> KeyRing {
         let mut ring = configuration.keys.ring.clone();
-        if asks_for_keys(configuration) {
+        if uses_host_keys(configuration) {
             ring.add(&self.key);
         }
         ring
     }
 
-    /// One is through: what arrived before it is stored.
-    pub(super) fn are_through(&self, sign: Option<u64>) {
-        if let Some(sign) = sign {
-            self.through.send_replace(sign);
+    /// Records that a heartbeat reached the writer, so everything received before it is stored.
+    pub(super) fn mark_completed(&self, heartbeat: Option<u64>) {
+        if let Some(heartbeat) = heartbeat {
+            self.completed.send_replace(heartbeat);
         }
     }
 
-    /// Sends them regularly, as long as nobody aborts it.
+    /// Sends heartbeats periodically until the task is aborted.
     pub(super) async fn send(
         self,
         transport: HeartbeatTransport,
@@ -107,15 +108,16 @@ impl Heartbeat {
             let number = u64::try_from(number).unwrap_or(u64::MAX);
             match &transport {
                 HeartbeatTransport::Socket(socket) => {
-                    if let Err(error) = self.send_by(socket, number, &signing.get()) {
-                        tell(
+                    if let Err(error) = self.send_udp(socket, number, &signing.get()) {
+                        warn_failure(
                             "failed to send the collector heartbeat to its own UDP socket",
                             &error,
                             now,
                         );
                     }
                 }
-                // Who hears by a broker alone hears nobody while there is none.
+                // A collector without UDP receives nothing while RabbitMQ is disconnected, so it sends no heartbeat
+                // then.
                 HeartbeatTransport::Queue(inlet) if health.receivers.consumes_all() => {
                     inlet.sign(number);
                 }
@@ -124,10 +126,10 @@ impl Heartbeat {
         }
     }
 
-    fn send_by(&self, socket: &UdpSocket, number: u64, signing: &Signing) -> io::Result<()> {
+    fn send_udp(&self, socket: &UdpSocket, number: u64, signing: &Signing) -> io::Result<()> {
         let observer = self.key.host();
         let volume = Volume::Int(i64::try_from(number).unwrap_or(i64::MAX));
-        let sign = Reading {
+        let reading = Reading {
             identity: Identity {
                 observer: observer.to_owned(),
                 epoch: 1,
@@ -137,10 +139,12 @@ impl Heartbeat {
             sample: Sample::new(METER, volume, observer, clock::utc(), Metadata::new()),
         };
         let path = format!("udp://{}", socket.peer_addr()?);
-        socket.send(&wire::encode(&sign, &path, signing)).map(drop)
+        socket
+            .send(&wire::encode(&reading, &path, signing))
+            .map(drop)
     }
 
-    /// Has proven what each sign proves that is through, until it is time to stop.
+    /// Records each heartbeat that reaches the writer in the database, until `stop` is set.
     pub(super) async fn prove(
         self,
         mut listener: ListeningCollector,
@@ -148,38 +152,38 @@ impl Heartbeat {
         health: Arc<CollectorHealth>,
         stop: Stop,
     ) {
-        let mut through = self.through.subscribe();
-        // Nobody was listened to before.
-        let mut sign = CollectorHeartbeat {
+        let mut completed = self.completed.subscribe();
+        // Nothing was received before startup, so the first heartbeat reports a loss.
+        let mut heartbeat = CollectorHeartbeat {
             age: Duration::ZERO,
             lost: Some(Duration::ZERO),
             clocks_off: Vec::new(),
             refused: refused_so_far(),
         };
         while !stop.is_set() {
-            match database.prove_listening(&mut listener, sign).await {
+            match database.prove_listening(&mut listener, heartbeat).await {
                 Ok(listened) => {
                     let now = clock::now();
                     let deaf = listened.deaf_for;
                     let deaf = deaf.map(|lasted| now.checked_sub(lasted).unwrap_or(now));
                     let deaf = deaf.map(|since| (since, listened.hosts));
                     health.readiness().proven(Ok(deaf), now);
-                    log(&listened, now);
+                    log_problems(&listened, now);
                 }
                 Err(error) => {
                     let (why, now) = (Chain(&error).to_string(), clock::now());
                     health.readiness().proven(Err(why), now);
-                    tell("failed to store the collector heartbeat", &error, now);
+                    warn_failure("failed to store the collector heartbeat", &error, now);
                 }
             }
-            if through.changed().await.is_err() {
+            if completed.changed().await.is_err() {
                 return;
             }
-            let sent = self.began + Duration::from_micros(*through.borrow_and_update());
+            let sent = self.began + Duration::from_micros(*completed.borrow_and_update());
             let now = clock::now();
             health.readiness().sign_came_back(now);
             listener.refused_hosts = health.receivers.refused_hosts(now);
-            sign = CollectorHeartbeat {
+            heartbeat = CollectorHeartbeat {
                 age: now.saturating_duration_since(sent),
                 lost: health.lost_ago(now),
                 clocks_off: health.receivers.clocks_off(now),
@@ -189,15 +193,15 @@ impl Heartbeat {
     }
 }
 
-/// One was not sent or not stored; another one comes.
-fn tell(what: &'static str, error: &dyn Error, now: Instant) {
+/// Logs a rate-limited warning that a heartbeat was not sent or stored. The next heartbeat acts as the retry.
+fn warn_failure(what: &'static str, error: &dyn Error, now: Instant) {
     if let Some(kept_back) = now_and_then(what, "", now) {
         tracing::warn!(kept_back, "{what}: {}", Chain(error));
     }
 }
 
-/// What is wrong although it was stored and read back.
-fn log(listened: &Listened, now: Instant) {
+/// Logs problems found while storing the heartbeat: no readings from any host, or a duplicate collector name.
+fn log_problems(listened: &Listened, now: Instant) {
     let hosts = listened.hosts;
     if listened.deaf_for.is_some()
         && let Some(kept_back) = now_and_then("deaf", "", now)
@@ -216,11 +220,11 @@ fn log(listened: &Listened, now: Instant) {
     }
 }
 
-fn asks_for_keys(configuration: &Configuration) -> bool {
+fn uses_host_keys(configuration: &Configuration) -> bool {
     !configuration.keys.ring.is_empty() || configuration.settings.collector.trust.require_proof
 }
 
-/// By which name the database knows a collector: two on one machine listen at ports of their own.
+/// The collector's name in the database. It includes the UDP port, which distinguishes collectors on one host.
 pub(super) fn name(settings: &Settings) -> String {
     match settings.collector.udp_address {
         Some(_) => format!("{}:{}", settings.host, settings.collector.udp_port),

@@ -57,7 +57,7 @@ use crate::storage::{Database, ListeningCollector};
 use crate::web::Health;
 use crate::wire::{KeyOwners, LegacyHosts, Policy, Signing, Verifier};
 
-/// What the collector serves under `/metrics`.
+/// The metrics that the collector serves under `/metrics`.
 pub const METRICS: &[Metrics] = &[
     logging::METRICS,
     reload::METRICS,
@@ -76,7 +76,7 @@ pub const METRICS: &[Metrics] = &[
     polling::METRICS,
 ];
 
-/// Runs the collector until it is told to end.
+/// Runs the collector until it receives a termination signal.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
     let hangups = Hangups::listen(&runtime)?;
@@ -112,7 +112,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// Creates or migrates the database's tables, and if asked for, widens the numbers of samples.
+/// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits.
 pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
     let Some(Loaded { settings, .. }) = program::check_config::load(args, Purpose::Collector)?
     else {
@@ -131,10 +131,10 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
         return Ok(());
     }
     let began = clock::now();
-    // Who doesn't read what it says doesn't keep it from going on.
-    let tell = |line: String| drop(output::say!("{line}"));
+    // Ignore output errors, so that a closed stdout doesn't abort the migration.
+    let print_progress = |line: String| drop(output::say!("{line}"));
     runtime
-        .block_on(Database::widen(connection, &tell))
+        .block_on(Database::widen(connection, &print_progress))
         .map_err(failed)?;
     output::say!(
         "finished in {:.1} s",
@@ -145,7 +145,7 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
 /// A running collector.
 pub struct Collector {
     health: Arc<CollectorHealth>,
-    live: Live,
+    reloadable: Reloadable,
     receivers: Workers,
     consumers: Vec<JoinHandle<()>>,
     stop_consuming: watch::Sender<bool>,
@@ -156,9 +156,9 @@ pub struct Collector {
     stop: Stop,
 }
 
-/// What a reload changes.
+/// The state that a configuration reload updates.
 #[derive(Clone)]
-struct Live {
+struct Reloadable {
     verifier: Shared<Verifier>,
     owners: KeyOwners,
     legacy_hosts: LegacyHosts,
@@ -170,7 +170,7 @@ struct Live {
     learns_hosts: Shared<bool>,
 }
 
-impl Live {
+impl Reloadable {
     fn configure_verifier(&self, configuration: &Configuration, secret: &Secret) {
         let (shared, secret) = (self.verifier.clone(), secret.clone());
         let (owners, legacy_hosts) = (self.owners.clone(), self.legacy_hosts.clone());
@@ -182,7 +182,7 @@ impl Live {
     }
 }
 
-impl Part for Live {
+impl Part for Reloadable {
     fn reload(&self, configuration: &Configuration, secret: &Secret) -> Result<(), DaemonError> {
         self.limits.set(limits(&configuration.settings.collector));
         self.database
@@ -196,7 +196,7 @@ impl Part for Live {
 }
 
 impl Collector {
-    /// Opens the database and the socket and starts.
+    /// Opens the database and the UDP socket, and starts the collector's tasks.
     pub(super) async fn start(
         configuration: &Configuration,
         secret: &Secret,
@@ -217,7 +217,7 @@ impl Collector {
         let heartbeat = Heartbeat::of(&settings.host).map_err(|error| {
             DaemonError::failed("generating the collector's heartbeat key", error)
         })?;
-        let live = Live {
+        let reloadable = Reloadable {
             verifier: Shared::new(verifier(
                 configuration,
                 secret,
@@ -232,12 +232,16 @@ impl Collector {
             controllers: Controllers::default(),
             learns_hosts: Shared::new(learns_hosts(configuration)),
         };
-        live.configure_verifier(configuration, secret);
-        live.controllers.clone().watch(Arc::clone(&database)).await;
+        reloadable.configure_verifier(configuration, secret);
+        reloadable
+            .controllers
+            .clone()
+            .watch(Arc::clone(&database))
+            .await;
         tokio::spawn(probe_targets::maintain(
             Arc::clone(&database),
             settings.state_path.clone(),
-            live.learns_hosts.clone(),
+            reloadable.learns_hosts.clone(),
         ));
         let stop = Stop::default();
         let mut receivers = Workers::default();
@@ -248,7 +252,7 @@ impl Collector {
             let failed =
                 |error| DaemonError::failed("opening the collector's heartbeat socket", error);
             transport = Some(heartbeat::HeartbeatTransport::Socket(own.map_err(failed)?));
-            let (verifier, flag) = (live.verifier.clone(), stop.flag());
+            let (verifier, flag) = (reloadable.verifier.clone(), stop.flag());
             let (inlet, health) = (inlet.clone(), Arc::clone(&health.receivers));
             receivers.spawn("receive udp".into(), move || {
                 socket.run(&verifier, &inlet, &health, &flag);
@@ -263,34 +267,34 @@ impl Collector {
         let listeners = listen(configuration, &database, &stopped);
         let mut consumers = consume(
             settings,
-            &live.verifier,
+            &reloadable.verifier,
             &health.receivers,
-            (inlet, live.owners.clone(), stopped),
+            (inlet, reloadable.owners.clone(), stopped),
         );
         consumers.extend(listeners);
         let retention = retention::spawn(Arc::clone(&database));
         let heartbeat = transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
             let (database, health) = (Arc::clone(&database), Arc::clone(&health));
-            let heartbeat = live.heartbeat.clone();
+            let heartbeat = reloadable.heartbeat.clone();
             let sending =
                 heartbeat
                     .clone()
-                    .send(transport, live.signing.clone(), Arc::clone(&health));
+                    .send(transport, reloadable.signing.clone(), Arc::clone(&health));
             tokio::spawn(heartbeat.prove(listener, database, health, stop.clone()));
             tokio::spawn(sending)
         });
         let writer = BatchWriter {
             database,
             health: Arc::clone(&health),
-            heartbeat: live.heartbeat.clone(),
-            limits: live.limits.clone(),
+            heartbeat: reloadable.heartbeat.clone(),
+            limits: reloadable.limits.clone(),
             stop: stop.clone(),
         };
         let writer = tokio::spawn(writer.run(outlet));
         Ok(Collector {
             health,
-            live,
+            reloadable,
             receivers,
             consumers,
             stop_consuming,
@@ -302,23 +306,23 @@ impl Collector {
         })
     }
 
-    /// What takes a new configuration.
+    /// The handle through which a reload applies a new configuration.
     pub(super) fn part(&self) -> Arc<dyn Part> {
-        Arc::new(self.live.clone())
+        Arc::new(self.reloadable.clone())
     }
 
-    /// What `/healthz` and `/metrics` show.
+    /// The source of the `/healthz`, `/readyz` and `/metrics` responses.
     pub fn health(&self) -> Arc<dyn Health> {
         Arc::clone(&self.health) as Arc<dyn Health>
     }
 
-    /// Ends: receives and consumes no more, stores and acknowledges what it has, within [`DRAIN_LIMIT`]. What
-    /// isn't acknowledged by then the broker gives to another collector, or to the next start of this one.
+    /// Shuts down: stops receiving, then stores and acknowledges pending messages within [`DRAIN_LIMIT`]. RabbitMQ
+    /// redelivers unacknowledged messages to another collector, or to this one after a restart.
     pub async fn stop(self) {
-        // It fails where no topic is consumed.
+        // Sending fails if there are no consumers.
         let _ = self.stop_consuming.send(true);
         self.stop.stop();
-        // What is past its time can wait, and what is for Gnocchi; what was received can't.
+        // Retention and the Gnocchi export can resume after a restart; only received readings must be stored first.
         self.retention.abort();
         for task in self.gnocchi.iter().chain(&self.heartbeat) {
             task.abort();
@@ -372,7 +376,7 @@ fn consume(
     tasks.collect()
 }
 
-/// Listens to Nova's notifications, if topics are named.
+/// Starts the listeners for Nova notifications, if topics are configured.
 fn listen(
     configuration: &Configuration,
     database: &Arc<Database>,
@@ -400,7 +404,7 @@ fn listen(
     tasks.collect()
 }
 
-/// What messages are held to.
+/// Builds the message verifier from the configuration.
 fn verifier(
     configuration: &Configuration,
     secret: &Secret,
@@ -439,7 +443,7 @@ fn limits(settings: &CollectorSettings) -> Limits {
     }
 }
 
-/// The socket that systemd kept or made for this address, or one of our own.
+/// Uses the socket that systemd passed for this address, or binds a new one.
 fn bind(ip: std::net::IpAddr, port: u16) -> Result<UdpReceiver, DaemonError> {
     let address = SocketAddr::new(ip, port);
     let failed = |error| DaemonError::failed(format!("binding UDP {address}"), error);

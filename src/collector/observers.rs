@@ -8,15 +8,14 @@ use crate::metrics::metrics;
 use crate::model::UtcTime;
 use crate::receiver::ttl_map::TtlMap;
 
-/// Observers known at once: far above any fleet. Further ones are not counted until others have gone
-/// silent.
+/// Maximum number of tracked observers, far above any fleet size. Further ones are not counted until entries expire.
 const OBSERVERS_MAX: usize = 65_536;
-/// Conflicts known at once. Cloned images make some; more than these are neither counted nor told one
-/// by one.
+/// Maximum number of tracked host name conflicts, such as those caused by cloned images. Further ones are neither
+/// counted nor logged individually.
 const CONFLICTS_MAX: usize = 1024;
 
 metrics! {
-    /// What is known of who is heard.
+    /// Metrics about recently seen agents.
     METRICS:
     OBSERVERS = Gauge::new("ceilometer_ha_observers", &[],
         "Agents with a reading stored in the last minute");
@@ -28,33 +27,40 @@ metrics! {
         "Host names used by two agents in the last minute");
 }
 
-/// Remembers when each observer was last heard.
+/// Tracks when each observer was last seen.
 #[derive(Debug, Default)]
 pub(super) struct Observers {
-    /// With our clock less theirs, in seconds.
-    heard: TtlMap<f64, OBSERVERS_MAX>,
+    /// Each observer's clock offset: the collector's time minus the agent's, in seconds.
+    offsets: TtlMap<f64, OBSERVERS_MAX>,
     conflicts: TtlMap<(), CONFLICTS_MAX>,
 }
 
 impl Observers {
-    /// A reading of this observer, dated `observed` by its clock, arrived at `wall` by ours.
-    pub(super) fn heard(&mut self, observer: &str, observed: UtcTime, wall: UtcTime, at: Instant) {
-        self.heard.note(observer, wall.seconds_since(observed), at);
+    /// Records a reading with the agent's timestamp `observed`, which arrived at `wall` on the collector's clock.
+    pub(super) fn record_reading(
+        &mut self,
+        observer: &str,
+        observed: UtcTime,
+        wall: UtcTime,
+        at: Instant,
+    ) {
+        self.offsets
+            .note(observer, wall.seconds_since(observed), at);
     }
 
-    /// Two agents use this name; true if that is news.
+    /// Records that two agents use this host name. Returns true if the conflict is new.
     pub(super) fn conflict(&mut self, observer: &str, now: Instant) -> bool {
         self.conflicts.note(observer, (), now)
     }
 
-    /// Who was heard lately.
+    /// The names of recently seen observers.
     pub(super) fn names(&self, now: Instant) -> impl Iterator<Item = &str> {
-        self.heard.all(now).map(|(name, _, _)| name)
+        self.offsets.all(now).map(|(name, _, _)| name)
     }
 
-    /// Shows how many were heard lately, which clocks are the most wrong, and how many conflicts there are.
+    /// Updates the gauges for the number of observers, the maximum clock offsets and the number of conflicts.
     pub(super) fn measure(&self, now: Instant) {
-        let offsets = || self.heard.all(now).map(|(_, offset, _)| *offset);
+        let offsets = || self.offsets.all(now).map(|(_, offset, _)| *offset);
         OBSERVERS.set(&[], offsets().count());
         CLOCK_AHEAD.set(&[], offsets().map(|offset| -offset).fold(0.0, f64::max));
         CLOCK_BEHIND.set(&[], offsets().fold(0.0, f64::max));
@@ -70,19 +76,19 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn observers_count_for_a_minute_and_the_clocks_that_are_most_wrong_show() {
+    fn gauges_report_observers_and_clock_offsets_for_one_minute() {
         let at = |seconds: i64| UtcTime::from_unix_micros(seconds * 1_000_000);
         let start = clock::now();
-        let mut book = Observers::default();
-        book.heard("a", at(998), at(1000), start);
-        book.heard("b", at(1007), at(1000), start);
-        book.heard("b", at(1008), at(1001), start + Duration::from_secs(1));
-        let shown = |now| {
-            book.measure(now);
+        let mut observers = Observers::default();
+        observers.record_reading("a", at(998), at(1000), start);
+        observers.record_reading("b", at(1007), at(1000), start);
+        observers.record_reading("b", at(1008), at(1001), start + Duration::from_secs(1));
+        let gauges = |now| {
+            observers.measure(now);
             [&OBSERVERS, &CLOCK_AHEAD, &CLOCK_BEHIND].map(|gauge| gauge.one(&[]).get())
         };
-        assert_eq!(shown(start + Duration::from_secs(2)), [2.0, 7.0, 2.0]);
-        assert_eq!(shown(start + TTL), [1.0, 7.0, 0.0], "a has gone silent");
-        assert_eq!(shown(start + TTL * 2), [0.0; 3]);
+        assert_eq!(gauges(start + Duration::from_secs(2)), [2.0, 7.0, 2.0]);
+        assert_eq!(gauges(start + TTL), [1.0, 7.0, 0.0], "a has gone silent");
+        assert_eq!(gauges(start + TTL * 2), [0.0; 3]);
     }
 }

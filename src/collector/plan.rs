@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use crate::config::{CollectorSettings, SetOption, Settings, TrustSettings};
 use crate::program::{DaemonError, check_config, output};
 
-/// What a collector would do.
+/// Prints the complete effective configuration.
 pub(super) fn print(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {
     print_part(&settings.collector)?;
     check_config::print_connection(&settings.database)?;
     check_config::print_daemon(settings, options)
 }
 
-/// What it would receive and serve.
+/// Prints the collector's own settings: transports, authentication, batching and HTTP endpoints.
 pub(crate) fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError> {
     match settings.udp_address {
         Some(ip) => output::say!("receives on udp {}", SocketAddr::new(ip, settings.udp_port))?,

@@ -13,55 +13,55 @@ use crate::storage::Database;
 use crate::wire::{KeyOwners, LegacyHosts};
 
 metrics! {
-    /// What is looked up.
+    /// Metrics polled from the database.
     METRICS:
     HEADROOM = Gauge::new("ceilometer_ha_sample_id_headroom_ratio", &[],
         "Fraction of the sample.id range that is still unused");
 }
 
-/// How often is looked how many numbers are left for samples, because a database that was taken over may run out of
-/// them. At ten thousand samples a second a tenth of a percent of an INT's numbers goes by in that time.
+/// How often the remaining sample IDs are checked, because a database taken over from Ceilometer may run out of them.
+/// At 10,000 samples per second, about 0.1 % of the `INT` range is used in this interval.
 const HEADROOM_EVERY: Duration = Duration::from_secs(300);
 
-/// How long after a look at the fleet the next one begins, so that a scrape shows it, whoever scrapes.
+/// The minimum pause between fleet snapshots. They are taken in the background, independently of scrapes.
 const FLEET_EVERY: Duration = Duration::from_secs(5);
 
 /// The shortest pause between two comparisons of external probes with agent readings.
 const CROSS_CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The share of the time that a look at the fleet may take, as one part of so many: a large fleet on a slow database is
-/// looked at less often.
+/// The pause after a query is at least this multiple of its duration, so a large fleet on a slow database is polled
+/// less often.
 const FLEET_SHARE: u32 = 20;
 
-/// How often is looked which hosts have keys of their own: as often as the use of a key is written.
+/// How often to poll which hosts have their own keys. It matches the interval at which key use is recorded.
 const KEYS_EVERY: Duration = Duration::from_secs(60);
-/// How often while the database has not answered yet.
+/// The same interval until the database has answered for the first time.
 pub(super) const KEYS_EVERY_AT_FIRST: Duration = Duration::from_secs(1);
 
-/// Tells how many numbers are left for samples; once before it returns.
+/// Keeps the sample ID headroom gauge up to date. Updates it once before returning.
 pub(super) async fn headroom(database: Arc<Database>) {
-    let tell = async move || {
+    let update = async move || {
         if let Ok(headroom) = database.sample_id_headroom().await {
             HEADROOM.set(&[], headroom);
         }
     };
-    tell().await;
+    update().await;
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(HEADROOM_EVERY).await;
-            tell().await;
+            update().await;
         }
     });
 }
 
-/// Tells what the fleet is like.
+/// Keeps the fleet metrics up to date.
 pub(super) async fn fleet(database: Arc<Database>) {
     loop {
         let begun = clock::now();
         if let Ok(rows) = database.fleet_in_brief().await
             && let Ok(liveness) = database.liveness().await
         {
-            // Of ten thousand hosts this is some work, and those who store wait for none of it.
+            // This is CPU-heavy with 10,000 hosts, and must not delay the writer.
             let status = tokio::task::spawn_blocking(move || FleetStatus::new(&rows, liveness));
             if let Ok(status) = status.await {
                 show(&status, clock::now());

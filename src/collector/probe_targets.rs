@@ -21,8 +21,12 @@ const LAST_PROBES_WITHIN: Duration = Duration::from_secs(10);
 type Hosts = BTreeMap<String, Vec<String>>;
 
 /// Maintains the file while `is_enabled`, and removes it otherwise.
-pub(super) async fn maintain(database: Arc<Database>, folder: PathBuf, is_enabled: Shared<bool>) {
-    let path = folder.join(ProbeTargets::FILE);
+pub(super) async fn maintain(
+    database: Arc<Database>,
+    state_path: PathBuf,
+    is_enabled: Shared<bool>,
+) {
+    let path = state_path.join(ProbeTargets::FILE);
     let mut known: Option<Hosts> = None;
     let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
     loop {

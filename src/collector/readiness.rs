@@ -6,127 +6,128 @@
 
 use std::time::{Duration, Instant};
 
-/// How long batches may fail before it counts: somebody else may hold the database's lock for a
-/// moment.
-const UNSTORED_AFTER: Duration = Duration::from_secs(1);
-/// How long the database may leave a batch without an answer before it counts: a busy one takes seconds.
-const UNANSWERED_AFTER: Duration = Duration::from_secs(5);
-/// How long it may take for the process to count as stuck. A restart loses what waits in memory, and mends
-/// neither a database nor a disk; by now it can hardly lose more than it may win.
+/// How long writes may fail before readiness does. Another client may hold the database lock briefly.
+const WRITE_FAILURE_GRACE: Duration = Duration::from_secs(1);
+/// How long a write may be pending before readiness fails. A busy database can take seconds.
+const PENDING_WRITE_GRACE: Duration = Duration::from_secs(5);
+/// How long a write may be pending before liveness fails. A restart loses the readings in memory and repairs neither a
+/// database nor a disk, so it is a last resort.
 const STUCK_AFTER: Duration = Duration::from_secs(300);
-/// How long the collector's own sign of life may be missing before it counts: one comes every 0.75 s, and waits for
-/// what arrived before it.
-const UNPROVEN_AFTER: Duration = Duration::from_secs(5);
+/// How long the collector heartbeat may be missing before readiness fails. One is sent every 0.75 s, and queues behind
+/// earlier messages.
+const HEARTBEAT_GRACE: Duration = Duration::from_secs(5);
 
-/// What is said where nothing is configured to receive by.
+/// The message for a collector with neither UDP nor RabbitMQ configured.
 pub(super) const NOTHING_RECEIVED: &str =
     "nothing is received: [collector] udp_address is empty, and no topic is consumed";
 
-/// Facts about storing and the collector's own signs of life.
+/// The status of database writes and of the collector heartbeat.
 #[derive(Debug, Default)]
 pub struct Readiness {
-    is_deaf: bool,
+    has_no_transport: bool,
     unstored: Option<(Instant, String)>,
-    /// Since when the database has been asked to store something and hasn't answered.
+    /// The start time of the pending database write, if any.
     asked: Option<Instant>,
-    /// What became of the collector's own signs of life, once there are any.
-    own: Option<HeartbeatStatus>,
+    /// The heartbeat status, once heartbeats are being sent.
+    heartbeat: Option<HeartbeatStatus>,
 }
 
-/// The collector's own signs of life.
+/// The status of the collector heartbeat.
 #[derive(Debug)]
 struct HeartbeatStatus {
-    /// When one last came back through socket and queue.
-    came_back: Instant,
-    /// When what it proves was last read over a fresh connection.
+    /// When a heartbeat last passed through the socket and queue.
+    received_at: Instant,
+    /// When a heartbeat was last stored and read back over a new connection.
     proven: Instant,
-    /// Why not since.
+    /// The latest error from storing a heartbeat.
     why: String,
-    /// Since when none of so many hosts has been heard.
+    /// If no host's readings are arriving: since when, and the number of hosts expected to report.
     deaf: Option<(Instant, u64)>,
 }
 
 impl Readiness {
-    /// Nothing is configured to receive by.
+    /// Records that no transport is configured, so nothing can be received.
     pub fn deaf(&mut self) {
-        self.is_deaf = true;
+        self.has_no_transport = true;
     }
 
-    /// Something was stored. Returns since when that had failed, if it had.
+    /// Records a successful write. Returns when writes began to fail, if they were failing.
     pub fn stored(&mut self) -> Option<Instant> {
         self.unstored.take().map(|(since, _)| since)
     }
 
-    /// Something couldn't be stored.
+    /// Records a failed write.
     pub fn unstored(&mut self, why: String, now: Instant) {
         self.unstored.get_or_insert((now, why));
     }
 
-    /// The database is asked to store something.
+    /// Records the start of a database write.
     pub fn asked(&mut self, now: Instant) {
         self.asked = Some(now);
     }
 
-    /// It has answered, whatever it said.
+    /// Records the end of a database write, whether or not it succeeded.
     pub fn answered(&mut self) {
         self.asked = None;
     }
 
-    /// What a restart may help.
+    /// Returns a liveness failure if a write has hung for so long that a restart may help.
     pub fn stuck(&self, now: Instant) -> Option<String> {
         let waited = now.saturating_duration_since(self.asked?);
         (waited >= STUCK_AFTER)
             .then(|| format!("the database has not answered for {} s", waited.as_secs()))
     }
 
-    /// Signs of life are sent from now on.
+    /// Starts expecting collector heartbeats.
     pub fn expect_signs(&mut self, now: Instant) {
-        self.own = Some(HeartbeatStatus {
-            came_back: now,
+        self.heartbeat = Some(HeartbeatStatus {
+            received_at: now,
             proven: now,
             why: String::new(),
             deaf: None,
         });
     }
 
-    /// A sign of life came back.
+    /// Records that a collector heartbeat reached the writer.
     pub fn sign_came_back(&mut self, now: Instant) {
-        if let Some(own) = &mut self.own {
-            own.came_back = now;
+        if let Some(heartbeat) = &mut self.heartbeat {
+            heartbeat.received_at = now;
         }
     }
 
-    /// What it proves was read over a fresh connection, with since when none of so many hosts has been heard; or
-    /// why not.
+    /// Records the result of storing a heartbeat and reading it back over a new connection. `Ok(Some((since, hosts)))`
+    /// means that none of the `hosts` hosts has been seen since `since`.
     pub fn proven(&mut self, result: Result<Option<(Instant, u64)>, String>, now: Instant) {
-        let Some(own) = &mut self.own else { return };
+        let Some(heartbeat) = &mut self.heartbeat else {
+            return;
+        };
         match result {
-            Ok(deaf) => (own.proven, own.deaf) = (now, deaf),
-            Err(why) => own.why = why,
+            Ok(deaf) => (heartbeat.proven, heartbeat.deaf) = (now, deaf),
+            Err(why) => heartbeat.why = why,
         }
     }
 
-    /// What isn't ready, why and since when, one text each.
+    /// Returns one message for each reason that the collector is not ready.
     pub fn troubles(&self, now: Instant) -> Vec<String> {
         let mut troubles = Vec::new();
-        if self.is_deaf {
+        if self.has_no_transport {
             troubles.push(NOTHING_RECEIVED.to_owned());
         }
         let failing = self
             .unstored
             .as_ref()
-            .map(|(since, why)| (*since, why.as_str(), UNSTORED_AFTER));
+            .map(|(since, why)| (*since, why.as_str(), WRITE_FAILURE_GRACE));
         let waiting = self
             .asked
-            .map(|since| (since, "the database is not responding", UNANSWERED_AFTER));
-        if let Some((since, why, patience)) = failing.or(waiting) {
+            .map(|since| (since, "the database is not responding", PENDING_WRITE_GRACE));
+        if let Some((since, why, grace)) = failing.or(waiting) {
             let lasted = now.saturating_duration_since(since);
-            if lasted >= patience {
+            if lasted >= grace {
                 let lasted = lasted.as_secs();
                 troubles.push(format!("database writes failing for {lasted} s: {why}"));
             }
-        } else if let Some(own) = &self.own {
-            troubles.extend(own.trouble(now));
+        } else if let Some(heartbeat) = &self.heartbeat {
+            troubles.extend(heartbeat.trouble(now));
         }
         troubles
     }
@@ -134,14 +135,14 @@ impl Readiness {
 
 impl HeartbeatStatus {
     fn trouble(&self, now: Instant) -> Option<String> {
-        let unproven = now.saturating_duration_since(self.proven);
-        if unproven >= UNPROVEN_AFTER {
-            let is_back = now.saturating_duration_since(self.came_back) < UNPROVEN_AFTER;
-            let why = match is_back {
+        let missing_for = now.saturating_duration_since(self.proven);
+        if missing_for >= HEARTBEAT_GRACE {
+            let is_received = now.saturating_duration_since(self.received_at) < HEARTBEAT_GRACE;
+            let why = match is_received {
                 true => self.why.as_str(),
                 false => "datagrams sent to the collector's own UDP socket do not arrive",
             };
-            let lasted = unproven.as_secs();
+            let lasted = missing_for.as_secs();
             return Some(format!("collector heartbeat missing for {lasted} s: {why}"));
         }
         let (since, hosts) = self.deaf?;
@@ -160,82 +161,81 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_sign_of_life_that_is_missing_is_told_with_how_far_it_came() {
+    fn missing_heartbeat_is_reported_with_its_cause() {
         let start = clock::now();
-        let mut book = Readiness::default();
+        let mut readiness = Readiness::default();
         assert!(
-            book.troubles(start + SECOND * 99).is_empty(),
-            "none is sent"
+            readiness.troubles(start + SECOND * 99).is_empty(),
+            "no heartbeat is expected yet"
         );
-        book.expect_signs(start);
-        assert!(book.troubles(start + SECOND * 4).is_empty());
-        let told = book.troubles(start + SECOND * 5);
+        readiness.expect_signs(start);
+        assert!(readiness.troubles(start + SECOND * 4).is_empty());
+        let messages = readiness.troubles(start + SECOND * 5);
         assert!(
-            told[0]
+            messages[0]
                 .ends_with("5 s: datagrams sent to the collector's own UDP socket do not arrive"),
-            "{told:?}"
+            "{messages:?}"
         );
-        book.sign_came_back(start + SECOND * 6);
-        book.proven(Err("replaced".to_owned()), start + SECOND * 6);
-        let told = book.troubles(start + SECOND * 7);
-        assert_eq!(told, ["collector heartbeat missing for 7 s: replaced"]);
-        // One cause has one line.
-        book.unstored("disk full".to_owned(), start);
-        assert_eq!(book.troubles(start + SECOND * 7).len(), 1);
-        book.stored();
-        book.proven(Ok(Some((start, 3))), start + SECOND * 8);
-        let told = book.troubles(start + SECOND * 9);
+        readiness.sign_came_back(start + SECOND * 6);
+        readiness.proven(Err("replaced".to_owned()), start + SECOND * 6);
+        let messages = readiness.troubles(start + SECOND * 7);
+        assert_eq!(messages, ["collector heartbeat missing for 7 s: replaced"]);
+        // A write failure also stops heartbeats, but is reported only once.
+        readiness.unstored("disk full".to_owned(), start);
+        assert_eq!(readiness.troubles(start + SECOND * 7).len(), 1);
+        readiness.stored();
+        readiness.proven(Ok(Some((start, 3))), start + SECOND * 8);
+        let messages = readiness.troubles(start + SECOND * 9);
         assert!(
-            told[0].starts_with("no readings from any of 3 hosts for 9 s"),
-            "{told:?}"
+            messages[0].starts_with("no readings from any of 3 hosts for 9 s"),
+            "{messages:?}"
         );
-        book.proven(Ok(None), start + SECOND * 9);
-        assert!(book.troubles(start + SECOND * 9).is_empty());
+        readiness.proven(Ok(None), start + SECOND * 9);
+        assert!(readiness.troubles(start + SECOND * 9).is_empty());
     }
 
     #[test]
-    fn batches_that_fail_for_a_second_are_told_with_their_first_reason_until_one_is_stored() {
+    fn write_failures_report_the_first_error_until_a_write_succeeds() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.unstored("database is locked".to_owned(), start);
-        assert!(book.troubles(start).is_empty());
-        book.unstored("another".to_owned(), start + SECOND);
+        let mut readiness = Readiness::default();
+        readiness.unstored("database is locked".to_owned(), start);
+        assert!(readiness.troubles(start).is_empty());
+        readiness.unstored("another".to_owned(), start + SECOND);
         assert_eq!(
-            book.troubles(start + SECOND * 2),
+            readiness.troubles(start + SECOND * 2),
             ["database writes failing for 2 s: database is locked"]
         );
-        book.stored();
-        assert!(book.troubles(start + SECOND * 2).is_empty());
+        readiness.stored();
+        assert!(readiness.troubles(start + SECOND * 2).is_empty());
     }
 
     #[test]
-    fn a_database_that_does_not_answer_is_told_after_seconds_and_calls_for_a_restart_after_minutes()
-    {
+    fn hung_write_fails_readiness_after_5_s_and_liveness_after_300_s() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.asked(start);
-        assert!(book.troubles(start + SECOND * 4).is_empty());
+        let mut readiness = Readiness::default();
+        readiness.asked(start);
+        assert!(readiness.troubles(start + SECOND * 4).is_empty());
         assert_eq!(
-            book.troubles(start + SECOND * 5),
+            readiness.troubles(start + SECOND * 5),
             ["database writes failing for 5 s: the database is not responding"]
         );
-        assert_eq!(book.stuck(start + SECOND * 299), None);
-        let stuck = book.stuck(start + SECOND * 300);
+        assert_eq!(readiness.stuck(start + SECOND * 299), None);
+        let stuck = readiness.stuck(start + SECOND * 300);
         assert_eq!(
             stuck.as_deref(),
             Some("the database has not answered for 300 s")
         );
-        // It fails for as long as it likes: a restart is no help against that.
-        book.answered();
-        book.unstored("database is locked".to_owned(), start);
-        assert_eq!(book.stuck(start + SECOND * 900), None);
-        assert_eq!(book.troubles(start + SECOND * 900).len(), 1);
+        // Writes that return errors never fail liveness, because a restart would not help.
+        readiness.answered();
+        readiness.unstored("database is locked".to_owned(), start);
+        assert_eq!(readiness.stuck(start + SECOND * 900), None);
+        assert_eq!(readiness.troubles(start + SECOND * 900).len(), 1);
     }
 
     #[test]
-    fn who_has_nothing_to_receive_by_says_so() {
-        let mut book = Readiness::default();
-        book.deaf();
-        assert_eq!(book.troubles(clock::now()), [NOTHING_RECEIVED]);
+    fn collector_without_a_transport_is_not_ready() {
+        let mut readiness = Readiness::default();
+        readiness.deaf();
+        assert_eq!(readiness.troubles(clock::now()), [NOTHING_RECEIVED]);
     }
 }

@@ -12,7 +12,7 @@ use crate::metrics::metrics;
 use crate::storage::{Database, Expired, Reach, StoreError, Sweep};
 
 metrics! {
-    /// What is counted of passes.
+    /// Retention metrics.
     METRICS:
     EXPIRED = Counter::new("ceilometer_ha_expired_rows_total", &["table"],
         "Expired rows deleted, by table")
@@ -23,21 +23,20 @@ metrics! {
         "Time since the last completed retention pass, or since startup");
 }
 
-/// The longest from the end of a pass to the next one.
+/// The maximum pause between retention passes.
 const PASS_EVERY: Duration = Duration::from_secs(60);
-/// The shortest.
+/// The minimum pause between retention passes.
 const PASS_EVERY_AT_LEAST: Duration = Duration::from_secs(1);
-/// A pass comes so many times within the time that samples are kept, unless that is long: so much
-/// longer than they should, samples may stay.
-const PASSES_IN_A_LIFE: u32 = 20;
-/// How often a pass goes through what no sample refers to any more.
+/// Number of passes per retention period, within the limits above. Samples may outlast the period by one pause.
+const PASSES_PER_PERIOD: u32 = 20;
+/// How often a pass also deletes rows that no sample refers to.
 const ORPHANS_EVERY: Duration = Duration::from_secs(600);
-/// How often a pass looks at every sample: the clock of the database may have been set.
+/// How often a pass scans all samples, in case the database's clock was changed.
 const WHOLE_EVERY: Duration = Duration::from_secs(24 * 3600);
-/// How often is looked whether a reload has changed the time to live.
+/// How often to check whether a reload changed the retention period.
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
-/// Goes through pass after pass, until the task is aborted: a step that is under way is then undone.
+/// Spawns a task that runs retention passes until aborted. Aborting rolls back the current step.
 pub(super) fn spawn(database: Arc<Database>) -> JoinHandle<()> {
     let retention = Retention {
         history: database.history(),
@@ -46,21 +45,21 @@ pub(super) fn spawn(database: Arc<Database>) -> JoinHandle<()> {
         floor: i64::MIN,
         orphans_at: None,
         whole_at: None,
-        is_told: false,
+        has_warned: false,
     };
     tokio::spawn(retention.run())
 }
 
 struct Retention {
     database: Arc<Database>,
-    /// What is configured, and how long samples are kept by it.
+    /// The configured history settings. `keep` is the retention period that results from them.
     history: HistorySettings,
     keep: Option<Duration>,
-    /// Up to which id the last pass left nothing.
+    /// The sample ID up to which the last pass deleted everything.
     floor: i64,
     orphans_at: Option<Instant>,
     whole_at: Option<Instant>,
-    is_told: bool,
+    has_warned: bool,
 }
 
 impl Retention {
@@ -92,13 +91,13 @@ impl Retention {
         self.database.history() != self.history
     }
 
-    /// One pass; given up when a reload changes what is kept.
+    /// Runs one retention pass. Stops early if a reload changes the history settings.
     async fn pass(&mut self) -> Result<(), StoreError> {
         let started = clock::now();
         let is_taken_over = self.database.is_taken_over().await?;
         self.keep = self.history.keep(is_taken_over);
-        if is_taken_over && !std::mem::replace(&mut self.is_told, true) {
-            self.tell_of_taken_over();
+        if is_taken_over && !std::mem::replace(&mut self.has_warned, true) {
+            self.warn_of_taken_over_history();
         }
         let reach = self.reach(started);
         let mut sweep = Sweep::new(self.keep, reach, self.floor);
@@ -121,12 +120,12 @@ impl Retention {
             self.passed(reach, now);
             AGE.restart(&[], now);
         }
-        tell(&expired, now.saturating_duration_since(started));
+        record_expired(&expired, now.saturating_duration_since(started));
         result
     }
 
-    /// Somebody's Ceilometer began this history, so nothing of it is left out or deleted unasked.
-    fn tell_of_taken_over(&self) {
+    /// Warns that history taken over from Ceilometer is neither downsampled nor expired unless that is configured.
+    fn warn_of_taken_over_history(&self) {
         let HistorySettings { interval, keep } = self.history;
         if interval.is_none() || keep.is_none() {
             tracing::warn!("{}", HistorySettings::OF_TAKEN_OVER);
@@ -156,8 +155,8 @@ impl Retention {
     }
 }
 
-/// Logs and counts what a pass deleted.
-fn tell(expired: &Expired, took: Duration) {
+/// Logs and counts the rows that a pass deleted.
+fn record_expired(expired: &Expired, took: Duration) {
     for (table, rows) in tables(expired) {
         EXPIRED.add(&[table], rows);
     }
@@ -187,7 +186,7 @@ fn tell(expired: &Expired, took: Duration) {
     }
 }
 
-/// The tables that rows go from, with how many went.
+/// The number of deleted rows by table.
 fn tables(expired: &Expired) -> [(&'static str, u64); 7] {
     [
         ("sample", expired.samples),
@@ -200,7 +199,7 @@ fn tables(expired: &Expired) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// One step of a pass, and a pause at least as long, in which whoever stores has the database alone.
+/// Runs one step of a pass, then pauses for as long as it took, to leave the database to the writer.
 pub(super) async fn step(database: &Database, sweep: &mut Sweep) -> Result<Expired, StoreError> {
     let started = clock::now();
     let expired = database.sweep(sweep).await?;
@@ -210,7 +209,7 @@ pub(super) async fn step(database: &Database, sweep: &mut Sweep) -> Result<Expir
 
 fn pause_after(keep: Option<Duration>) -> Duration {
     keep.map_or(PASS_EVERY, |keep| {
-        (keep / PASSES_IN_A_LIFE).clamp(PASS_EVERY_AT_LEAST, PASS_EVERY)
+        (keep / PASSES_PER_PERIOD).clamp(PASS_EVERY_AT_LEAST, PASS_EVERY)
     })
 }
 
@@ -219,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passes_come_often_enough_for_a_short_life_and_rarely_enough_for_a_long_one() {
+    fn pause_scales_with_the_retention_period_within_limits() {
         for (keep, pause) in [
             (None, 60),
             (Some(5), 1),

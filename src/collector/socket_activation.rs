@@ -7,29 +7,29 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The first of them; they have consecutive numbers.
+/// The first inherited file descriptor (`SD_LISTEN_FDS_START`). The others follow consecutively.
 const FIRST: RawFd = 3;
-/// More than anybody hands over; further ones are left alone.
+/// Maximum number of inherited descriptors, far above any real count. Further ones are ignored.
 const HANDED_OVER_MAX: RawFd = 64;
 
 static ARE_TAKEN: AtomicBool = AtomicBool::new(false);
 
-/// The socket among them that is bound to this address. The others are closed: nobody else here listens.
+/// Returns the inherited socket that is bound to this address. Closes the others, which nothing else would use.
 pub(super) fn udp_socket(address: SocketAddr) -> Option<UdpSocket> {
     let mut sockets = take().into_iter().map(UdpSocket::from);
     sockets.rfind(|socket| socket.local_addr().ok() == Some(address))
 }
 
-/// All of them, once.
+/// Takes ownership of all inherited descriptors. Later calls return none.
 fn take() -> Vec<OwnedFd> {
     let number = |name| std::env::var(name).ok()?.parse::<RawFd>().ok();
-    let is_ours = std::env::var("LISTEN_PID") == Ok(std::process::id().to_string());
-    if !is_ours || ARE_TAKEN.swap(true, Ordering::SeqCst) {
+    let is_for_this_process = std::env::var("LISTEN_PID") == Ok(std::process::id().to_string());
+    if !is_for_this_process || ARE_TAKEN.swap(true, Ordering::SeqCst) {
         return Vec::new();
     }
     let count = number("LISTEN_FDS").unwrap_or(0).clamp(0, HANDED_OVER_MAX);
-    // SAFETY: whoever started this very process says that these are open and for it, nothing else here knows their
-    // numbers, and they are taken once.
+    // SAFETY: `LISTEN_PID` and `LISTEN_FDS` state that these descriptors are open and meant for this process. No other
+    // code uses them, and `ARE_TAKEN` ensures that they are taken only once.
     let take = |fd| unsafe { OwnedFd::from_raw_fd(fd) };
     (FIRST..FIRST + count).map(take).collect()
 }

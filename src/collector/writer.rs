@@ -18,17 +18,17 @@ use crate::receiver::repeat_queue::RepeatBatch;
 use crate::receiver::waiting::{Batch, Limits, STATE_AFTER, States, portions};
 use crate::storage::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
 
-/// First pause after a batch that could not be stored; it doubles up to the longest.
+/// The initial pause after a failed write. It doubles up to `RETRY_LONGEST`.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_LONGEST: Duration = Duration::from_secs(1);
-/// The same once it is time to end, when there is no time to lose.
+/// The maximum pause between retries during shutdown.
 const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
-/// A try that fails so long after it was time to end is the last one: with another wait for a lock
-/// it would outlast [`crate::program::DRAIN_LIMIT`], and what is lost could not be said.
+/// A write that fails this long after shutdown began is not retried. Another lock wait would exceed
+/// [`crate::program::DRAIN_LIMIT`], and the loss could not be logged.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 metrics! {
-    /// What is counted of batches.
+    /// Metrics of database writes.
     METRICS:
     BATCH_SIZE = Histogram::new("ceilometer_ha_batch_size", &[], "Readings per database batch")
         .buckets(&[1.0, 2.0, 5.0, 10.0, 50.0, 100.0, 500.0, 1000.0]);
@@ -63,7 +63,7 @@ metrics! {
         "Invalid messages discarded because the quarantine was full or could not store them");
 }
 
-/// Stores what comes out of the intake.
+/// Stores the readings from the intake queue.
 pub(super) struct BatchWriter {
     pub(super) database: Arc<Database>,
     pub(super) health: Arc<CollectorHealth>,
@@ -73,7 +73,7 @@ pub(super) struct BatchWriter {
 }
 
 impl BatchWriter {
-    /// Runs until nothing comes any more and all is stored, or given up at the end of the process.
+    /// Runs until the queue is closed and drained, or until a write is abandoned during shutdown.
     pub(super) async fn run(self, from: Outlet) {
         QUARANTINED.set(&[], 0_u32);
         let (mut pause, mut thins) = (RETRY_FIRST, false);
@@ -87,7 +87,7 @@ impl BatchWriter {
                 Job::Repeats(batch) => self.store_repeats(batch).await,
             };
             let Some(report) = report else {
-                left_unstored(from.only_here());
+                record_shutdown_loss(from.only_here());
                 break;
             };
             from.committed(clock::now());
@@ -96,8 +96,8 @@ impl BatchWriter {
         self.database.close().await;
     }
 
-    /// How large a batch may get. Where history gets few readings, a batch writes little but states, and these don't go
-    /// first as well.
+    /// The current batch limits. With downsampled history (`thins`), batches write mostly current state, so state is
+    /// not also written ahead of them.
     fn limits(&self, thins: bool) -> Limits {
         let configured = *self.limits.get();
         match thins {
@@ -110,7 +110,8 @@ impl BatchWriter {
         }
     }
 
-    /// Stores a batch, and settles its receipts then and only then. None if it was given up.
+    /// Stores a batch, and settles its receipts only after the commit. Returns `None` if it was abandoned during
+    /// shutdown.
     async fn store(&self, batch: Batch) -> Option<StoreReport> {
         let Batch {
             messages,
@@ -122,11 +123,11 @@ impl BatchWriter {
         let report = self.persist(size, since, || self.database.store(&messages));
         let report = report.await?;
         receipts.into_iter().for_each(Receipt::settle);
-        self.heartbeat.are_through(sign);
+        self.heartbeat.mark_completed(sign);
         let now = clock::now();
-        heard(&messages, &self.health, now);
+        record_observers(&messages, &self.health, now);
         warn_of_legacy_agent(&messages, now);
-        tell_report(&report, &messages, &self.health, now);
+        record_report(&report, &messages, &self.health, now);
         Some(report)
     }
 
@@ -139,19 +140,18 @@ impl BatchWriter {
         let (now, mut observers) = (clock::now(), self.health.observers());
         for frame in frames.iter() {
             if let Some((last, arrived_at)) = frame.measurements.last() {
-                observers.heard(&frame.observer, last.observed_at, *arrived_at, now);
+                observers.record_reading(&frame.observer, last.observed_at, *arrived_at, now);
             }
         }
         drop(observers);
-        tell_report(&report, &decoded, &self.health, now);
-        // Freeing them takes a tenth as long as storing them.
+        record_report(&report, &decoded, &self.health, now);
+        // Freeing the frames takes a tenth as long as storing them, so do it on another thread.
         tokio::task::spawn_blocking(move || drop((frames, decoded)));
         Some(report)
     }
 
-    /// Tries until a batch is stored: what was received is not given up because a disk is full or somebody holds a lock.
-    /// At the end of the process it is tried for as long as the drain lasts; None if that was too short. The batch has
-    /// `size` readings, of which nobody else has `only_here`.
+    /// Retries `store` until it succeeds, so that a full disk or a lock loses no readings. Returns `None` if the
+    /// shutdown timeout expires first. The batch has `size` readings, of which `only_here` have no copy in RabbitMQ.
     async fn persist<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         (size, only_here): (usize, usize),
@@ -177,19 +177,19 @@ impl BatchWriter {
                 Err(error) => self.failed(size, &error, at),
             }
             if self.is_time_up(at) {
-                left_unstored(only_here);
+                record_shutdown_loss(only_here);
                 return None;
             }
-            self.rest(&mut pause).await;
+            self.back_off(&mut pause).await;
         }
     }
 
-    /// Stores the newest of these states ahead of their history. What can't be stored now waits for the next time.
+    /// Stores the newest of these states ahead of the history backlog. After a failure they are queued again.
     async fn store_states(&self, states: States, from: &Outlet, pause: &mut Duration) {
         let alone = states.alone.iter().map(|arrived| &arrived.message);
         let (newest, passed) = newest_of(states.waiting.iter().chain(alone));
         if newest.is_empty() {
-            return self.heartbeat.are_through(states.sign);
+            return self.heartbeat.mark_completed(states.sign);
         }
         self.health.readiness().asked(clock::now());
         let result = self.move_states(&newest, &passed, from).await;
@@ -198,7 +198,7 @@ impl BatchWriter {
         match result {
             Ok(moved) => {
                 *pause = RETRY_FIRST;
-                self.heartbeat.are_through(states.sign);
+                self.heartbeat.mark_completed(states.sign);
                 tracing::debug!(
                     readings = newest.len(),
                     moved,
@@ -211,10 +211,10 @@ impl BatchWriter {
             Err(error) => {
                 self.failed(newest.len(), &error, now);
                 if self.is_time_up(now) {
-                    return left_unstored(states.alone.len());
+                    return record_shutdown_loss(states.alone.len());
                 }
                 DROPPED.add(&["state_lost"], from.take_back(states));
-                self.rest(pause).await;
+                self.back_off(pause).await;
             }
         }
     }
@@ -234,7 +234,7 @@ impl BatchWriter {
         Ok(moved)
     }
 
-    /// Storing failed; it will be tried again.
+    /// Logs and counts a failed write, which will be retried.
     fn failed(&self, size: usize, error: &StoreError, now: Instant) {
         ERRORS.inc(&[]);
         let why = Chain(error).to_string();
@@ -249,7 +249,7 @@ impl BatchWriter {
         since.is_some_and(|since| now >= since + GIVE_UP_AFTER)
     }
 
-    async fn rest(&self, pause: &mut Duration) {
+    async fn back_off(&self, pause: &mut Duration) {
         let longest = match self.stop.since() {
             Some(_) => RETRY_LONGEST_AT_END,
             None => RETRY_LONGEST,
@@ -259,7 +259,7 @@ impl BatchWriter {
     }
 }
 
-/// Something was stored, perhaps again.
+/// Records a successful write, and logs the recovery if writes were failing.
 fn stored(health: &CollectorHealth, now: Instant) {
     if let Some(since) = health.readiness().stored() {
         let seconds = now.saturating_duration_since(since).as_secs();
@@ -267,8 +267,8 @@ fn stored(health: &CollectorHealth, now: Instant) {
     }
 }
 
-/// The collector ends with messages that could not be stored, and that nobody else has.
-fn left_unstored(messages: usize) {
+/// Logs and counts messages lost at shutdown: they were not stored and have no copy in RabbitMQ.
+fn record_shutdown_loss(messages: usize) {
     if messages > 0 {
         DROPPED.add(&["shutdown"], messages);
         tracing::error!(
@@ -278,8 +278,8 @@ fn left_unstored(messages: usize) {
     }
 }
 
-/// These readings were stored now, which says how far their clocks are off where it isn't known when they arrived.
-fn heard(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
+/// Records the observers and clock offsets of stored readings. The current time stands in for a missing arrival time.
+fn record_observers(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
     let wall = clock::utc();
     let mut observers = health.observers();
     for message in messages {
@@ -287,7 +287,7 @@ fn heard(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
             && message.evidence.standing == Standing::Live
         {
             let arrived_at = message.arrived_at.unwrap_or(wall);
-            observers.heard(&identity.observer, observed, arrived_at, now);
+            observers.record_reading(&identity.observer, observed, arrived_at, now);
         }
     }
 }
@@ -306,15 +306,15 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
     }
 }
 
-/// Tells what became of a batch: in metrics, and in the log where something can't be stored.
-fn tell_report(
+/// Updates the metrics from a batch's report, and logs conflicts and readings that were not stored.
+fn record_report(
     report: &StoreReport,
     messages: &[impl Borrow<Received>],
     health: &CollectorHealth,
     now: Instant,
 ) {
     tracing::debug!(?report, "batch stored");
-    // Each reading is counted once, but that `late` and `thinned` ones are among the stored.
+    // Each reading counts once, except that `late` and `thinned` readings also count as `stored`.
     READINGS.add(&["stored"], report.stored);
     READINGS.add(&["duplicate"], report.duplicates);
     READINGS.add(&["late"], report.late);

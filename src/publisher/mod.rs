@@ -10,7 +10,7 @@ pub mod udp;
 use crate::metrics::metrics;
 
 metrics! {
-    /// What every publisher has.
+    /// Metrics common to all publishers.
     METRICS:
     pub(crate) PUBLISHED = Counter::new("ceilometer_ha_readings_published_total", &["publisher", "result"],
         "Readings passed to a publisher, by outcome").last_label_is(|| vec!["sent", "failed"]);

@@ -12,14 +12,14 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::model::Reading;
 
-/// Rounds that may wait for one publisher: over four minutes of four rounds a second, in at most a
-/// few megabytes. What is dropped beyond it is lost on this path, and counted.
+/// Maximum number of rounds queued for one publisher: over four minutes at four rounds per second, in a few megabytes
+/// at most. Rounds dropped beyond it are lost for this publisher, and counted.
 pub const ROUNDS_MAX: usize = 1024;
 
 /// The readings of one round.
 pub type Batch = Arc<[Reading]>;
 
-/// A queue with one reader: a thread that waits, or a task.
+/// A queue with a single consumer, which may be a blocking thread or an async task.
 #[derive(Debug, Default)]
 pub struct Queue {
     inner: Mutex<Inner>,
@@ -29,13 +29,13 @@ pub struct Queue {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Rounds with when they came.
+    /// The rounds with their arrival times.
     batches: VecDeque<(Instant, Batch)>,
     closed: bool,
 }
 
 impl Queue {
-    /// Puts a round in and never waits; returns how many readings were dropped to make room.
+    /// Appends a round without blocking. Returns the number of readings dropped to make room.
     pub fn push(&self, batch: Batch) -> usize {
         let mut inner = self.inner.lock();
         let mut dropped = 0;
@@ -78,47 +78,50 @@ impl Queue {
         Some([first].into_iter().chain(others).collect())
     }
 
-    /// The next round, if one waits.
+    /// Removes and returns the next round, if any, without blocking.
     pub fn take(&self) -> Option<Batch> {
         let next = self.inner.lock().batches.pop_front();
         next.map(|(_, batch)| batch)
     }
 
-    /// The next round, if it came before this moment.
+    /// Removes and returns the next round if it arrived before `than`.
     pub fn take_older(&self, than: Instant) -> Option<Batch> {
         let mut inner = self.inner.lock();
-        inner.batches.front().filter(|(came, _)| *came < than)?;
+        inner
+            .batches
+            .front()
+            .filter(|(arrived_at, _)| *arrived_at < than)?;
         inner.batches.pop_front().map(|(_, batch)| batch)
     }
 
-    /// Waits until something came or the queue was closed, since it was waited for last.
+    /// Waits until a round is pushed or the queue is closed. Returns at once if that happened since the last call.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// Waits until nothing more will come.
+    /// Waits until the queue is closed.
     pub async fn closed(&self) {
         while !self.is_closed() {
             self.changed().await;
         }
     }
 
-    /// Whether nothing more will come.
+    /// Whether the queue is closed.
     pub fn is_closed(&self) -> bool {
         self.inner.lock().closed
     }
 
-    /// How many rounds wait.
+    /// The number of queued rounds.
     pub fn len(&self) -> usize {
         self.inner.lock().batches.len()
     }
 
-    /// Whether none waits.
+    /// Whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Nothing more will come: the reader takes what is there and ends.
+    /// Closes the queue. The consumer drains the remaining rounds and then stops.
     pub fn close(&self) {
         self.inner.lock().closed = true;
         self.arrived.notify_all();

@@ -26,7 +26,7 @@ const IPV4_AND_UDP: usize = 28;
 const LINGER: Duration = Duration::from_millis(20);
 
 metrics! {
-    /// What publishers by UDP have beside those of every publisher.
+    /// Metrics specific to UDP publishers.
     METRICS:
     DATAGRAMS = Counter::new("ceilometer_ha_publisher_datagrams_total", &["publisher"],
         "UDP datagrams sent by a publisher");
@@ -34,25 +34,25 @@ metrics! {
         "ICMP errors received for a publisher's datagrams, such as port unreachable; not every loss causes one");
 }
 
-/// What became of the readings of one call.
+/// The result of one publish call.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Readings that left.
+    /// The number of readings sent.
     pub sent: usize,
-    /// Readings that didn't: they are lost on this path.
+    /// The number of readings that could not be sent, and are lost for this publisher.
     pub failed: usize,
-    /// Datagrams that left.
+    /// The number of datagrams sent.
     pub datagrams: u64,
-    /// Their bytes, without the headers of IP and UDP.
+    /// The payload bytes sent, excluding IP and UDP headers.
     pub bytes: u64,
     /// The last error.
     pub error: Option<io::Error>,
-    /// What came back about a datagram that had left before: the other end did not take it. It keeps none of the next ones back.
+    /// An ICMP error reported for an earlier datagram. It doesn't prevent later datagrams from being sent.
     pub refused: Option<io::Error>,
 }
 
 impl Outcome {
-    /// Logs and counts it.
+    /// Logs and counts the outcome.
     pub fn record(&self, publisher: &str, now: Instant) {
         PUBLISHED.add(&[publisher, "sent"], self.sent);
         PUBLISHED.add(&[publisher, "failed"], self.failed);
@@ -89,12 +89,12 @@ pub struct UdpPublisher {
 struct Connection {
     socket: UdpSocket,
     payload_max: usize,
-    /// Whether it leads to this very machine.
-    is_here: bool,
+    /// Whether the destination is an IPv4 loopback address.
+    is_loopback_v4: bool,
 }
 
 impl UdpPublisher {
-    /// A publisher for this host and port; `path` is its URL as it goes on the wire.
+    /// Creates a publisher for this host and port. `path` is its URL as included in messages.
     pub fn new(host: &str, port: u16, path: &str, signing: &Shared<Signing>) -> Self {
         UdpPublisher {
             host: host.to_owned(),
@@ -124,7 +124,7 @@ impl UdpPublisher {
         }
     }
 
-    /// What goes to this very machine leaves from this address of 127.0.0.0/8 from now on, as if another host sent it.
+    /// Sends datagrams for loopback destinations from this address in 127.0.0.0/8, to simulate another host.
     pub fn pretend(&mut self, source: Ipv4Addr) {
         self.source = Some(source);
     }
@@ -145,9 +145,8 @@ impl UdpPublisher {
         Ok(self.connection.insert(connection))
     }
 
-    /// Sends one datagram. A connected socket reports what befell an earlier datagram, and keeps a
-    /// source address that may be gone; so a failed one is sent once more over a new socket. Returns
-    /// what was reported, if the second try succeeded.
+    /// Sends one datagram, and retries once on a new socket: a connected socket reports errors of earlier datagrams,
+    /// and keeps a source address that may have been removed. Returns the first error if the retry succeeded.
     fn send(&mut self, datagram: &[u8]) -> io::Result<Option<io::Error>> {
         let source = self.source;
         let Err(reported) = self.connection()?.send(datagram, source) else {
@@ -158,8 +157,7 @@ impl UdpPublisher {
         Ok(Some(reported))
     }
 
-    /// Sends these readings. It may block, but not for ever. Readings after the first error are
-    /// still tried.
+    /// Sends readings, and continues after errors. The call may block, but not indefinitely.
     pub fn publish(&mut self, readings: &[Reading]) -> Outcome {
         self.publish_polls(&[readings])
     }
@@ -258,13 +256,13 @@ impl Connection {
         socket.set_nonblocking(true)?;
         Ok(Connection {
             payload_max: payload_max(&socket, address),
-            is_here: address.ip().is_loopback() && address.is_ipv4(),
+            is_loopback_v4: address.ip().is_loopback() && address.is_ipv4(),
             socket,
         })
     }
 
     fn send(&self, datagram: &[u8], source: Option<Ipv4Addr>) -> io::Result<()> {
-        let Some(source) = source.filter(|_| self.is_here) else {
+        let Some(source) = source.filter(|_| self.is_loopback_v4) else {
             return self.socket.send(datagram).map(drop);
         };
         let from = libc::in_pktinfo {
@@ -281,14 +279,14 @@ impl Connection {
     }
 }
 
-/// A socket that sends to this address alone, and hears who refuses that.
+/// Creates a UDP socket that is connected to `address` and reports ICMP errors.
 pub fn connected(address: SocketAddr) -> io::Result<UdpSocket> {
     let any: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0))?;
-    // Else the kernel tells of a port that nobody has, and not of a host that is gone.
+    // Without this option the kernel reports an unreachable port, but not an unreachable host.
     match address {
         SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?,
         SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvErr, &true)?,

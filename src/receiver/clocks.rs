@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 use super::ttl_map::TtlMap;
 use crate::model::{ClockOff, Identity, Standing};
 
-/// Observers known to be off at once: far above what goes wrong in a fleet. Further ones are counted and
-/// not told one by one.
+/// Maximum number of observers tracked with clock skew, far above what a fleet should have. Readings of further ones
+/// are counted but not logged individually.
 const CLOCKS_MAX: usize = 1024;
 
-/// How long after such a reading its observer is named as one whose clock is off: until what it said is stored.
-const NAMED_FOR: Duration = Duration::from_secs(5);
+/// How long an observer is reported as skewed after such a reading; long enough for the reading to be stored.
+const REPORTED_FOR: Duration = Duration::from_secs(5);
 
-/// Remembers who is off: which way, and in which epoch.
+/// Tracks the observers with clock skew: its direction, and the agent's epoch.
 #[derive(Debug, Default)]
 pub struct Clocks(TtlMap<(Standing, u64), CLOCKS_MAX>);
 
 impl Clocks {
-    /// What to tell of an observer's reading, if it differs from the one before.
+    /// Records the standing of an observer's reading. Returns a log message if it differs from the previous one.
     pub fn judged(
         &mut self,
         identity: &Identity,
@@ -27,13 +27,13 @@ impl Clocks {
         now: Instant,
     ) -> Option<&'static str> {
         let observer = &identity.observer;
-        let words = match standing {
+        let message = match standing {
             Standing::Live => {
                 let was_off = self.0.forget(observer);
                 return was_off
                     .then_some("the host's timestamps are within the allowed clock skew again");
             }
-            // It says nothing about a clock.
+            // A backlog reading's timestamp is no evidence of clock skew.
             Standing::Backlog => return None,
             Standing::Ancient => {
                 "the host's readings are too old to update its current state: its clock is behind, \
@@ -44,29 +44,30 @@ impl Clocks {
             }
         };
         let off = (standing, identity.epoch);
-        self.0.note(observer, off, now).then_some(words)
+        self.0.note(observer, off, now).then_some(message)
     }
 
-    /// Who has just now said something with a time that is off.
+    /// The observers that sent a reading with a skewed timestamp in the last few seconds.
     pub fn off(&self, now: Instant) -> Vec<ClockOff> {
         let all = self.0.all(now).map(|(observer, (_, epoch), age)| ClockOff {
             observer: observer.to_owned(),
             epoch: *epoch,
             age,
         });
-        all.filter(|off| off.age < NAMED_FOR).collect()
+        all.filter(|off| off.age < REPORTED_FOR).collect()
     }
 
-    /// What to tell if most of those who were heard lately are off; `heard` are those with some reading about now.
+    /// Returns a warning about the collector's own clock if most recently seen hosts are skewed. `recently_seen` lists
+    /// the hosts that recently sent a reading with a valid timestamp.
     pub fn trouble<'h>(
         &self,
-        heard: impl Iterator<Item = &'h str>,
+        recently_seen: impl Iterator<Item = &'h str>,
         now: Instant,
     ) -> Option<String> {
         let off = self.0.all(now).count();
         let others = match off {
             0 => return None,
-            _ => heard.filter(|name| !self.0.has(name)).count(),
+            _ => recently_seen.filter(|name| !self.0.has(name)).count(),
         };
         (off > others).then(|| {
             let all = off + others;
@@ -84,7 +85,7 @@ mod tests {
     use crate::clock;
     use Standing::{Ancient, Backlog, Future, Live};
 
-    fn said(observer: &str, seq: u64) -> Identity {
+    fn identity_of(observer: &str, seq: u64) -> Identity {
         Identity {
             observer: observer.to_owned(),
             epoch: 1,
@@ -93,23 +94,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_off_is_told_at_changes_alone() {
+    fn clock_skew_is_logged_only_when_it_changes() {
         let (mut clocks, now) = (Clocks::default(), clock::now());
         let standings = [
             Live, Ancient, Ancient, Backlog, Ancient, Future, Live, Live, Backlog,
         ];
-        let told = standings.into_iter().zip(1..);
-        let told = told.map(|(standing, seq)| clocks.judged(&said("n", seq), standing, now));
-        let told: Vec<bool> = told.map(|words| words.is_some()).collect();
+        let messages = standings.into_iter().zip(1..);
+        let messages =
+            messages.map(|(standing, seq)| clocks.judged(&identity_of("n", seq), standing, now));
+        let messages: Vec<bool> = messages.map(|message| message.is_some()).collect();
         let expected = [false, true, false, false, false, true, true, false, false];
-        assert_eq!(told, expected);
+        assert_eq!(messages, expected);
     }
 
     #[test]
-    fn whose_clock_is_off_is_named_until_that_is_stored() {
+    fn skewed_host_is_reported_for_five_seconds() {
         let (mut clocks, began) = (Clocks::default(), clock::now());
-        clocks.judged(&said("n", 1), Ancient, began);
-        clocks.judged(&said("right", 1), Live, began);
+        clocks.judged(&identity_of("n", 1), Ancient, began);
+        clocks.judged(&identity_of("right", 1), Live, began);
         let later = began + Duration::from_secs(2);
         let named = ClockOff {
             observer: "n".to_owned(),
@@ -117,34 +119,37 @@ mod tests {
             age: later - began,
         };
         assert_eq!(clocks.off(later), [named]);
-        assert_eq!(clocks.off(began + NAMED_FOR), []);
+        assert_eq!(clocks.off(began + REPORTED_FOR), []);
     }
 
     #[test]
-    fn where_most_are_off_it_is_our_own_clock() {
+    fn skew_of_most_hosts_points_to_the_collectors_clock() {
         let (mut clocks, now) = (Clocks::default(), clock::now());
         assert_eq!(clocks.trouble([].into_iter(), now), None);
         for host in ["a", "b"] {
-            clocks.judged(&said(host, 1), Ancient, now);
+            clocks.judged(&identity_of(host, 1), Ancient, now);
         }
-        // What was heard of them before their time was off doesn't count.
-        let told = clocks.trouble(["a", "b", "c"].into_iter(), now).unwrap();
+        // Hosts that were seen before their skew began are not also counted as correct.
+        let messages = clocks.trouble(["a", "b", "c"].into_iter(), now).unwrap();
         assert!(
-            told.starts_with("the clocks of 2 of 3 reporting hosts"),
-            "{told}"
+            messages.starts_with("the clocks of 2 of 3 reporting hosts"),
+            "{messages}"
         );
         assert_eq!(clocks.trouble(["c", "d"].into_iter(), now), None);
         assert_eq!(clocks.trouble([].into_iter(), now + TTL), None);
     }
 
     #[test]
-    fn more_than_the_book_holds_are_not_told() {
+    fn skewed_hosts_beyond_the_limit_are_not_logged() {
         let (mut clocks, now) = (Clocks::default(), clock::now());
         for n in 0..CLOCKS_MAX {
-            let said = said(&n.to_string(), 1);
-            assert!(clocks.judged(&said, Ancient, now).is_some());
+            let identity = identity_of(&n.to_string(), 1);
+            assert!(clocks.judged(&identity, Ancient, now).is_some());
         }
-        assert_eq!(clocks.judged(&said("one more", 1), Ancient, now), None);
+        assert_eq!(
+            clocks.judged(&identity_of("one more", 1), Ancient, now),
+            None
+        );
         assert_eq!(clocks.off(now).len(), CLOCKS_MAX);
     }
 }

@@ -11,61 +11,62 @@ use std::time::Instant;
 
 use crate::model::{Identity, Received, Standing, UtcTime, meters};
 
-/// How fast a sender's clock may fall behind, as one part of so many: chrony slows a clock that is ahead down by a
-/// twelfth. It is also how soon a delay that lasts is taken for the clock's: after ten times as long.
+/// A sender's clock may run slow by up to one part in `DRIFT`; chrony slews a fast clock by one twelfth. As a result, a
+/// constant delay is mistaken for a clock offset after ten times its length.
 const DRIFT: i64 = 10;
 
-/// How far it may have fallen behind since its last reading, at the most, in microseconds: after a long silence what
-/// comes is old, and not the clock slow.
+/// Maximum drift allowed for since a sender's last reading, in microseconds. After a long silence, a late reading is
+/// delayed rather than from a slow clock.
 const DRIFT_MAX: i64 = 1_000_000;
 
-/// Two sources of an agent may number what they made in the same moment the other way round. Microseconds.
+/// Tolerance in microseconds for timestamps that are out of sequence, because two sources of an agent may number
+/// simultaneous readings in either order.
 const SAME_MOMENT: i64 = 100_000;
 
-/// How many observers' clocks are known, at about 150 bytes each. When there are more, all are learnt anew:
-/// until then what waits on its way counts from its arrival.
+/// Maximum number of observers whose clocks are tracked, at about 150 bytes each. Beyond it all offsets are reset, and
+/// readings are dated by their arrival until the offsets are learnt again.
 const OBSERVERS_MAX: usize = 65_536;
 
-/// How many lives of one observer are known. Two agents of one name have one each; the oldest go.
-const LIVES_MAX: usize = 4;
+/// Maximum number of epochs tracked per observer. Two agents with the same name have one each. The oldest are dropped.
+const EPOCHS_MAX: usize = 4;
 
-/// How long what shows a clock may have been in our socket, in microseconds. That is known by our wall clock alone,
-/// which may just have been set.
+/// Maximum time in the socket buffer, in microseconds, for a reading to update a clock offset. That time is measured
+/// with the wall clock, which may just have been stepped.
 const IN_SOCKET_MAX: i64 = 1_000_000;
 
 /// A live reading's identity, its timestamp, and what [`is_heartbeat`] returns for it.
 type LiveReading<'a> = (&'a Identity, UtcTime, Option<bool>);
 
-/// What is known of the clocks of those who send.
+/// The estimated clock offsets of all senders.
 #[derive(Debug, Default)]
 pub struct Delays {
     began: Option<Instant>,
-    /// By observer, each with its epoch, in their order: mostly there is one.
-    lives: HashMap<String, Vec<(u64, Clock)>>,
+    /// Each observer's clocks, sorted by epoch. There is usually one.
+    epochs: HashMap<String, Vec<(u64, Clock)>>,
 }
 
-/// The clock of one life of an agent, as the readings of one pollster show it: these are made one after another,
-/// so that one that was made before the last one tells of a clock that was set back. Microseconds.
+/// The clock of one agent epoch, estimated from one pollster's readings. These are produced in sequence, so a timestamp
+/// that goes backwards means that the clock was set back. All times are in microseconds.
 #[derive(Debug, Clone, Copy)]
 struct Clock {
-    /// What the steady clock shows less what it shows, at the most.
-    difference: i64,
-    /// By the steady clock: when that was so.
+    /// An upper bound for the collector's monotonic time minus the agent's time.
+    offset: i64,
+    /// The monotonic time at which `offset` was estimated.
     known_at: i64,
-    /// The last reading: its number, and when it was made.
+    /// The last reading's sequence number; `observed_at` is its timestamp.
     seq: u64,
     observed_at: i64,
     is_heartbeat: bool,
 }
 
 impl Delays {
-    /// Whether no sender's clock is known yet. Then whatever comes counts from its arrival.
+    /// Whether no sender's clock offset is known yet, in which case readings are dated by their arrival.
     pub fn is_empty(&self) -> bool {
-        self.lives.is_empty()
+        self.epochs.is_empty()
     }
 
-    /// Lets a message that was just read have arrived as much earlier as it had waited before. `wall` is our clock,
-    /// looked at right before `now`.
+    /// Backdates a message's arrival time by its estimated transit delay. `wall` is the wall-clock time, read
+    /// immediately before `now`.
     pub fn date(&mut self, message: &mut Received, now: Instant, wall: UtcTime) {
         let is_live = message.evidence.standing == Standing::Live;
         let reading = message.identity.as_ref().zip(message.timestamp);
@@ -74,7 +75,7 @@ impl Delays {
         message.arrived_at = Some(self.arrival(reading, message.arrived_at, now, wall));
     }
 
-    /// When a message would have arrived without waiting on its way.
+    /// The time at which a message would have arrived without any transit delay.
     pub(super) fn arrival(
         &mut self,
         reading: Option<LiveReading<'_>>,
@@ -86,91 +87,96 @@ impl Delays {
         let arrived_at = arrived_at.map_or(wall, UtcTime::unix_micros);
         let arrived_at = arrived_at.min(wall);
         let began = *self.began.get_or_insert(now);
-        let steady = i64::try_from(now.saturating_duration_since(began).as_micros());
+        let monotonic = i64::try_from(now.saturating_duration_since(began).as_micros());
         let in_socket = wall.saturating_sub(arrived_at);
-        let steady = steady.unwrap_or(i64::MAX).saturating_sub(in_socket);
+        let monotonic = monotonic.unwrap_or(i64::MAX).saturating_sub(in_socket);
         let shows_clock = in_socket < IN_SOCKET_MAX;
-        let waited = reading.and_then(|reading| self.waited(reading, steady, shows_clock));
+        let waited = reading.and_then(|reading| self.waited(reading, monotonic, shows_clock));
         UtcTime::from_unix_micros(arrived_at.saturating_sub(waited.unwrap_or(0)))
     }
 
-    /// How long a message had waited that arrived at `steady`; None if its sender's clock isn't known.
-    fn waited(&mut self, reading: LiveReading<'_>, steady: i64, shows_clock: bool) -> Option<i64> {
+    /// The transit delay of a message that arrived at `monotonic`, or `None` if its sender's clock offset is unknown.
+    fn waited(
+        &mut self,
+        reading: LiveReading<'_>,
+        monotonic: i64,
+        shows_clock: bool,
+    ) -> Option<i64> {
         let (identity, observed_at, is_heartbeat) = reading;
         let observed_at = observed_at.unix_micros();
-        let delay = steady.saturating_sub(observed_at);
+        let delay = monotonic.saturating_sub(observed_at);
         if let Some(is_heartbeat) = is_heartbeat
             && shows_clock
         {
-            let shown = Clock {
-                difference: delay,
-                known_at: steady,
+            let estimate = Clock {
+                offset: delay,
+                known_at: monotonic,
                 seq: identity.seq,
                 observed_at,
                 is_heartbeat,
             };
-            self.learn(identity, shown);
+            self.learn(identity, estimate);
         }
-        let lives = self.lives.get(&identity.observer)?;
-        let (_, clock) = lives.iter().find(|(epoch, _)| *epoch == identity.epoch)?;
-        Some(delay.saturating_sub(clock.difference_at(steady)).max(0))
+        let epochs = self.epochs.get(&identity.observer)?;
+        let (_, clock) = epochs.iter().find(|(epoch, _)| *epoch == identity.epoch)?;
+        Some(delay.saturating_sub(clock.offset_at(monotonic)).max(0))
     }
 
-    fn learn(&mut self, identity: &Identity, shown: Clock) {
+    fn learn(&mut self, identity: &Identity, estimate: Clock) {
         let observer = &identity.observer;
-        if !self.lives.contains_key(observer) {
-            if self.lives.len() >= OBSERVERS_MAX {
-                self.lives.clear();
+        if !self.epochs.contains_key(observer) {
+            if self.epochs.len() >= OBSERVERS_MAX {
+                self.epochs.clear();
             }
-            self.lives.insert(observer.clone(), Vec::with_capacity(1));
+            self.epochs.insert(observer.clone(), Vec::with_capacity(1));
         }
-        let Some(lives) = self.lives.get_mut(observer) else {
+        let Some(epochs) = self.epochs.get_mut(observer) else {
             return;
         };
-        match lives.binary_search_by_key(&identity.epoch, |(epoch, _)| *epoch) {
+        match epochs.binary_search_by_key(&identity.epoch, |(epoch, _)| *epoch) {
             Ok(at) => {
-                if let Some((_, clock)) = lives.get_mut(at) {
-                    *clock = clock.then(shown);
+                if let Some((_, clock)) = epochs.get_mut(at) {
+                    *clock = clock.then(estimate);
                 }
             }
-            Err(at) => lives.insert(at, (identity.epoch, shown)),
+            Err(at) => epochs.insert(at, (identity.epoch, estimate)),
         }
-        if lives.len() > LIVES_MAX {
-            lives.remove(0);
+        if epochs.len() > EPOCHS_MAX {
+            epochs.remove(0);
         }
     }
 }
 
 impl Clock {
-    fn difference_at(&self, steady: i64) -> i64 {
-        let since = steady.saturating_sub(self.known_at).max(0);
-        self.difference
-            .saturating_add((since / DRIFT).min(DRIFT_MAX))
+    fn offset_at(&self, monotonic: i64) -> i64 {
+        let since = monotonic.saturating_sub(self.known_at).max(0);
+        self.offset.saturating_add((since / DRIFT).min(DRIFT_MAX))
     }
 
-    /// After another reading. What comes late, and whatever isn't the heartbeat once there is one, shows nothing.
+    /// Updates the estimate with another reading. Ignores out-of-order readings, and other meters once the heartbeat
+    /// has been seen.
     fn then(self, next: Clock) -> Clock {
-        let is_less = self.is_heartbeat && !next.is_heartbeat;
-        if is_less || self.seq >= next.seq {
+        let is_weaker_source = self.is_heartbeat && !next.is_heartbeat;
+        if is_weaker_source || self.seq >= next.seq {
             return self;
         }
         let is_set_back = self.is_heartbeat == next.is_heartbeat
             && next.observed_at.saturating_add(SAME_MOMENT) < self.observed_at;
-        let difference = match is_set_back {
-            true => next.difference,
-            false => next.difference.min(self.difference_at(next.known_at)),
+        let offset = match is_set_back {
+            true => next.offset,
+            false => next.offset.min(self.offset_at(next.known_at)),
         };
-        Clock { difference, ..next }
+        Clock { offset, ..next }
     }
 }
 
-/// Whether a reading that shows its sender's clock is the heartbeat; None if it shows none.
+/// For a reading that is used to estimate its sender's clock, whether it is the heartbeat. `None` for other readings.
 pub(super) fn is_heartbeat(message: &Received) -> Option<bool> {
     let identity = message.identity.as_ref()?;
     let meter = &message.meter.name;
     let is_heartbeat = *meter == meters::HEARTBEAT.name;
-    let does = is_heartbeat || *meter == meters::STORAGE_CONNECTIVITY.name;
-    (does && message.resource_id == identity.observer).then_some(is_heartbeat)
+    let is_clock_source = is_heartbeat || *meter == meters::STORAGE_CONNECTIVITY.name;
+    (is_clock_source && message.resource_id == identity.observer).then_some(is_heartbeat)
 }
 
 #[cfg(test)]
@@ -209,8 +215,8 @@ mod tests {
         }
     }
 
-    /// Messages as (meter, epoch, seq, made at, arrived at, read at): how long each had waited before it arrived,
-    /// in seconds. Our clock began at 1,000 s; the sender's is its own.
+    /// Takes messages as (meter, epoch, seq, timestamp, arrival time, read time), and returns each one's estimated
+    /// delay in seconds. The collector's wall clock starts at 1,000 s; the sender's clock is independent.
     fn waited(messages: &[(&str, u64, u64, i64, i64, i64)]) -> Vec<i64> {
         let began = clock::now();
         let mut delays = Delays::default();
@@ -233,7 +239,7 @@ mod tests {
     const STORAGE: &str = "storage_connectivity";
 
     #[test]
-    fn what_took_longer_than_ever_before_has_waited() {
+    fn delay_is_the_excess_over_the_minimum_seen() {
         type Case<'a> = (&'a str, &'a [(&'a str, u64, u64, i64, i64, i64)], &'a [i64]);
         let cases: [Case<'_>; 9] = [
             (
@@ -242,7 +248,7 @@ mod tests {
                 &[0, 0],
             ),
             (
-                "held back on the way",
+                "delayed in transit",
                 &[
                     (BEAT, 1, 1, 0, 0, 0),
                     (BEAT, 1, 2, 1, 61, 61),
@@ -251,7 +257,7 @@ mod tests {
                 &[0, 59, 58],
             ),
             (
-                "what waited in the socket has arrived before",
+                "time in the socket buffer is no transit delay",
                 &[(BEAT, 1, 1, 0, 0, 0), (BEAT, 1, 2, 1, 1, 61)],
                 &[0, 0],
             ),
@@ -265,7 +271,7 @@ mod tests {
                 &[0, 0, 0],
             ),
             (
-                "a probe that began before that",
+                "a probe that began before the clock was set back",
                 &[
                     (BEAT, 1, 1, 100, 0, 0),
                     (BEAT, 1, 2, 41, 1, 1),
@@ -294,7 +300,7 @@ mod tests {
                 &[0, 0, 30, 0],
             ),
             (
-                "another life has a clock of its own",
+                "each epoch has its own clock",
                 &[
                     (BEAT, 1, 1, 100, 0, 0),
                     (BEAT, 2, 1, 0, 1, 1),
@@ -313,9 +319,9 @@ mod tests {
         }
     }
 
-    /// The price of believing a clock that is slowed down: what is always held back is taken for its clock.
+    /// This is the cost of tolerating slewed clocks: a constant delay is eventually treated as a clock offset.
     #[test]
-    fn a_delay_that_lasts_is_the_clock_s_after_ten_times_as_long() {
+    fn constant_delay_becomes_a_clock_offset_after_ten_times_its_length() {
         let all: Vec<_> = (1..80_i64)
             .map(|second| {
                 let arrived = if second < 10 { second } else { second + 6 };
@@ -327,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn more_observers_than_a_fleet_has_are_learnt_anew() {
+    fn tracked_observers_and_epochs_are_bounded() {
         let mut delays = Delays::default();
         for number in 0..=OBSERVERS_MAX {
             let mut message = message(BEAT, 1, 1, 0);
@@ -335,7 +341,7 @@ mod tests {
             message.identity.as_mut().unwrap().observer = number.to_string();
             delays.date(&mut message, clock::now(), UtcTime::from_unix_micros(0));
         }
-        assert_eq!(delays.lives.len(), 1);
+        assert_eq!(delays.epochs.len(), 1);
         for epoch in 0..9 {
             delays.date(
                 &mut message(BEAT, epoch, 1, 0),
@@ -343,6 +349,6 @@ mod tests {
                 UtcTime::from_unix_micros(0),
             );
         }
-        assert_eq!(delays.lives["n"].len(), LIVES_MAX);
+        assert_eq!(delays.epochs["n"].len(), EPOCHS_MAX);
     }
 }

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// Who sent something: a hash of a proven host, or of an address.
+/// Identifies a sender: a hash of an authenticated host name or of a source address.
 pub(super) type Sender = u64;
 
-/// How many times as much as is free one sender may have: four fifths of all room if nobody else has anything.
+/// A sender may hold this multiple of the free space, which is four fifths of the capacity if it is the only sender.
 const SHARE: usize = 4;
 
 /// A number of items, and their bytes in memory.
@@ -32,208 +32,220 @@ impl Load {
         self.bytes -= bytes;
     }
 
-    /// Whether a sender who holds this much may have so many bytes more, where this much of the room is taken.
-    pub(super) fn may_grow(self, bytes: usize, taken: Load, most: Load) -> bool {
-        let (places, free) = (most.count - taken.count, most.bytes - taken.bytes);
-        let is_fair = self.count < SHARE * places && self.bytes + bytes <= SHARE * free;
-        places > 0 && bytes <= free && is_fair
+    /// Whether a sender with this load may add an item of size `bytes`, when `taken` of the `capacity` is in use.
+    pub(super) fn may_grow(self, bytes: usize, taken: Load, capacity: Load) -> bool {
+        let (free_slots, free) = (capacity.count - taken.count, capacity.bytes - taken.bytes);
+        let is_fair = self.count < SHARE * free_slots && self.bytes + bytes <= SHARE * free;
+        free_slots > 0 && bytes <= free && is_fair
     }
 }
 
-/// A line for each sender. None is empty.
+/// A queue with one non-empty sub-queue per sender.
 #[derive(Debug)]
 pub(super) struct FairQueue<T> {
-    /// How much there may be in all lines, and how much there is.
-    most: Load,
+    /// The limit for all sub-queues together; `taken` is their current load.
+    capacity: Load,
     taken: Load,
-    /// How many items are taken from one line before it is the next one's turn.
+    /// How many items are popped from one sub-queue before moving to the next.
     turn: usize,
-    lines: BTreeMap<Sender, SenderQueue<T>>,
-    /// Each sender once, the next one first.
+    sub_queues: BTreeMap<Sender, SenderQueue<T>>,
+    /// The round-robin order of the senders, next one first.
     turns: VecDeque<Sender>,
-    /// How many turns have ended.
+    /// The number of completed turns.
     turns_ended: u64,
-    /// Whose line was dropped last.
+    /// The sender whose sub-queue was dropped last.
     dropped: Sender,
 }
 
 #[derive(Debug)]
 struct SenderQueue<T> {
-    /// Items with their bytes.
+    /// The items with their sizes in bytes.
     items: VecDeque<(usize, T)>,
     load: Load,
-    /// How many were taken in this turn.
+    /// The number of items popped in the current turn.
     taken: usize,
-    /// How many of the first were shown.
-    shown: usize,
+    /// How many of the first items have been visited by [`FairQueue::peek_new`].
+    peeked: usize,
 }
 
 impl<T> FairQueue<T> {
-    /// With room for so much, and turns of so many items.
-    pub(super) fn new(most: Load, turn: usize) -> Self {
+    /// Creates a queue with this capacity, which pops up to `turn` items per sender in a row.
+    pub(super) fn new(capacity: Load, turn: usize) -> Self {
         FairQueue {
-            most,
+            capacity,
             taken: Load::default(),
             turn,
-            lines: BTreeMap::new(),
+            sub_queues: BTreeMap::new(),
             turns: VecDeque::new(),
             turns_ended: 0,
             dropped: 0,
         }
     }
 
-    /// How many turns have ended.
+    /// The number of completed turns.
     pub(super) fn turns_ended(&self) -> u64 {
         self.turns_ended
     }
 
-    /// The turn after which everybody who waits now has had one.
+    /// The value of [`Self::turns_ended`] at which every sender that is queued now has had a turn.
     pub(super) fn last_turn(&self) -> u64 {
         self.turns_ended + u64::try_from(self.turns.len()).unwrap_or(u64::MAX)
     }
 
-    /// How much waits.
+    /// The number and size of the queued items.
     pub(super) fn load(&self) -> Load {
         self.taken
     }
 
-    /// How much room is left.
+    /// The remaining capacity.
     pub(super) fn free(&self) -> Load {
         Load {
-            count: self.most.count - self.taken.count,
-            bytes: self.most.bytes - self.taken.bytes,
+            count: self.capacity.count - self.taken.count,
+            bytes: self.capacity.bytes - self.taken.bytes,
         }
     }
 
-    /// Whether nothing waits.
+    /// Whether the queue is empty.
     pub(super) fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+        self.sub_queues.is_empty()
     }
 
-    /// Puts an item of so many bytes at the end of its sender's line, or gives it back if there is no room for it.
+    /// Appends an item of size `bytes` to its sender's sub-queue, or returns it if there is no room.
     pub(super) fn push(&mut self, sender: Sender, bytes: usize, item: T) -> Result<(), T> {
-        let held = self.lines.get(&sender).map(|line| line.load);
+        let held = self.sub_queues.get(&sender).map(|sub_queue| sub_queue.load);
         let held = held.unwrap_or_default();
-        if !held.may_grow(bytes, self.taken, self.most) {
+        if !held.may_grow(bytes, self.taken, self.capacity) {
             return Err(item);
         }
         self.taken.add(bytes);
         let turns = &mut self.turns;
-        let line = self.lines.entry(sender).or_insert_with(|| {
+        let sub_queue = self.sub_queues.entry(sender).or_insert_with(|| {
             turns.push_back(sender);
             SenderQueue {
                 items: VecDeque::new(),
                 load: Load::default(),
                 taken: 0,
-                shown: 0,
+                peeked: 0,
             }
         });
-        line.load.add(bytes);
-        line.items.push_back((bytes, item));
+        sub_queue.load.add(bytes);
+        sub_queue.items.push_back((bytes, item));
         Ok(())
     }
 
-    /// How many senders wait.
+    /// The number of senders with queued items.
     pub(super) fn senders(&self) -> usize {
         self.turns.len()
     }
 
-    /// How many items of a sender wait.
+    /// The number of queued items of a sender.
     pub(super) fn count_of(&self, sender: Sender) -> usize {
-        self.lines.get(&sender).map_or(0, |line| line.load.count)
+        self.sub_queues
+            .get(&sender)
+            .map_or(0, |sub_queue| sub_queue.load.count)
     }
 
-    /// The bytes of the item that is next.
+    /// The size in bytes of the item that [`Self::pop`] would return.
     pub(super) fn next_bytes(&self) -> Option<usize> {
-        let line = self.lines.get(self.turns.front()?)?;
-        line.items.front().map(|(bytes, _)| *bytes)
+        let sub_queue = self.sub_queues.get(self.turns.front()?)?;
+        sub_queue.items.front().map(|(bytes, _)| *bytes)
     }
 
-    /// The first item of the sender whose turn it is.
+    /// Removes the first item of the sender whose turn it is.
     pub(super) fn pop(&mut self) -> Option<T> {
         let sender = *self.turns.front()?;
-        let line = self.lines.get_mut(&sender)?;
-        let (bytes, item) = line.items.pop_front()?;
-        line.load.remove(bytes);
-        line.shown = line.shown.saturating_sub(1);
-        line.taken += 1;
+        let sub_queue = self.sub_queues.get_mut(&sender)?;
+        let (bytes, item) = sub_queue.items.pop_front()?;
+        sub_queue.load.remove(bytes);
+        sub_queue.peeked = sub_queue.peeked.saturating_sub(1);
+        sub_queue.taken += 1;
         self.taken.remove(bytes);
-        if line.items.is_empty() {
-            self.lines.remove(&sender);
+        if sub_queue.items.is_empty() {
+            self.sub_queues.remove(&sender);
             self.turns.pop_front();
             self.turns_ended += 1;
-        } else if line.taken >= self.turn {
-            line.taken = 0;
+        } else if sub_queue.taken >= self.turn {
+            sub_queue.taken = 0;
             self.turns.rotate_left(1);
             self.turns_ended += 1;
         }
         Some(item)
     }
 
-    /// Drops a whole line, and returns how many items that were: that of another sender each time, until everybody had to
-    /// give one.
+    /// Drops one whole sub-queue and returns its length. Successive calls rotate through the senders.
     pub(super) fn drop_one(&mut self) -> usize {
-        let mut later = self.lines.range((Excluded(self.dropped), Unbounded));
-        let next = later.next().or_else(|| self.lines.first_key_value());
+        let mut later = self.sub_queues.range((Excluded(self.dropped), Unbounded));
+        let next = later.next().or_else(|| self.sub_queues.first_key_value());
         let Some((&sender, _)) = next else {
             return 0;
         };
         self.dropped = sender;
         self.turns.retain(|other| *other != sender);
-        let line = self.lines.remove(&sender);
-        let items = line.map_or(VecDeque::new(), |line| line.items);
+        let sub_queue = self.sub_queues.remove(&sender);
+        let items = sub_queue.map_or(VecDeque::new(), |sub_queue| sub_queue.items);
         items
             .iter()
             .for_each(|(bytes, _)| self.taken.remove(*bytes));
         items.len()
     }
 
-    /// The first item of each line.
+    /// The first item of each sub-queue.
     pub(super) fn first(&self) -> impl Iterator<Item = &T> {
-        let lines = self.lines.values();
-        lines.filter_map(|line| line.items.front().map(|(_, item)| item))
+        let sub_queues = self.sub_queues.values();
+        sub_queues.filter_map(|sub_queue| sub_queue.items.front().map(|(_, item)| item))
     }
 
-    /// The first item of each line that wasn't shown yet.
-    pub(super) fn first_unshown(&self) -> impl Iterator<Item = &T> {
-        let lines = self.lines.values();
-        lines.filter_map(|line| line.items.get(line.shown).map(|(_, item)| item))
+    /// The first item of each sub-queue that [`Self::peek_new`] has not visited.
+    pub(super) fn first_unpeeked(&self) -> impl Iterator<Item = &T> {
+        let sub_queues = self.sub_queues.values();
+        sub_queues
+            .filter_map(|sub_queue| sub_queue.items.get(sub_queue.peeked).map(|(_, item)| item))
     }
 
-    /// Shows items that weren't shown yet, so many of each line at most. They stay where they are. Returns how many they
-    /// were of each sender.
-    pub(super) fn show(&mut self, most: usize, mut see: impl FnMut(&T)) -> Vec<(Sender, usize)> {
+    /// Visits up to `limit` items per sub-queue that were not visited before, without removing them. Returns the number
+    /// visited for each sender.
+    pub(super) fn peek_new(
+        &mut self,
+        limit: usize,
+        mut visit: impl FnMut(&T),
+    ) -> Vec<(Sender, usize)> {
         let mut counts = Vec::new();
-        for (sender, line) in &mut self.lines {
-            let before = line.shown;
-            for (_, item) in line.items.iter().skip(before).take(most) {
-                see(item);
-                line.shown += 1;
+        for (sender, sub_queue) in &mut self.sub_queues {
+            let before = sub_queue.peeked;
+            for (_, item) in sub_queue.items.iter().skip(before).take(limit) {
+                visit(item);
+                sub_queue.peeked += 1;
             }
-            counts.push((*sender, line.shown - before));
+            counts.push((*sender, sub_queue.peeked - before));
         }
         counts
     }
 
-    /// Takes back that so many items of a sender were shown.
-    pub(super) fn unshow(&mut self, sender: Sender, count: usize) {
-        if let Some(line) = self.lines.get_mut(&sender) {
-            line.shown = line.shown.saturating_sub(count);
+    /// Undoes [`Self::peek_new`] for the last `count` visited items of a sender.
+    pub(super) fn unpeek(&mut self, sender: Sender, count: usize) {
+        if let Some(sub_queue) = self.sub_queues.get_mut(&sender) {
+            sub_queue.peeked = sub_queue.peeked.saturating_sub(count);
         }
     }
 
-    /// What is counted is what is there, and within its bounds.
+    /// Asserts that the recorded loads match the contents and are within the capacity.
     #[cfg(test)]
     pub(super) fn assert_bounds(&self) {
         let mut load = Load::default();
-        for line in self.lines.values() {
-            let mut of_line = Load::default();
-            line.items.iter().for_each(|(bytes, _)| of_line.add(*bytes));
-            assert_eq!(of_line, line.load);
-            line.items.iter().for_each(|(bytes, _)| load.add(*bytes));
+        for sub_queue in self.sub_queues.values() {
+            let mut of_sender = Load::default();
+            sub_queue
+                .items
+                .iter()
+                .for_each(|(bytes, _)| of_sender.add(*bytes));
+            assert_eq!(of_sender, sub_queue.load);
+            sub_queue
+                .items
+                .iter()
+                .for_each(|(bytes, _)| load.add(*bytes));
         }
         assert_eq!(load, self.taken);
-        assert!(load.count <= self.most.count && load.bytes <= self.most.bytes);
-        assert_eq!(self.turns.len(), self.lines.len());
+        assert!(load.count <= self.capacity.count && load.bytes <= self.capacity.bytes);
+        assert_eq!(self.turns.len(), self.sub_queues.len());
     }
 }

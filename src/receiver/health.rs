@@ -10,10 +10,9 @@ use super::refused::RefusedHosts;
 use crate::model::{ClockOff, Identity, Received, Standing, Value};
 use crate::wire::{Refusal, entry};
 
-/// How long a loss counts: four scrapes of a usual Prometheus.
+/// How long dropped messages affect readiness: four scrapes at a typical Prometheus interval.
 const LOSS_FOR: Duration = Duration::from_secs(60);
-/// How long a topic may go without being consumed before it counts: connecting takes a moment, and so does
-/// declaring a queue anew.
+/// How long a topic may be without a consumer before readiness fails. Connecting or redeclaring a queue takes a moment.
 const UNCONSUMED_AFTER: Duration = Duration::from_secs(1);
 
 /// The health of all receivers of one collector.
@@ -24,48 +23,48 @@ pub struct ReceiverHealth(Mutex<HealthState>);
 struct HealthState {
     queue_full: Option<Instant>,
     dropped_unread: Option<Instant>,
-    /// When something was lost that had arrived.
+    /// When a datagram or a current-state update was last lost.
     lost: Option<Instant>,
     unconsumed: BTreeMap<String, Unconsumed>,
     clocks: Clocks,
     refused: RefusedHosts,
 }
 
-/// A topic that isn't consumed: since when, why, and whether that has been logged.
+/// A topic without a consumer: since when, why, and whether that has been logged.
 #[derive(Debug)]
 struct Unconsumed {
     since: Instant,
     why: String,
-    is_told: bool,
+    is_logged: bool,
 }
 
 impl ReceiverHealth {
-    /// Messages found no place in the queue, and the newest of so many states neither.
+    /// Records that messages were dropped because the queue was full, including `states` current-state updates.
     pub fn queue_full(&self, states: usize, now: Instant) {
-        let mut facts = self.0.lock();
-        facts.queue_full = Some(now);
+        let mut state = self.0.lock();
+        state.queue_full = Some(now);
         if states > 0 {
-            facts.lost = Some(now);
+            state.lost = Some(now);
         }
     }
 
-    /// Datagrams were dropped before anybody read them.
+    /// Records that datagrams were dropped before they were verified.
     pub fn dropped_unread(&self, now: Instant) {
-        let mut facts = self.0.lock();
-        (facts.dropped_unread, facts.lost) = (Some(now), Some(now));
+        let mut state = self.0.lock();
+        (state.dropped_unread, state.lost) = (Some(now), Some(now));
     }
 
-    /// When something was last lost that had arrived.
+    /// When a datagram or a current-state update was last lost.
     pub fn lost(&self) -> Option<Instant> {
         self.0.lock().lost
     }
 
-    /// A topic is to be consumed from now on.
+    /// Registers a topic whose consumer is about to connect.
     pub fn expect_topic(&self, topic: &str, now: Instant) {
         let connecting = Unconsumed {
             since: now,
             why: "connecting".to_owned(),
-            is_told: false,
+            is_logged: false,
         };
         self.0
             .lock()
@@ -73,22 +72,22 @@ impl ReceiverHealth {
             .insert(topic.to_owned(), connecting);
     }
 
-    /// A topic is being consumed.
+    /// Records that a topic is being consumed.
     pub fn consumed(&self, topic: &str) {
         self.0.lock().unconsumed.remove(topic);
     }
 
-    /// A topic isn't consumed, and why. True if that is news since it was.
+    /// Records why a topic is not being consumed. Returns true for the first failure of an outage.
     pub fn unconsumed(&self, topic: &str, why: &str, now: Instant) -> bool {
-        let mut facts = self.0.lock();
-        let topic = facts.unconsumed.entry(topic.to_owned());
+        let mut state = self.0.lock();
+        let topic = state.unconsumed.entry(topic.to_owned());
         let unconsumed = topic.or_insert_with(|| Unconsumed {
             since: now,
             why: String::new(),
-            is_told: false,
+            is_logged: false,
         });
         why.clone_into(&mut unconsumed.why);
-        !std::mem::replace(&mut unconsumed.is_told, true)
+        !std::mem::replace(&mut unconsumed.is_logged, true)
     }
 
     /// Whether every topic is being consumed.
@@ -96,23 +95,23 @@ impl ReceiverHealth {
         self.0.lock().unconsumed.is_empty()
     }
 
-    /// The time of a reading that came just now was judged.
+    /// Records the timestamp check of a new reading, and logs a change in its host's clock skew.
     pub fn dated(&self, message: &Received, now: Instant) {
         let (Some(identity), Some(observed)) = (&message.identity, message.timestamp) else {
             return;
         };
         let standing = message.evidence.standing;
-        let news = self.0.lock().clocks.judged(identity, standing, now);
-        if let Some(words) = news {
-            tracing::warn!(observer = identity.observer, %observed, "{words}");
+        let change = self.0.lock().clocks.judged(identity, standing, now);
+        if let Some(warning) = change {
+            tracing::warn!(observer = identity.observer, %observed, "{warning}");
         }
     }
 
     /// Like [`Self::dated`], for a reading whose time is within the tolerance.
     pub(super) fn in_time(&self, identity: &Identity, now: Instant) {
-        let news = self.0.lock().clocks.judged(identity, Standing::Live, now);
-        if let Some(words) = news {
-            tracing::warn!(observer = identity.observer, "{words}");
+        let change = self.0.lock().clocks.judged(identity, Standing::Live, now);
+        if let Some(warning) = change {
+            tracing::warn!(observer = identity.observer, "{warning}");
         }
     }
 
@@ -133,25 +132,26 @@ impl ReceiverHealth {
         self.0.lock().refused.recent(now)
     }
 
-    /// Who has just now said something with a time that is off.
+    /// The observers that sent a reading with a skewed timestamp in the last few seconds.
     pub fn clocks_off(&self, now: Instant) -> Vec<ClockOff> {
         self.0.lock().clocks.off(now)
     }
 
-    /// What is to be said of our own clock; `heard` are those with some reading about now.
+    /// Returns a warning if the collector's own clock appears to be wrong. `recently_seen` lists the hosts that
+    /// recently sent a reading with a valid timestamp.
     pub fn clock_trouble<'h>(
         &self,
-        heard: impl Iterator<Item = &'h str>,
+        recently_seen: impl Iterator<Item = &'h str>,
         now: Instant,
     ) -> Option<String> {
-        self.0.lock().clocks.trouble(heard, now)
+        self.0.lock().clocks.trouble(recently_seen, now)
     }
 
-    /// What isn't ready, why and since when, one text each.
+    /// Returns one message for each reason that the receivers are not ready.
     pub fn troubles(&self, now: Instant) -> Vec<String> {
-        let facts = self.0.lock();
+        let state = self.0.lock();
         let mut troubles = Vec::new();
-        for (topic, Unconsumed { since, why, .. }) in &facts.unconsumed {
+        for (topic, Unconsumed { since, why, .. }) in &state.unconsumed {
             let lasted = now.saturating_duration_since(*since);
             if lasted >= UNCONSUMED_AFTER {
                 let lasted = lasted.as_secs();
@@ -162,12 +162,12 @@ impl ReceiverHealth {
         }
         for (at, lost, why) in [
             (
-                facts.queue_full,
+                state.queue_full,
                 "messages",
                 "the database write queue was full",
             ),
             (
-                facts.dropped_unread,
+                state.dropped_unread,
                 "datagrams",
                 "the collector was overloaded",
             ),
@@ -190,7 +190,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_topic_that_is_not_consumed_is_told_once_and_shown_with_its_latest_reason() {
+    fn consumer_outage_is_logged_once_and_reports_the_latest_error() {
         let start = clock::now();
         let health = ReceiverHealth::default();
         health.expect_topic("t", start);
@@ -208,16 +208,16 @@ mod tests {
         assert!(health.troubles(start + SECOND * 2).is_empty());
         assert!(
             health.unconsumed("t", "gone", start + SECOND * 3),
-            "news again"
+            "a new outage is logged again"
         );
     }
 
     #[test]
-    fn losses_are_told_for_a_minute() {
+    fn dropped_messages_are_reported_for_a_minute() {
         let start = clock::now();
         let health = ReceiverHealth::default();
         health.queue_full(0, start);
-        assert_eq!(health.lost(), None, "the states are there");
+        assert_eq!(health.lost(), None, "no current state was lost");
         health.dropped_unread(start + SECOND);
         assert_eq!(
             health.troubles(start + SECOND * 3),

@@ -24,7 +24,7 @@ use crate::model::Received;
 use crate::wire::RepeatedFrame;
 
 metrics! {
-    /// What waits for the writer, and what doesn't any more.
+    /// Metrics of the write queue.
     METRICS:
     QUEUED = Gauge::new("ceilometer_ha_queued_messages", &[],
         "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ and 220,000 in unchanged compact frames");
@@ -33,8 +33,8 @@ metrics! {
         .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);
 }
 
-/// How soon after one transaction the next one ends while the database keeps storing, however busy it is. Where it doesn't,
-/// nobody waits for it.
+/// The maximum time between commits of a busy but working database. After it the database counts as stalled, and the
+/// UDP receiver stops waiting for free space.
 const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
 
 /// How many other messages may wait while repeated frames are backed up. They cost several times as much, but changes
@@ -45,32 +45,32 @@ const BESIDE_REPEATS_MAX: usize = 1000;
 /// repeats are dropped becomes expensive itself, so with equal turns an overload would never end.
 const BACKED_UP_TURNS: usize = 4;
 
-/// Makes the two ends.
+/// Creates the queue and returns its two ends.
 pub fn intake() -> (Inlet, Outlet) {
     let shared = Arc::new(Intake::default());
-    shared.inside.lock().inlets = 1;
+    shared.state.lock().inlets = 1;
     (Inlet(Arc::clone(&shared)), Outlet(shared))
 }
 
-/// The receivers' end. When the last of its clones is dropped, nothing comes any more.
+/// The receivers' end of the queue. Dropping the last clone closes the queue.
 #[derive(Debug)]
 pub struct Inlet(Arc<Intake>);
 
-/// The writer's end, and whoever shows how much waits there.
+/// The writer's end of the queue, also used to report its length.
 #[derive(Debug, Clone)]
 pub struct Outlet(Arc<Intake>);
 
-/// What found no room.
+/// The number of messages dropped because the queue was full.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Messages whose history is lost, but no newer state.
+    /// Messages whose history was lost, without the loss of a newer state.
     pub history: usize,
-    /// Readings whose state is lost too.
+    /// Readings whose current-state update was lost as well.
     pub states: usize,
 }
 
 impl Lost {
-    /// Logs and counts it: the writer is behind and its queue is full.
+    /// Logs and counts the losses.
     pub(super) fn record(&self, now: Instant) {
         let Lost { history, states } = self;
         DROPPED.add(&["queue_full"], *history);
@@ -86,16 +86,16 @@ impl Lost {
     }
 }
 
-/// What the writer is to do.
+/// A unit of work for the writer.
 #[derive(Debug)]
 pub enum Work {
-    /// Store these, as history and state.
+    /// Store these messages as history and as current state.
     Batch(Batch),
-    /// Store the states of these.
+    /// Store only the current state of these readings.
     States(States),
 }
 
-/// What the collector's own writer is to do.
+/// Like [`Work`], with an additional case for undecoded repeated frames.
 #[derive(Debug)]
 pub(crate) enum Job {
     Work(Work),
@@ -106,10 +106,10 @@ pub(crate) enum Job {
 #[derive(Debug, Default)]
 struct Intake {
     senders: Senders,
-    inside: Mutex<IntakeState>,
-    /// Rung for the writer, when as many wait as it wants, or nothing comes any more.
-    bell: Notify,
-    /// Rung for those who wait for room, when a batch was taken.
+    state: Mutex<IntakeState>,
+    /// Wakes the writer when enough messages are queued or the queue is closed.
+    wake_writer: Notify,
+    /// Wakes the producers that wait for free space, after a batch was taken.
     room: Notify,
 }
 
@@ -119,9 +119,9 @@ struct IntakeState {
     repeats: RepeatQueue,
     /// How many jobs in a row came from `repeats`. The two queues take turns.
     repeat_turns: usize,
-    /// How many there are that may still hand something over.
+    /// The number of live [`Inlet`] handles.
     inlets: usize,
-    /// How many must wait for the writer to be woken before its time.
+    /// The number of queued messages at which the writer is woken before its deadline.
     wanted: usize,
     /// When the writer last committed.
     committed_at: Option<Instant>,
@@ -132,7 +132,7 @@ impl IntakeState {
     /// takes the next, so they come out only after those frames are stored.
     fn forward_heartbeats(&mut self) {
         while let Some(number) = self.repeats.pop_heartbeat() {
-            self.waiting.sign(number);
+            self.waiting.push_heartbeat(number);
         }
     }
 
@@ -160,28 +160,28 @@ impl IntakeState {
 impl Intake {
     /// Changes the queue of repeats, and wakes the writer if they are now due earlier.
     fn with_repeats<T>(&self, change: impl FnOnce(&mut RepeatQueue) -> T) -> T {
-        let mut inside = self.inside.lock();
-        let before = inside.repeats.deadlines();
-        let result = change(&mut inside.repeats);
-        if inside.repeats.deadlines() != before {
-            self.bell.notify_one();
+        let mut state = self.state.lock();
+        let before = state.repeats.deadlines();
+        let result = change(&mut state.repeats);
+        if state.repeats.deadlines() != before {
+            self.wake_writer.notify_one();
         }
         result
     }
 
     fn queue(&self, arrived: Arrived) -> Result<(), Arrived> {
-        let mut inside = self.inside.lock();
-        let queued = inside.waiting.queue(arrived);
-        self.ring(inside);
+        let mut state = self.state.lock();
+        let queued = state.waiting.queue(arrived);
+        self.notify_writer(state);
         queued
     }
 
-    /// Wakes the writer if as many wait as it wants.
-    fn ring(&self, inside: MutexGuard<'_, IntakeState>) {
-        let is_wanted = inside.waiting.fills(inside.wanted);
-        drop(inside);
+    /// Wakes the writer if enough messages are queued.
+    fn notify_writer(&self, state: MutexGuard<'_, IntakeState>) {
+        let is_wanted = state.waiting.fills(state.wanted);
+        drop(state);
         if is_wanted {
-            self.bell.notify_one();
+            self.wake_writer.notify_one();
         }
     }
 
@@ -202,29 +202,29 @@ impl Intake {
 }
 
 impl Inlet {
-    /// By what whoever sends from an address is known here.
+    /// The fair-queue sender for a source address.
     pub(super) fn sender_at(&self, from: IpAddr) -> Sender {
         self.0.senders.of_address(from)
     }
 
-    /// Whether there is hardly any room, and will be more in a moment, for the writer committed just now. What comes meanwhile
-    /// had better wait: to verify it and have no room for it would take the time that storing needs.
+    /// Whether the queue is nearly full while the writer is still committing, so that space will free up soon. New
+    /// datagrams should then wait: verifying them only to drop them would take CPU time from the writer.
     pub(super) fn is_congested(&self, now: Instant) -> bool {
-        let inside = self.0.inside.lock();
-        let is_draining = inside
+        let state = self.0.state.lock();
+        let is_draining = state
             .committed_at
             .is_some_and(|at| now < at + NEXT_COMMIT_WITHIN);
         let has_its_share =
-            inside.repeats.is_backed_up() && inside.waiting.only_here() >= BESIDE_REPEATS_MAX;
-        is_draining && (inside.waiting.is_nearly_full() || has_its_share)
+            state.repeats.is_backed_up() && state.waiting.only_here() >= BESIDE_REPEATS_MAX;
+        is_draining && (state.waiting.is_nearly_full() || has_its_share)
     }
 
     /// Whether the queue of repeated frames has room to spare.
-    pub(super) fn takes_repeats(&self) -> bool {
-        !self.0.inside.lock().repeats.is_nearly_full()
+    pub(super) fn accepts_repeats(&self) -> bool {
+        !self.0.state.lock().repeats.is_nearly_full()
     }
 
-    /// Hands the messages of one datagram over, as far as there is room for what comes from there.
+    /// Queues the messages of one datagram, up to the sender's share of the capacity. Returns what was dropped.
     pub fn push(
         &self,
         messages: impl IntoIterator<Item = Received>,
@@ -232,17 +232,17 @@ impl Inlet {
         at: Instant,
     ) -> Lost {
         let mut lost = Lost::default();
-        let mut inside = self.0.inside.lock();
+        let mut state = self.0.state.lock();
         for message in messages {
             let arrived = self.0.arrived(message, from, at, None);
-            if let Err(arrived) = inside.waiting.queue(arrived) {
-                match inside.waiting.keep_state(arrived) {
+            if let Err(arrived) = state.waiting.queue(arrived) {
+                match state.waiting.keep_state(arrived) {
                     true => lost.history += 1,
                     false => lost.states += 1,
                 }
             }
         }
-        self.0.ring(inside);
+        self.0.notify_writer(state);
         lost
     }
 
@@ -265,35 +265,36 @@ impl Inlet {
                 at,
             });
             if is_urgent {
-                repeats.hurry(host, at);
+                repeats.mark_urgent(host, at);
             }
             without_room
         })
     }
 
-    /// Has a host's waiting repeats stored without further delay.
-    pub(super) fn hurry(&self, observer: &str, now: Instant) {
+    /// Marks a host's queued repeats as urgent, so that they are stored without further delay.
+    pub(super) fn mark_urgent(&self, observer: &str, now: Instant) {
         let host = self.0.senders.host(observer);
-        self.0.with_repeats(|repeats| repeats.hurry(host, now));
+        self.0
+            .with_repeats(|repeats| repeats.mark_urgent(host, now));
     }
 
-    /// Hands over a sign of life, which comes out once all that came before it has had its turn.
+    /// Queues a collector heartbeat, which reaches the writer after every sender queued before it has had a turn.
     pub fn sign(&self, sign: u64) {
-        let mut inside = self.0.inside.lock();
-        inside.repeats.push_heartbeat(sign);
-        inside.forward_heartbeats();
-        drop(inside);
-        self.0.bell.notify_one();
+        let mut state = self.0.state.lock();
+        state.repeats.push_heartbeat(sign);
+        state.forward_heartbeats();
+        drop(state);
+        self.0.wake_writer.notify_one();
     }
 
-    /// Hands over what its sender keeps until the receipts are settled. Waits for room; what is dropped
-    /// while it waits is not settled.
+    /// Queues messages that RabbitMQ retains until their receipts are settled, waiting for free space. If the future is
+    /// dropped, the remaining receipts stay unsettled.
     pub async fn deliver(&self, messages: Vec<(Received, Receipt)>, at: Instant) {
         for (message, receipt) in messages {
             let mut next = self.0.arrived(message, None, at, Some(receipt));
             loop {
                 let mut room = pin!(self.0.room.notified());
-                // From here on no ring is missed.
+                // Register before trying, so that no notification is missed.
                 room.as_mut().enable();
                 match self.0.queue(next) {
                     Ok(()) => break,
@@ -304,38 +305,37 @@ impl Inlet {
         }
     }
 
-    /// Hands over readings of which only the state is to be stored: their history comes another way.
-    /// Returns of how many the state found no room.
+    /// Queues readings for a current-state update only; their history arrives separately. Returns the number of updates
+    /// dropped for lack of space.
     pub fn show(&self, messages: impl IntoIterator<Item = Received>, at: Instant) -> usize {
-        let mut inside = self.0.inside.lock();
+        let mut state = self.0.state.lock();
         let mut lost = 0;
         for message in messages {
             let arrived = self.0.arrived(message, None, at, None);
-            lost += usize::from(!inside.waiting.keep_state(arrived));
+            lost += usize::from(!state.waiting.keep_state(arrived));
         }
-        drop(inside);
-        self.0.bell.notify_one();
+        drop(state);
+        self.0.wake_writer.notify_one();
         lost
     }
 }
 
 impl Clone for Inlet {
     fn clone(&self) -> Self {
-        self.0.inside.lock().inlets += 1;
+        self.0.state.lock().inlets += 1;
         Inlet(Arc::clone(&self.0))
     }
 }
 
 impl Drop for Inlet {
     fn drop(&mut self) {
-        self.0.inside.lock().inlets -= 1;
-        self.0.bell.notify_one();
+        self.0.state.lock().inlets -= 1;
+        self.0.wake_writer.notify_one();
     }
 }
 
 impl Outlet {
-    /// Waits for work, within the limits that hold when it is looked for; None once nothing can come
-    /// any more and nothing waits.
+    /// Waits for work, calling `limits` at each check. Returns `None` once the queue is closed and empty.
     pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
         Some(match self.next_job(limits).await? {
             Job::Work(work) => work,
@@ -353,69 +353,69 @@ impl Outlet {
         loop {
             let wake_at = {
                 let (limits, now) = (limits(), clock::now());
-                let mut inside = self.0.inside.lock();
-                let is_closed = inside.inlets == 0;
-                let due = inside.waiting.due(limits, is_closed, now);
-                if let Some(repeats) = inside.take_repeats(due, limits, now) {
+                let mut state = self.0.state.lock();
+                let is_closed = state.inlets == 0;
+                let due = state.waiting.due(limits, is_closed, now);
+                if let Some(repeats) = state.take_repeats(due, limits, now) {
                     return Some(Job::Repeats(repeats));
                 }
                 let batch_at = match due {
                     Due::Batch => {
                         self.0.room.notify_waiters();
-                        let size = match inside.repeats.is_backed_up() {
+                        let size = match state.repeats.is_backed_up() {
                             true => limits.size.min(BESIDE_REPEATS_MAX),
                             false => limits.size,
                         };
-                        return Some(Job::Work(Work::Batch(inside.waiting.take(size)?)));
+                        return Some(Job::Work(Work::Batch(state.waiting.take(size)?)));
                     }
                     Due::States => {
-                        return Some(Job::Work(Work::States(inside.waiting.states(limits))));
+                        return Some(Job::Work(Work::States(state.waiting.states(limits))));
                     }
                     Due::Nothing if is_closed => return None,
                     Due::Nothing => {
-                        inside.wanted = 1;
+                        state.wanted = 1;
                         None
                     }
                     Due::At(at) => {
-                        inside.wanted = limits.size;
+                        state.wanted = limits.size;
                         Some(at)
                     }
                 };
-                let repeats_at = inside.repeats.due_at(limits.timeout);
+                let repeats_at = state.repeats.due_at(limits.timeout);
                 [batch_at, repeats_at].into_iter().flatten().min()
             };
-            let rung = self.0.bell.notified();
+            let notified = self.0.wake_writer.notified();
             match wake_at {
-                Some(at) => drop(tokio::time::timeout_at(at.into(), rung).await),
-                None => rung.await,
+                Some(at) => drop(tokio::time::timeout_at(at.into(), notified).await),
+                None => notified.await,
             }
         }
     }
 
-    /// Something was committed. States alone count too: else, once they had piled up, receivers would make new ones faster
-    /// than they are stored, for ever.
+    /// Records a commit. State-only commits count too: otherwise, once states had piled up, the receivers would never
+    /// pause, and would keep adding them faster than they are stored.
     pub fn committed(&self, now: Instant) {
-        self.0.inside.lock().committed_at = Some(now);
+        self.0.state.lock().committed_at = Some(now);
     }
 
-    /// Takes back states that could not be stored now. Returns of how many the state is lost.
+    /// Requeues states that could not be stored. Returns the number dropped for lack of space.
     pub fn take_back(&self, states: States) -> usize {
-        self.0.inside.lock().waiting.take_back(states)
+        self.0.state.lock().waiting.take_back(states)
     }
 
-    /// How many messages wait that nobody else has.
+    /// The number of queued messages that have no copy in RabbitMQ.
     pub fn only_here(&self) -> usize {
-        let inside = self.0.inside.lock();
-        inside.waiting.only_here() + inside.repeats.len()
+        let state = self.0.state.lock();
+        state.waiting.only_here() + state.repeats.len()
     }
 
-    /// Messages that wait to be stored.
+    /// The number of queued messages.
     pub fn waiting(&self) -> usize {
-        let inside = self.0.inside.lock();
-        inside.waiting.len() + inside.repeats.len()
+        let state = self.0.state.lock();
+        state.waiting.len() + state.repeats.len()
     }
 
-    /// Shows how many do.
+    /// Updates the queue length gauge.
     pub fn measure(&self) {
         QUEUED.set(&[], self.waiting());
     }
@@ -428,7 +428,7 @@ mod tests {
     use crate::model::{Identity, ReceivedMeter, Value};
     use std::net::Ipv4Addr;
 
-    const PATIENT: Limits = Limits {
+    const LONG_TIMEOUT: Limits = Limits {
         size: 3,
         timeout: Duration::from_secs(3600),
         states_first: true,
@@ -474,11 +474,11 @@ mod tests {
         }
     }
 
-    /// A batch's time never comes here: what fills it wakes the writer, and the end of the receivers.
+    /// The batch timeout never expires in this test, so the writer must be woken by other events.
     #[tokio::test]
-    async fn the_writer_is_woken_by_a_full_batch_by_states_and_by_the_end() {
+    async fn writer_wakes_for_a_full_batch_due_states_and_shutdown() {
         let (inlet, outlet) = intake();
-        let limits = PATIENT;
+        let limits = LONG_TIMEOUT;
         let fill = async { inlet.push((1..=3).map(message), None, clock::now()) };
         let (work, _) = tokio::join!(next(&outlet, limits), fill);
         assert_eq!(work, "batch 1 2 3");
@@ -491,7 +491,7 @@ mod tests {
         assert_eq!(next(&outlet, limits).await, "over");
     }
 
-    /// Where the database stands still, the newest states are to be known all the same.
+    /// If the database is stalled, receivers must go on, so that the newest states are kept.
     #[tokio::test]
     async fn receivers_wait_for_room_only_while_the_writer_commits() {
         let (inlet, outlet) = intake();
@@ -500,14 +500,17 @@ mod tests {
             let from = Ipv4Addr::from_bits(n.try_into().unwrap()).into();
             inlet.push([message(n)], Some(from), now);
         }
-        assert!(!inlet.is_congested(now), "nobody has taken any");
-        // Else their states would go first, if all this took long.
+        assert!(!inlet.is_congested(now), "the writer has taken no batch");
+        // Without this, a slow test run would yield states before the batch.
         let batches = Limits {
             states_first: false,
-            ..PATIENT
+            ..LONG_TIMEOUT
         };
         assert!(next(&outlet, batches).await.starts_with("batch"));
-        assert!(!inlet.is_congested(clock::now()), "nor stored any");
+        assert!(
+            !inlet.is_congested(clock::now()),
+            "the writer has not committed"
+        );
         outlet.committed(now);
         assert!(inlet.is_congested(now));
         assert!(!inlet.is_congested(now + NEXT_COMMIT_WITHIN));
@@ -549,7 +552,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_finds_no_room_is_kept_as_a_state_and_told() {
+    async fn full_queue_keeps_the_newest_state_and_reports_lost_history() {
         let (inlet, outlet) = intake();
         let most = u64::try_from(WAITING_MAX).unwrap();
         let now = clock::now();
@@ -569,7 +572,7 @@ mod tests {
         drop(inlet);
         let limits = Limits {
             size: WAITING_MAX,
-            ..PATIENT
+            ..LONG_TIMEOUT
         };
         let (mut history, mut alone) = (0, Vec::new());
         while let Some(work) = outlet.next(|| limits).await {

@@ -10,79 +10,79 @@ use super::fair_queue::{Load, Sender};
 use super::receipt::Receipt;
 use crate::model::{Identity, Received, Standing};
 
-/// A message and when it came.
+/// A queued message with its arrival time.
 #[derive(Debug)]
 pub struct Arrived {
-    /// The message, verified.
+    /// The verified message.
     pub message: Arc<Received>,
-    /// When its datagram or delivery was read.
+    /// When the datagram or delivery was read.
     pub at: Instant,
-    /// In whose line it waits.
+    /// The sender whose sub-queue holds the message.
     pub sender: Sender,
-    /// What is settled when it is stored; None where its sender doesn't keep it.
+    /// The receipt to settle once the message is stored. `None` if RabbitMQ retains no copy.
     pub receipt: Option<Receipt>,
 }
 
-/// What a reading is about: observer, meter, resource.
+/// Identifies a state: observer, meter and resource.
 type StateKey = (String, String, String);
 
-/// The newest reading of each state whose history found no room, of each sender apart.
+/// The newest reading of each state whose history was not queued, grouped by sender.
 #[derive(Debug)]
 pub(super) struct OverflowStates {
-    /// How much there may be, and how much there is.
-    most: Load,
+    /// The limit for all senders together; `taken` is their current load.
+    capacity: Load,
     taken: Load,
-    /// None is empty.
-    senders: HashMap<Sender, OfSender>,
+    /// Only senders with at least one state.
+    senders: HashMap<Sender, SenderStates>,
 }
 
-/// The states of one sender, with their bytes.
+/// The states of one sender, with their sizes in bytes.
 #[derive(Debug, Default)]
-struct OfSender {
+struct SenderStates {
     states: HashMap<StateKey, (usize, Arrived)>,
     load: Load,
 }
 
 impl OverflowStates {
-    /// With room for so much.
-    pub(super) fn new(most: Load) -> Self {
+    /// Creates an empty set with this capacity.
+    pub(super) fn new(capacity: Load) -> Self {
         OverflowStates {
-            most,
+            capacity,
             taken: Load::default(),
             senders: HashMap::new(),
         }
     }
 
-    /// How many there are.
+    /// The number of states held.
     pub(super) fn len(&self) -> usize {
         self.taken.count
     }
 
-    /// Keeps a reading of so many bytes unless it has no state, or a newer one is kept already. False if there is no
-    /// room for it.
+    /// Keeps a reading of size `bytes`, unless it can't update a state or a newer one is already held. Returns false if
+    /// there is no room.
     pub(super) fn keep(&mut self, arrived: Arrived, bytes: usize) -> bool {
-        let most = self.most;
+        let capacity = self.capacity;
         self.keep_if(arrived, bytes, |held, taken| {
-            held.may_grow(bytes, taken, most)
+            held.may_grow(bytes, taken, capacity)
         })
     }
 
-    /// The same for one that was taken out: it had its place, whatever share its sender has now.
+    /// Like [`Self::keep`], for a reading that was taken out earlier. The sender's share is not checked again.
     pub(super) fn put_back(&mut self, arrived: Arrived, bytes: usize) -> bool {
-        let most = self.most;
+        let capacity = self.capacity;
         self.keep_if(arrived, bytes, |_, taken| {
-            taken.count < most.count && taken.bytes + bytes <= most.bytes
+            taken.count < capacity.count && taken.bytes + bytes <= capacity.bytes
         })
     }
 
-    /// Keeps one that has no place yet if that fits beside what its sender has and what all have.
+    /// Replaces an older reading of the same state, or adds a new state if `fits(sender's load, total load)` allows it.
     fn keep_if(
         &mut self,
         arrived: Arrived,
         bytes: usize,
         fits: impl Fn(Load, Load) -> bool,
     ) -> bool {
-        let Some(identity) = numbered(&arrived.message) else {
+        let Some(identity) = live_identity(&arrived.message) else {
             return true;
         };
         let key = (
@@ -96,7 +96,7 @@ impl OverflowStates {
             if order(&arrived.message) <= order(&held.1.message) {
                 return true;
             }
-            if self.taken.bytes - held.0 + bytes > self.most.bytes {
+            if self.taken.bytes - held.0 + bytes > self.capacity.bytes {
                 return false;
             }
             for load in [load, &mut self.taken] {
@@ -116,11 +116,11 @@ impl OverflowStates {
         fits
     }
 
-    /// Takes some out, so many of each sender at most.
-    pub(super) fn take(&mut self, most: usize) -> Vec<Arrived> {
+    /// Removes and returns up to `limit` states of each sender.
+    pub(super) fn take(&mut self, limit: usize) -> Vec<Arrived> {
         let mut taken = Vec::new();
-        self.senders.retain(|_, OfSender { states, load }| {
-            for (_, (bytes, arrived)) in states.extract_if(|_, _| true).take(most) {
+        self.senders.retain(|_, SenderStates { states, load }| {
+            for (_, (bytes, arrived)) in states.extract_if(|_, _| true).take(limit) {
                 load.remove(bytes);
                 self.taken.remove(bytes);
                 taken.push(arrived);
@@ -130,13 +130,14 @@ impl OverflowStates {
         taken
     }
 
-    /// When one of each sender came. Any will do: they don't wait for their time.
-    pub(super) fn some(&self) -> impl Iterator<Item = &Arrived> {
+    /// One arbitrary state of each sender. Any will do, because these states are due with the next batch regardless of
+    /// age.
+    pub(super) fn one_per_sender(&self) -> impl Iterator<Item = &Arrived> {
         let senders = self.senders.values();
         senders.filter_map(|of_sender| of_sender.states.values().next().map(|(_, arrived)| arrived))
     }
 
-    /// What is counted is what is there, and within its bounds.
+    /// Asserts that the recorded loads match the contents and are within the capacity.
     #[cfg(test)]
     pub(super) fn assert_bounds(&self) {
         let mut load = Load::default();
@@ -146,18 +147,19 @@ impl OverflowStates {
             bytes.for_each(|bytes| load.add(bytes));
         }
         assert_eq!(load, self.taken);
-        assert!(load.count <= self.most.count && load.bytes <= self.most.bytes);
+        assert!(load.count <= self.capacity.count && load.bytes <= self.capacity.bytes);
     }
 }
 
-/// The newest reading of each state, with its copies from other paths, and the older ones: each observer's together, since
-/// what was seen in one look is stored as one. What has no state is in neither.
+/// Splits readings into the newest of each state, including copies from other paths, and the older ones. The newest are
+/// grouped by observer, so that the results of one poll are stored together. Messages that can't update a state are
+/// omitted.
 pub fn newest_of<'m>(
     messages: impl IntoIterator<Item = &'m Arc<Received>>,
 ) -> (Vec<Arc<Received>>, Vec<Arc<Received>>) {
     let mut states: HashMap<(&str, &str, &str), Vec<&'m Arc<Received>>> = HashMap::new();
     for message in messages {
-        if let Some(identity) = numbered(message) {
+        if let Some(identity) = live_identity(message) {
             let (observer, meter) = (identity.observer.as_str(), message.meter.name.as_str());
             let state = states.entry((observer, meter, message.resource_id.as_str()));
             state.or_default().push(message);
@@ -181,13 +183,14 @@ fn observer(message: &Received) -> Option<&str> {
     identity.map(|identity| identity.observer.as_str())
 }
 
-/// The identity of what has a state: not of a message of an old sender, or of one that doesn't speak of now.
-fn numbered(message: &Received) -> Option<&Identity> {
+/// The identity of a reading that can update a state. `None` for messages without an identity, and for those that are
+/// not live.
+fn live_identity(message: &Received) -> Option<&Identity> {
     let identity = message.identity.as_ref();
     identity.filter(|_| message.evidence.standing == Standing::Live)
 }
 
-/// Which of two readings of one observer comes after the other.
+/// The sort key of one observer's readings: epoch and sequence number.
 fn order(message: &Received) -> Option<(u64, u64)> {
     let identity = message.identity.as_ref();
     identity.map(|identity| (identity.epoch, identity.seq))
@@ -229,7 +232,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_newest_of_each_state_with_all_its_paths(
+        fn newest_of_returns_each_states_latest_reading_from_all_paths(
             all in prop::collection::vec((0..8u8, 0..3u64, 0..4u64, 0..2u8, prop::bool::weighted(0.9)), 0..60),
         ) {
             let mut model: BTreeMap<u8, (u64, u64, BTreeSet<u8>)> = BTreeMap::new();

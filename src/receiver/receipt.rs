@@ -13,72 +13,72 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// The share of one message in a delivery. Not to be copied: each is settled once.
+/// One message's share of a delivery. It is not `Clone`, because each receipt is settled exactly once.
 #[derive(Debug)]
 pub struct Receipt(Arc<Open>);
 
-/// What became of a delivery as a whole.
+/// The outcome of a whole delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settled {
-    /// Its number.
+    /// The AMQP delivery tag.
     pub delivery: u64,
-    /// Whether something of it is lost for good.
+    /// Whether any part of the delivery is permanently lost.
     pub is_lost: bool,
 }
 
-/// Opens deliveries, and hears when they are settled. What is told waits without a bound of its own: there
-/// are never more than deliveries that were opened.
+/// Creates a [`Tickets`] and the channel that reports settled deliveries. The channel is unbounded, but never holds
+/// more entries than deliveries were opened.
 pub fn receipts() -> (Tickets, UnboundedReceiver<Settled>) {
-    let (settled, told) = unbounded_channel();
-    (Tickets(settled), told)
+    let (settled, outcomes) = unbounded_channel();
+    (Tickets(settled), outcomes)
 }
 
-/// Opens deliveries. The other end hears of no more once this and every receipt is gone.
+/// Starts tracking deliveries. The channel of settled deliveries closes once this and all receipts are dropped.
 #[derive(Debug)]
 pub struct Tickets(UnboundedSender<Settled>);
 
 #[derive(Debug)]
 struct Open {
     delivery: u64,
-    /// Receipts that aren't settled, and will never get to zero if one of them was dropped.
+    /// The number of unsettled receipts. It never reaches zero if one was dropped.
     unsettled: AtomicUsize,
     is_lost: AtomicBool,
-    told: UnboundedSender<Settled>,
+    outcomes: UnboundedSender<Settled>,
 }
 
 impl Tickets {
-    /// Opens a delivery. It isn't settled before this first receipt is, so that others can be added.
+    /// Starts tracking a delivery. It stays unsettled until this first receipt is settled, so that more can be added.
     pub fn open(&self, delivery: u64) -> Receipt {
         Receipt(Arc::new(Open {
             delivery,
             unsettled: AtomicUsize::new(1),
             is_lost: AtomicBool::new(false),
-            told: self.0.clone(),
+            outcomes: self.0.clone(),
         }))
     }
 }
 
 impl Receipt {
-    /// One more receipt of the same delivery.
+    /// Creates another receipt for the same delivery.
     pub fn another(&self) -> Receipt {
         self.0.unsettled.fetch_add(1, Ordering::Relaxed);
         Receipt(Arc::clone(&self.0))
     }
 
-    /// What it was for is done.
+    /// Marks this part of the delivery as done.
     pub fn settle(self) {
-        // Whoever settles last sees what all others did before.
+        // `AcqRel` makes all earlier writes to `is_lost` visible to the last receipt.
         if self.0.unsettled.fetch_sub(1, Ordering::AcqRel) == 1 {
             let settled = Settled {
                 delivery: self.0.delivery,
                 is_lost: self.0.is_lost.load(Ordering::Relaxed),
             };
-            // Who doesn't listen any more has given the delivery back.
-            let _ = self.0.told.send(settled);
+            // If the receiver is gone, the connection has closed, and RabbitMQ redelivers the message.
+            let _ = self.0.outcomes.send(settled);
         }
     }
 
-    /// What it was for can never be done.
+    /// Settles this part of the delivery as permanently lost.
     pub fn lose(self) {
         self.0.is_lost.store(true, Ordering::Relaxed);
         self.settle();
@@ -91,7 +91,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// What becomes of one receipt.
+    /// How one receipt ends.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum End {
         Settled,
@@ -104,15 +104,15 @@ mod tests {
     }
 
     proptest! {
-        /// In whatever order receipts end: a delivery is told of once, after its last receipt was
-        /// settled, and not at all if one was dropped.
+        /// In any order of settlement, a delivery is reported once after its last receipt, and never if one was
+        /// dropped.
         #[test]
-        fn a_delivery_is_settled_once_and_only_when_all_of_it_is(
+        fn delivery_is_settled_once_after_all_its_receipts(
             deliveries in prop::collection::vec(prop::collection::vec(end(), 1..6), 1..8),
             order in any::<prop::sample::Index>(),
             swaps in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>()), 0..40),
         ) {
-            let (tickets, mut told) = receipts();
+            let (tickets, mut outcomes) = receipts();
             let mut open = Vec::new();
             for (delivery, ends) in (0..).zip(&deliveries) {
                 let first = tickets.open(delivery);
@@ -138,10 +138,10 @@ mod tests {
                     delivery,
                     is_lost: ends.contains(&End::Lost),
                 });
-                prop_assert_eq!(told.try_recv().ok(), expected);
+                prop_assert_eq!(outcomes.try_recv().ok(), expected);
             }
             drop(tickets);
-            prop_assert!(told.blocking_recv().is_none(), "nothing comes any more");
+            prop_assert!(outcomes.blocking_recv().is_none(), "the channel is closed");
         }
     }
 }

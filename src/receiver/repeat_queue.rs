@@ -19,39 +19,41 @@ use foldhash::{HashMap, HashSet};
 use super::fair_queue::{Load, Sender};
 use crate::wire::RepeatedFrame;
 
-/// The longest wait if no collector heartbeat arrives, as one does every 0.75 s.
+/// The maximum wait if no collector heartbeat arrives. Normally one arrives every 0.75 s.
 const WAIT_MAX: Duration = Duration::from_millis(800);
 
-/// The longest wait if more than one transaction's worth waits. The rest of a second is for that transaction.
+/// The maximum wait if more is queued than fits in one transaction. It leaves the rest of a second for that
+/// transaction.
 const SWEEP_PERIOD: Duration = Duration::from_millis(500);
 
-/// The readings that fill a range: 0.75 s of 2,000 usual hosts.
+/// The number of readings that fills a range: 0.75 s of traffic from 2,000 typical hosts.
 const BATCH_READINGS: usize = 16_000;
-/// The most in one transaction, with those of urgent hosts and of a range's last host.
+/// Maximum number of readings in one transaction, including those of urgent hosts and of a range's last host.
 const BATCH_READINGS_MAX: usize = 2 * BATCH_READINGS;
 
-/// With more waiting readings, the writer is behind: a sweep period of 10,000 hosts.
+/// The queue length at which the writer counts as behind: one sweep period of readings from 10,000 hosts.
 const BACKED_UP_READINGS: usize = 60_000;
 
-/// How many readings may wait: two seconds of 10,000 hosts. Further frames take the ordinary queue.
+/// Maximum number of queued readings: two seconds of traffic from 10,000 hosts. Further frames go to the ordinary
+/// queue.
 const REPEATED_READINGS_MAX: usize = 220_000;
-/// The same for the bytes of their datagrams, twice what usual frames need.
+/// Maximum size of the queued datagrams in bytes, twice what typical frames need.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
 const CAPACITY: Load = Load {
     count: REPEATED_READINGS_MAX,
     bytes: REPEATED_BYTES_MAX,
 };
 
-/// Heartbeats that may wait. Later ones are lost, and the collector counts as not receiving.
+/// Maximum number of queued heartbeats. Further ones are dropped, and the collector counts as not receiving.
 const HEARTBEATS_MAX: usize = 64;
 
 /// A waiting frame.
 #[derive(Debug)]
 pub(super) struct QueuedFrame {
     pub(super) frame: RepeatedFrame,
-    /// Whose share of the capacity it takes.
+    /// The sender whose share of the capacity the frame uses.
     pub(super) sender: Sender,
-    /// A hash of its observer.
+    /// A hash of the frame's observer.
     pub(super) host: u64,
     pub(super) at: Instant,
 }
@@ -59,22 +61,22 @@ pub(super) struct QueuedFrame {
 /// Frames to be stored together.
 #[derive(Debug)]
 pub(crate) struct RepeatBatch {
-    /// In order of arrival.
+    /// The frames in order of arrival.
     pub(crate) frames: Vec<RepeatedFrame>,
-    /// When the first arrived.
+    /// When the first frame arrived.
     pub(crate) since: Instant,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct RepeatQueue {
-    /// With consecutive numbers.
+    /// The queued frames, numbered in order of arrival.
     frames: VecDeque<(u64, QueuedFrame)>,
     pushed: u64,
     load: Load,
     shares: HashMap<Sender, Load>,
     /// Each heartbeat with the number of the last frame before it.
     heartbeats: VecDeque<(u64, u64)>,
-    /// The hosts with waiting frames, and those among them that must not wait.
+    /// The number of queued frames of each host. `urgent` holds the hosts whose frames must not wait.
     hosts: HashMap<u64, usize>,
     urgent: HashSet<u64>,
     urgent_since: Option<Instant>,
@@ -105,7 +107,7 @@ impl RepeatQueue {
     }
 
     /// Marks a host's waiting frames as urgent.
-    pub(super) fn hurry(&mut self, host: u64, now: Instant) {
+    pub(super) fn mark_urgent(&mut self, host: u64, now: Instant) {
         if self.hosts.contains_key(&host) {
             self.urgent.insert(host);
             self.urgent_since.get_or_insert(now);
@@ -135,7 +137,7 @@ impl RepeatQueue {
         [self.all_due_at(), urgent_at].into_iter().flatten().min()
     }
 
-    /// What [`Self::due_at`] depends on.
+    /// The deadlines that [`Self::due_at`] depends on.
     pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
         [self.all_due_at(), self.urgent_since]
     }
@@ -180,7 +182,8 @@ impl RepeatQueue {
         })
     }
 
-    /// The wanted hosts that fill a transaction, going on from the previous range, and the last one's name.
+    /// Selects the hosts matching `is_wanted` that fill one transaction, continuing after the previous range. Also
+    /// returns the last host's name.
     fn next_hosts(&self, is_wanted: impl Fn(&QueuedFrame) -> bool) -> (HashSet<u64>, &str) {
         let waiting = self.frames.iter().map(|(_, queued)| queued);
         let mut waiting = Vec::from_iter(waiting.filter(|queued| is_wanted(queued)));
@@ -215,7 +218,7 @@ impl RepeatQueue {
         }
     }
 
-    /// How many readings wait.
+    /// The number of queued readings.
     pub(super) fn len(&self) -> usize {
         self.load.count
     }
@@ -284,7 +287,7 @@ pub(super) mod tests {
             assert_eq!(queue.push(frame(host, 9, now)), None);
         }
         assert_eq!(queue.due_at(TIMEOUT), Some(now + WAIT_MAX));
-        queue.hurry(1, now);
+        queue.mark_urgent(1, now);
         assert_eq!(queue.due_at(TIMEOUT), Some(now + TIMEOUT));
         assert_eq!(take(&mut queue, now + TIMEOUT), "11");
         assert_eq!(take(&mut queue, now + TIMEOUT), "");
@@ -319,7 +322,7 @@ pub(super) mod tests {
         let due = now + SWEEP_PERIOD;
         assert_eq!(take(&mut queue, due), "212");
         push(&mut queue, &[1, 2]);
-        queue.hurry(6, now);
+        queue.mark_urgent(6, now);
         assert_eq!(take(&mut queue, due), "436");
         assert_eq!(queue.pop_heartbeat(), None);
         assert_eq!(take(&mut queue, due), "51");

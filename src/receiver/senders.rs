@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use super::fair_queue::Sender;
 use crate::model::{Proof, Received};
 
-/// Knows senders by a hash that nobody outside can foresee.
+/// Hashes sender identities with a random key, so that an attacker can't predict collisions.
 #[derive(Debug, Default)]
 pub(super) struct Senders(RandomState);
 
 impl Senders {
-    /// Whose line a message waits in. By the fleet's secret a host may speak for every other, so what it says then is its
-    /// address's; where nobody knows one, as behind a broker, it is the observer's.
+    /// The sender whose sub-queue a message goes to. With the shared secret any host can claim any name, so such
+    /// messages are attributed to their source address, or to the observer if there is no address, as with RabbitMQ.
     pub(super) fn of(&self, message: &Received, from: Option<IpAddr>) -> Sender {
         let observer = message.identity.as_ref().map(|identity| &identity.observer);
         self.of_observer(observer.map(String::as_str), message.evidence.proof, from)
@@ -37,7 +37,8 @@ impl Senders {
         self.0.hash_one(observer)
     }
 
-    /// The sender of a datagram that nobody has looked into. An interface has all addresses of IPv6 that begin alike.
+    /// The sender of an unverified datagram. IPv6 addresses are grouped by /64 prefix, since one interface can use all
+    /// addresses in it.
     pub(super) fn of_address(&self, from: IpAddr) -> Sender {
         match from.to_canonical() {
             IpAddr::V4(address) => self.0.hash_one(address),

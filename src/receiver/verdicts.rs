@@ -11,7 +11,7 @@ use crate::metrics::{self, metrics};
 use crate::wire::Refusal;
 
 metrics! {
-    /// What each transport has.
+    /// Per-transport metrics.
     METRICS:
     MESSAGES = Counter::new("ceilometer_ha_messages_total", &["transport", "verdict"],
         "Metering messages received, by verdict: accepted, or the reason for refusal")
@@ -20,10 +20,11 @@ metrics! {
         "Payload bytes received over UDP or from RabbitMQ");
 }
 
-/// How many messages were refused since the start, by why: what the collector tells the database of it.
+/// The number of messages refused since startup, by reason. The collector heartbeat stores these counts in the
+/// database.
 static REFUSED: [AtomicU64; Refusal::ALL.len()] = [const { AtomicU64::new(0) }; Refusal::ALL.len()];
 
-/// Why messages were refused since the start, and how many.
+/// The number of messages refused since startup, by reason.
 pub fn refused_so_far() -> BTreeMap<String, u64> {
     let counts = Refusal::ALL.iter().zip(&REFUSED);
     let counts = counts.map(|(why, count)| (why.as_str(), count.load(Ordering::Relaxed)));
@@ -31,8 +32,8 @@ pub fn refused_so_far() -> BTreeMap<String, u64> {
     some.map(|(why, count)| (why.to_owned(), count)).collect()
 }
 
-/// Counts messages of one transport. Its series are looked up once: receiving a datagram costs 3 µs in all, and
-/// looking a labelled series up a tenth of one.
+/// Counts the messages of one transport. The series are looked up once, because a lookup by label takes about 0.1 µs of
+/// the 3 µs that receiving a datagram costs.
 pub(super) struct Verdicts {
     bytes: Counter,
     accepted: Counter,
@@ -50,18 +51,18 @@ impl Verdicts {
         }
     }
 
-    /// So many bytes came in.
+    /// Counts received payload bytes.
     pub(super) fn received(&self, bytes: usize) {
         self.bytes.inc_by(bytes as f64);
     }
 
-    /// So many messages are authentic.
+    /// Counts accepted messages.
     pub(super) fn accepted(&self, messages: usize) {
         self.accepted.inc_by(messages as f64);
     }
 
-    /// So many were refused. Anybody can cause this at any rate, so it is logged now and then: Some with how many lines
-    /// were kept back, or None.
+    /// Counts refused messages. Any sender can cause these at any rate, so logging is rate-limited: returns the number
+    /// of suppressed lines if a line should be logged now.
     pub(super) fn refused(&self, refusal: Refusal, messages: usize, now: Instant) -> Option<u64> {
         if let Some(counter) = self.refused.get(refusal.index()) {
             counter.inc_by(messages as f64);

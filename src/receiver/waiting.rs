@@ -23,56 +23,58 @@ use super::newest::{Arrived, OverflowStates};
 use super::receipt::Receipt;
 use crate::model::{Received, ReceivedMeter, Value};
 
-/// Messages that may wait to be stored as history: some seconds of a fleet of a thousand hosts.
-/// Beyond it the history of new ones is lost; unacknowledged UDP has no better place to wait.
+/// Maximum number of UDP messages queued for history: a few seconds of traffic from 1,000 hosts. Beyond it the history
+/// of new messages is lost, because UDP has no backpressure.
 pub const WAITING_MAX: usize = 20_000;
 
-/// Bytes of memory that these may take: a usual message takes 2 kB, one that fills a datagram a
-/// thousand times as much. What is lost beyond it is as above.
+/// Maximum memory in bytes for the queued UDP messages. A typical message takes 2 kB, and one that fills a datagram up
+/// to a thousand times as much. Beyond it the history of new messages is lost.
 pub const WAITING_BYTES_MAX: usize = 40 << 20;
 
-/// Messages that may wait beside these because their sender keeps them until they are stored: the largest
-/// batch. Nothing is lost beyond it: they are taken later.
+/// Maximum number of queued messages that RabbitMQ retains until they are stored; equal to the largest batch. Beyond it
+/// the consumer waits, so nothing is lost.
 pub const BACKLOG_MAX: usize = 10_000;
 
-/// Bytes of memory that these may take. Nothing is lost beyond it, as above.
+/// Maximum memory in bytes for the queued RabbitMQ messages. Beyond it the consumer waits, so nothing is lost.
 pub const BACKLOG_BYTES_MAX: usize = 32 << 20;
 
-/// The share of a batch that a backlog gets although more messages wait that nobody keeps: one of so many.
+/// The RabbitMQ backlog gets at least one in this many places of a batch, however many UDP messages are queued.
 const BACKLOG_SHARE: usize = 4;
 
-/// States that may wait although the history of their readings is lost: ten thousand hosts with six
-/// each. Beyond it the state of a new one is lost as well, until its next reading finds room.
+/// Maximum number of states queued without their history: 10,000 hosts with six each. Beyond it a new state is lost as
+/// well, until one of its later readings fits.
 pub const STATES_MAX: usize = 65_536;
 
-/// Bytes of memory that these may take. What is lost beyond it is as above.
+/// Maximum memory in bytes for the states queued without their history. Beyond it new states are lost.
 pub const STATES_BYTES_MAX: usize = 48 << 20;
 
-/// Bytes of memory of the messages of one transaction, whose rows take several times as much: ten
-/// thousand usual messages. Nothing is lost beyond it: the rest is for the next one.
+/// Maximum memory in bytes for the messages of one transaction: about 10,000 typical messages, whose rows take several
+/// times as much. The rest go into the next transaction.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
-/// How many messages of one sender are taken before the next one's: a usual round of a host stays together.
+/// How many messages of one sender are taken in a row, so that a typical polling round stays together.
 const TURN: usize = 64;
 
-/// How many states of each sender are given out at once: those of a host with a hundred instances.
+/// How many states of each sender are handed out at once: enough for a host with 100 instances.
 const STATES_AT_ONCE: usize = 128;
 
-/// Signs of life that may wait. Beyond it the newest are lost, and the collector counts as deaf until the next.
-const SIGNS_MAX: usize = 64;
+/// Maximum number of queued collector heartbeats. Further ones are dropped, and the collector counts as not receiving
+/// until the next one passes.
+const HEARTBEATS_MAX: usize = 64;
 
-/// How long a message may wait before its state is stored ahead of its history: longer than it does while the database
-/// keeps up, for that is a second transaction; and so short that a loss is still known in time.
+/// How long a message may wait before its state is stored ahead of its history. That costs a second transaction, so
+/// this exceeds the normal wait, but it is short enough to report a storage loss in time.
 pub const STATE_AFTER: Duration = Duration::from_millis(500);
 
-/// How large a batch may get, and what goes before it.
+/// The size and timeout of batches, and whether states may overtake them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// So many messages.
+    /// Maximum number of messages in a batch.
     pub size: usize,
-    /// So long after the first of them came.
+    /// Maximum wait after a batch's first message arrived.
     pub timeout: Duration,
-    /// Whether states go ahead of batches that are late. That costs as much as a batch from which history gets little.
+    /// Whether states are written ahead of delayed batches. This gains nothing with downsampled history, where a batch
+    /// costs as little as its states.
     pub states_first: bool,
 }
 
@@ -81,41 +83,41 @@ pub struct Limits {
 pub struct Batch {
     /// The messages in order of arrival.
     pub messages: Vec<Arc<Received>>,
-    /// What is settled when all of them are stored.
+    /// The receipts to settle once all messages are stored.
     pub receipts: Vec<Receipt>,
-    /// When the first of them came.
+    /// When the first message arrived.
     pub since: Instant,
-    /// The sign of life that is through when they are stored.
+    /// The number of the collector heartbeat that is complete once these messages are stored.
     pub sign: Option<u64>,
 }
 
-/// Readings whose states are to be stored at once.
+/// Readings whose states are to be stored immediately.
 #[derive(Debug, Default)]
 pub struct States {
-    /// Those whose history waits, each sender's in order of arrival.
+    /// Readings whose history is still queued, in order of arrival for each sender.
     pub waiting: Vec<Arc<Received>>,
-    /// Those whose history is lost.
+    /// Readings whose history is not queued: it was dropped, or arrives separately.
     pub alone: Vec<Arrived>,
-    /// The sign of life that is through when they are stored.
+    /// The number of the collector heartbeat that is complete once these states are stored.
     pub sign: Option<u64>,
-    /// How many of the first there are of each sender.
+    /// The number of readings in `waiting` from each sender.
     counts: Vec<(Sender, usize)>,
 }
 
-/// What is to be done now.
+/// The writer's next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Due {
-    /// Storing a batch.
+    /// Store a batch.
     Batch,
-    /// Storing states, because some of them have waited for [`STATE_AFTER`].
+    /// Store states, for example because some have waited for [`STATE_AFTER`].
     States,
-    /// Nothing before this moment, unless more comes.
+    /// Wait until this time, unless more messages arrive.
     At(Instant),
-    /// Nothing, because nothing waits.
+    /// Nothing is queued.
     Nothing,
 }
 
-/// How much may wait, and be in a batch.
+/// The capacities of the queues, and the size limit of a batch.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     waiting: Load,
@@ -124,21 +126,21 @@ struct Bounds {
     batch_bytes: usize,
 }
 
-/// What waits.
+/// The messages that are waiting to be stored.
 #[derive(Debug)]
 pub(super) struct Waiting {
     bounds: Bounds,
-    /// Messages whose history waits.
+    /// UDP messages to be stored as history and current state.
     queued: FairQueue<Arrived>,
-    /// States whose history is lost.
-    alone: OverflowStates,
-    /// Messages that their sender keeps, with their bytes; they have no state to tell.
+    /// States whose history is not queued.
+    overflow: OverflowStates,
+    /// Messages that RabbitMQ retains, with their sizes in bytes. They never update the current state.
     backlog: VecDeque<(usize, Arrived)>,
     backlog_bytes: usize,
-    /// How many messages batches may take before states go first again.
+    /// How many messages batches may take before states have priority again.
     batches_first: usize,
-    /// Signs of life of the collector itself, each with the turn after which everybody who waited before it has had one.
-    signs: VecDeque<(u64, u64)>,
+    /// Collector heartbeats, each with the turn count at which all senders queued before it have been served.
+    heartbeats: VecDeque<(u64, u64)>,
 }
 
 impl Default for Waiting {
@@ -157,34 +159,35 @@ impl Waiting {
     fn within(bounds: Bounds) -> Self {
         Waiting {
             queued: FairQueue::new(bounds.waiting, TURN),
-            alone: OverflowStates::new(bounds.states),
+            overflow: OverflowStates::new(bounds.states),
             bounds,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
             batches_first: 0,
-            signs: VecDeque::new(),
+            heartbeats: VecDeque::new(),
         }
     }
 
-    /// Keeps a sign of life until every sender has had his turn: what one sends beyond his share doesn't hold it up.
-    pub(super) fn sign(&mut self, sign: u64) {
-        if self.signs.len() < SIGNS_MAX {
-            self.signs.push_back((sign, self.queued.last_turn()));
+    /// Queues a collector heartbeat until every sender has had one turn, so that a flooding sender can't delay it.
+    pub(super) fn push_heartbeat(&mut self, number: u64) {
+        if self.heartbeats.len() < HEARTBEATS_MAX {
+            self.heartbeats.push_back((number, self.queued.last_turn()));
         }
     }
 
-    /// The newest sign of life before which nobody waits any more who hasn't had his turn. `is_alone_done` says that no state
-    /// waits alone beside what is given out now.
-    fn take_sign(&mut self, is_alone_done: bool) -> Option<u64> {
-        let is_empty = self.queued.first_unshown().next().is_none();
+    /// Removes the heartbeats whose preceding senders have all had a turn, and returns the newest. `is_overflow_done`
+    /// means that no overflow states remain apart from those being handed out.
+    fn take_heartbeat(&mut self, is_overflow_done: bool) -> Option<u64> {
+        let is_empty = self.queued.first_unpeeked().next().is_none();
         let ended = self.queued.turns_ended();
-        let is_through = |(_, turn): &&(u64, u64)| is_alone_done && (is_empty || *turn <= ended);
-        let through = self.signs.iter().take_while(is_through).count();
-        let mut through = self.signs.drain(..through);
-        through.next_back().map(|(sign, _)| sign)
+        let is_complete =
+            |(_, turn): &&(u64, u64)| is_overflow_done && (is_empty || *turn <= ended);
+        let completed = self.heartbeats.iter().take_while(is_complete).count();
+        let mut completed = self.heartbeats.drain(..completed);
+        completed.next_back().map(|(number, _)| number)
     }
 
-    /// Puts a message behind the others of its sender, or gives it back if there is no room.
+    /// Appends a message to its sender's sub-queue or to the backlog, or returns it if there is no room.
     pub(super) fn queue(&mut self, arrived: Arrived) -> Result<(), Arrived> {
         let bytes = bytes_of(&arrived.message);
         if arrived.receipt.is_none() {
@@ -199,11 +202,11 @@ impl Waiting {
         Ok(())
     }
 
-    /// Keeps the state of a message that found no room, or that has only a state to tell, unless a newer one is kept already. False if
-    /// there is no room for it either.
+    /// Keeps only the state of a message, unless a newer one is already held. Used if its history didn't fit or arrives
+    /// separately. Returns false if there is no room for the state either.
     pub(super) fn keep_state(&mut self, arrived: Arrived) -> bool {
         let bytes = bytes_of(&arrived.message);
-        self.alone.keep(arrived, bytes)
+        self.overflow.keep(arrived, bytes)
     }
 
     /// Whether a batch of this size can be filled, by number or by bytes.
@@ -212,49 +215,49 @@ impl Waiting {
         count + self.backlog.len() >= size || bytes + self.backlog_bytes >= self.bounds.batch_bytes
     }
 
-    /// Whether less than a tenth is left of the room for what nobody keeps.
+    /// Whether less than a tenth of the capacity for UDP messages is free.
     pub(super) fn is_nearly_full(&self) -> bool {
         let (free, most) = (self.queued.free(), self.bounds.waiting);
         free.count < most.count / 10 || free.bytes < most.bytes / 10
     }
 
-    /// How many messages wait, in one way or the other.
+    /// The total number of queued messages and overflow states.
     pub(super) fn len(&self) -> usize {
         self.only_here() + self.backlog.len()
     }
 
-    /// How many of them nobody else has.
+    /// The number of queued messages and overflow states outside the RabbitMQ backlog.
     pub(super) fn only_here(&self) -> usize {
-        self.queued.load().count + self.alone.len()
+        self.queued.load().count + self.overflow.len()
     }
 
-    /// Whether states wait alone.
+    /// Whether there are overflow states.
     pub(super) fn has_states(&self) -> bool {
-        self.alone.len() > 0
+        self.overflow.len() > 0
     }
 
-    /// What is to be done. `is_ending` says that nothing comes any more.
+    /// Decides the writer's next action. `is_ending` means that no more messages will arrive.
     ///
-    /// States and batches take turns when both are due, so that neither keeps the other waiting. States that wait
-    /// alone are due with any batch, so that the present doesn't come behind history.
+    /// States and batches alternate when both are due, so that neither starves. Overflow states are due with any batch,
+    /// so that the current state doesn't lag behind history.
     pub(super) fn due(&self, limits: Limits, is_ending: bool, now: Instant) -> Due {
         let batch_at = self.oldest().map(|oldest| oldest + limits.timeout);
         let is_batch_due = self.fills(limits.size)
             || (is_ending && batch_at.is_some())
             || batch_at.is_some_and(|at| at <= now);
-        // A batch that takes all there is shows all there is.
-        let does_batch_do = !self.has_states()
+        // A batch that empties the queue also stores all of its states.
+        let is_batch_enough = !self.has_states()
             && (!limits.states_first || self.queued.load().count <= self.room_in(limits.size));
-        let unshown_since = match limits.states_first {
-            true => self.unshown_since(),
-            false => self.alone_since(),
+        let pending_state_since = match limits.states_first {
+            true => self.pending_state_since(),
+            false => self.overflow_since(),
         };
-        let states_at = unshown_since.map(|since| since + STATE_AFTER);
+        let states_at = pending_state_since.map(|since| since + STATE_AFTER);
         let are_states_due = states_at.is_some_and(|at| at <= now)
             || (self.has_states() && (is_batch_due || is_ending));
-        let is_sign_due = !self.signs.is_empty() && self.unshown_since().is_none();
-        let are_states_due = are_states_due || is_sign_due;
-        let must_batch = is_batch_due && (does_batch_do || self.batches_first > 0);
+        let is_heartbeat_due = !self.heartbeats.is_empty() && self.pending_state_since().is_none();
+        let are_states_due = are_states_due || is_heartbeat_due;
+        let must_batch = is_batch_due && (is_batch_enough || self.batches_first > 0);
         match (are_states_due && !must_batch, is_batch_due) {
             (true, _) => Due::States,
             (false, true) => Due::Batch,
@@ -266,8 +269,8 @@ impl Waiting {
         }
     }
 
-    /// Takes so many messages out, each kind in its order, or fewer that are large; None if none is queued. One that is
-    /// too large goes alone.
+    /// Removes a batch of up to `size` messages within the byte limit, in queue order. An oversized message forms its
+    /// own batch. Returns `None` if no message is queued.
     pub(super) fn take(&mut self, size: usize) -> Option<Batch> {
         let since = self.oldest()?;
         let (room, of_queued) = (self.bounds.batch_bytes, self.room_in(size));
@@ -293,7 +296,7 @@ impl Waiting {
             receipts.extend(arrived.receipt);
         }
         self.batches_first = match self.queued.load().count {
-            // No state grows old in a backlog.
+            // Only backlog messages remain, which have no states that could go stale.
             0 => 0,
             _ => self.batches_first.saturating_sub(messages.len()),
         };
@@ -301,28 +304,28 @@ impl Waiting {
             messages,
             receipts,
             since,
-            sign: self.take_sign(!self.has_states()),
+            sign: self.take_heartbeat(!self.has_states()),
         })
     }
 
-    /// Gives out readings whose states weren't given out yet, some of each sender: those whose history waits stay in
-    /// their lines, and come only if states go first.
+    /// Hands out a limited number of each sender's pending states. Readings whose history is queued stay in the queue,
+    /// and are included only with `limits.states_first`.
     pub(super) fn states(&mut self, limits: Limits) -> States {
         let (mut waiting, mut counts) = (Vec::new(), Vec::new());
         if limits.states_first {
-            let see = |arrived: &Arrived| waiting.push(Arc::clone(&arrived.message));
-            counts = self.queued.show(STATES_AT_ONCE, see);
+            let collect = |arrived: &Arrived| waiting.push(Arc::clone(&arrived.message));
+            counts = self.queued.peek_new(STATES_AT_ONCE, collect);
         }
-        let alone = self.alone.take(STATES_AT_ONCE);
-        // Where a batch costs no more than states do, it gets as much, or what waits there would grow old.
+        let alone = self.overflow.take(STATES_AT_ONCE);
+        // If batches cost no more than states, let them take as many messages, or the queued ones would go stale.
         self.batches_first = match limits.states_first {
             true => 1,
             false => alone.len().max(1),
         };
         let sign = match limits.states_first {
-            // Everybody had his turn just now.
-            true => self.signs.drain(..).next_back().map(|(sign, _)| sign),
-            false => self.take_sign(true),
+            // Every sender has just had a turn.
+            true => self.heartbeats.drain(..).next_back().map(|(sign, _)| sign),
+            false => self.take_heartbeat(true),
         };
         States {
             waiting,
@@ -332,47 +335,53 @@ impl Waiting {
         }
     }
 
-    /// Takes back what could not be stored now. Returns for how many there is no room any more.
+    /// Requeues states that could not be stored. Returns the number dropped for lack of space.
     pub(super) fn take_back(&mut self, states: States) -> usize {
-        if let Some(sign) = states.sign {
-            self.signs.push_front((sign, 0));
+        if let Some(heartbeat) = states.sign {
+            self.heartbeats.push_front((heartbeat, 0));
         }
         for (sender, count) in states.counts {
-            self.queued.unshow(sender, count);
+            self.queued.unpeek(sender, count);
         }
         let alone = states.alone.into_iter();
         let kept = alone.map(|state| {
             let bytes = bytes_of(&state.message);
-            self.alone.put_back(state, bytes)
+            self.overflow.put_back(state, bytes)
         });
         kept.filter(|kept| !kept).count()
     }
 
-    /// When the first came of those whose history waits.
+    /// The arrival time of the oldest message queued for history.
     fn oldest(&self) -> Option<Instant> {
         let backlog = self.backlog.front().map(|(_, oldest)| oldest);
         let all = self.queued.first().chain(backlog);
         all.map(|arrived| arrived.at).min()
     }
 
-    /// When the first came of those whose state was not given out.
-    fn unshown_since(&self) -> Option<Instant> {
-        let all = self.queued.first_unshown().chain(self.alone.some());
+    /// The arrival time of the oldest reading whose state has not been handed out.
+    fn pending_state_since(&self) -> Option<Instant> {
+        let all = self
+            .queued
+            .first_unpeeked()
+            .chain(self.overflow.one_per_sender());
         all.map(|arrived| arrived.at).min()
     }
 
-    /// When the first came of those that wait as a state alone.
-    fn alone_since(&self) -> Option<Instant> {
-        self.alone.some().map(|arrived| arrived.at).min()
+    /// The arrival time of the oldest overflow state, sampling one of each sender.
+    fn overflow_since(&self) -> Option<Instant> {
+        self.overflow
+            .one_per_sender()
+            .map(|arrived| arrived.at)
+            .min()
     }
 
-    /// How many of a batch of this size are for messages that nobody keeps, if there are so many.
+    /// How many places in a batch of this size are available to UDP messages.
     fn room_in(&self, size: usize) -> usize {
         size - self.backlog.len().min(size / BACKLOG_SHARE)
     }
 }
 
-/// Cuts messages into portions of no more bytes than one transaction may have. One that has more goes alone.
+/// Splits messages into slices of at most [`BATCH_BYTES_MAX`] bytes. An oversized message forms its own slice.
 pub fn portions(messages: &[Arc<Received>]) -> impl Iterator<Item = &[Arc<Received>]> {
     let mut rest = messages;
     std::iter::from_fn(move || {
@@ -389,7 +398,7 @@ pub fn portions(messages: &[Arc<Received>]) -> impl Iterator<Item = &[Arc<Receiv
     })
 }
 
-/// What a message takes in memory, roughly: its texts, and the room of each value.
+/// Estimates a message's size in memory: its strings plus the fixed size of each value.
 fn bytes_of(message: &Received) -> usize {
     let Received {
         identity,
@@ -416,7 +425,7 @@ fn bytes_of(message: &Received) -> usize {
     size_of::<Received>() + texts.map(String::len).sum::<usize>() + bytes_of_value(metadata)
 }
 
-/// Recurses as deep as the decoder lets values nest.
+/// The decoder's nesting limit bounds the recursion.
 fn bytes_of_value(value: &Value) -> usize {
     let inner = match value {
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => 0,
@@ -450,7 +459,7 @@ mod tests {
     };
     const MILLISECOND: Duration = Duration::from_millis(1);
 
-    /// A message with a number of its own: of observer, resource, sequence number, if it has one.
+    /// Builds a message with this ID and, if given, (observer, resource, sequence number).
     fn message(id: usize, numbered: Option<(u8, u8, u64)>, padding: usize) -> Received {
         let (observer, resource, seq) = numbered.unwrap_or_default();
         Received {
@@ -479,7 +488,7 @@ mod tests {
         }
     }
 
-    /// Each observer is a sender of its own.
+    /// Wraps a message for queueing, with its observer as the sender.
     fn arrived(message: Received, at: Instant) -> Arrived {
         let observer = message.identity.as_ref().map(|identity| &identity.observer);
         Arrived {
@@ -518,7 +527,7 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Step {
         Push(Option<(u8, u8, u64)>, usize),
-        /// The same of a message that its sender keeps.
+        /// Like `Push`, for a message that RabbitMQ retains.
         Kept(Option<(u8, u8, u64)>, usize),
         Take(usize),
         States {
@@ -538,7 +547,7 @@ mod tests {
         ]
     }
 
-    /// What was given out so far.
+    /// Everything that the queue has handed out so far.
     #[derive(Default)]
     struct Given {
         history: Vec<(Option<String>, usize)>,
@@ -563,7 +572,7 @@ mod tests {
     }
 
     impl Given {
-        /// The ones that are kept come last, and each with its receipt.
+        /// Records a batch. Backlog messages come last, each with a receipt.
         fn batch(&mut self, batch: Batch) {
             let kept = batch.messages.len() - batch.receipts.len();
             for (at, message) in batch.messages.into_iter().enumerate() {
@@ -594,7 +603,7 @@ mod tests {
 
     fn assert_bounds(waiting: &Waiting) {
         waiting.queued.assert_bounds();
-        waiting.alone.assert_bounds();
+        waiting.overflow.assert_bounds();
         let backlog: usize = waiting.backlog.iter().map(|(bytes, _)| bytes).sum();
         assert_eq!(backlog, waiting.backlog_bytes);
         let most = waiting.bounds.backlog;
@@ -602,15 +611,15 @@ mod tests {
     }
 
     #[test]
-    fn a_sign_of_life_is_through_once_everybody_has_had_his_turn_and_is_not_counted() {
+    fn heartbeat_completes_after_each_senders_turn_and_is_not_counted() {
         let now = clock::now();
         let mut waiting = small();
-        waiting.sign(1);
+        waiting.push_heartbeat(1);
         assert!(waiting.len() == 0);
         assert_eq!(
             waiting.due(LIMITS, false, now),
             Due::States,
-            "nobody stands before it"
+            "no message is ahead of the heartbeat"
         );
         assert_eq!(waiting.states(LIMITS).sign, Some(1));
         assert_eq!(waiting.due(LIMITS, false, now), Due::Nothing);
@@ -618,9 +627,9 @@ mod tests {
             let message = arrived(message(0, Some((observer, 0, 1)), 0), now);
             assert!(waiting.queue(message).is_ok());
         }
-        waiting.sign(2);
+        waiting.push_heartbeat(2);
         let first = waiting.take(1).unwrap();
-        assert_eq!(first.sign, None, "the other one waits");
+        assert_eq!(first.sign, None, "the second sender is still queued");
         let states = waiting.states(LIMITS);
         assert_eq!(states.sign, Some(2));
         waiting.take_back(states);
@@ -629,10 +638,10 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever comes and whatever is asked for: nothing is given twice, the history of each sender comes in order,
-        /// and of each state the newest that wasn't refused comes out.
+        /// For any sequence of operations, no message is handed out twice, each sender's history stays in order, and
+        /// the newest accepted reading of each state is handed out.
         #[test]
-        fn the_newest_of_each_state_comes_out_and_nothing_twice(
+        fn queue_yields_each_newest_state_and_no_message_twice(
             steps in prop::collection::vec(step(), 0..120),
         ) {
             let now = clock::now();
@@ -640,7 +649,7 @@ mod tests {
             let mut given = Given::default();
             let mut taken_in = BTreeMap::new();
             let mut lost = BTreeSet::new();
-            let (tickets, _told) = receipts();
+            let (tickets, _settlements) = receipts();
             let is_push = |step: &&Step| matches!(step, Step::Push(..) | Step::Kept(..));
             let pushed = steps.iter().filter(is_push).count();
             for (id, step) in steps.into_iter().enumerate() {
@@ -660,7 +669,7 @@ mod tests {
                     Step::Kept(numbered, padding) => {
                         let message = kept(message(id, numbered, padding), now, &tickets);
                         if let Err(back) = waiting.queue(message) {
-                            prop_assert!(back.receipt.is_some(), "it comes back whole");
+                            prop_assert!(back.receipt.is_some(), "the receipt is returned too");
                             lost.insert(id);
                         }
                     }
@@ -670,7 +679,7 @@ mod tests {
                     Step::States { fail: false } => given.states(waiting.states(LIMITS)),
                     Step::States { fail: true } => {
                         let states = waiting.states(LIMITS);
-                        prop_assert_eq!(waiting.take_back(states), 0, "nothing came between");
+                        prop_assert_eq!(waiting.take_back(states), 0, "no message took the freed space");
                     }
                 }
                 assert_bounds(&waiting);
@@ -688,22 +697,22 @@ mod tests {
             let given_once: BTreeSet<usize> = history.chain(&given.kept).copied().collect();
             prop_assert_eq!(given_once.len(), given.history.len() + given.kept.len());
             prop_assert!(given_once.is_disjoint(&lost));
-            prop_assert_eq!(given_once.len() + lost.len(), pushed, "each came out or found no room");
+            prop_assert_eq!(given_once.len() + lost.len(), pushed, "each message was handed out or refused");
             let alone: BTreeSet<usize> = given.alone.iter().copied().collect();
-            prop_assert_eq!(alone.len(), given.alone.len(), "a state alone came twice");
+            prop_assert_eq!(alone.len(), given.alone.len(), "an overflow state was handed out twice");
             prop_assert!(alone.is_subset(&lost));
             prop_assert_eq!(given.newest, taken_in);
         }
 
-        /// A state that was given out isn't asked for again, and one that wasn't is.
+        /// Each state is handed out exactly once, unless it was requeued after a failure.
         #[test]
-        fn each_waiting_reading_is_given_once_as_a_state(
+        fn each_queued_reading_is_handed_out_once_as_a_state(
             steps in prop::collection::vec(step(), 0..120),
         ) {
             let now = clock::now();
             let mut waiting = Waiting::default();
-            let (mut shown, mut pushed) = (Vec::new(), Vec::new());
-            let (tickets, _told) = receipts();
+            let (mut peeked, mut pushed) = (Vec::new(), Vec::new());
+            let (tickets, _settlements) = receipts();
             for (id, step) in steps.into_iter().enumerate() {
                 match step {
                     Step::Push(numbered, padding) => {
@@ -717,7 +726,7 @@ mod tests {
                     Step::Take(_) => {}
                     Step::States { fail: false } => {
                         let states = waiting.states(LIMITS).waiting;
-                        shown.extend(states.iter().map(|m| m.message_id.parse::<usize>().unwrap()));
+                        peeked.extend(states.iter().map(|m| m.message_id.parse::<usize>().unwrap()));
                     }
                     Step::States { fail: true } => {
                         let states = waiting.states(LIMITS);
@@ -726,9 +735,9 @@ mod tests {
                 }
             }
             let rest = waiting.states(LIMITS).waiting;
-            shown.extend(rest.iter().map(|m| m.message_id.parse::<usize>().unwrap()));
-            shown.sort_unstable();
-            prop_assert_eq!(shown, pushed);
+            peeked.extend(rest.iter().map(|m| m.message_id.parse::<usize>().unwrap()));
+            peeked.sort_unstable();
+            prop_assert_eq!(peeked, pushed);
         }
     }
 
@@ -747,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_due_when_it_is_full_or_its_first_message_has_waited_or_nothing_comes_any_more() {
+    fn batch_is_due_when_full_timed_out_or_shutting_down() {
         let start = clock::now();
         assert_eq!(Waiting::default().due(LIMITS, true, start), Due::Nothing);
         let at = start + LIMITS.timeout;
@@ -758,7 +767,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_pile_up_are_stored_before_they_cost_history() {
+    fn batch_is_due_at_the_byte_limit() {
         let start = clock::now();
         let mut waiting = small();
         let large = message(0, Some((0, 0, 1)), 2000);
@@ -767,7 +776,7 @@ mod tests {
     }
 
     #[test]
-    fn states_go_first_once_they_have_waited_and_take_turns_with_batches() {
+    fn delayed_states_go_first_and_alternate_with_batches() {
         let start = clock::now();
         let mut waiting = filled(12, start);
         let late = start + STATE_AFTER;
@@ -776,25 +785,33 @@ mod tests {
         assert_eq!(waiting.states(LIMITS).waiting.len(), 12);
         let more = message(12, Some((12, 0, 2)), 0);
         waiting.queue(arrived(more, start)).unwrap();
-        assert_eq!(waiting.due(LIMITS, false, late), Due::Batch, "its turn");
+        assert_eq!(
+            waiting.due(LIMITS, false, late),
+            Due::Batch,
+            "a batch follows states"
+        );
         waiting.take(4).unwrap();
         assert_eq!(waiting.due(LIMITS, false, late), Due::States);
         assert_eq!(
             waiting.states(LIMITS).waiting.len(),
             1,
-            "the others were shown"
+            "the other states were already handed out"
         );
     }
 
     #[test]
-    fn where_history_gets_little_batches_do_for_states_and_a_sign_waits_for_each_turn() {
+    fn downsampled_batches_carry_states_and_heartbeat_waits_for_senders() {
         let start = clock::now();
         let late = start + STATE_AFTER;
         let mut waiting = filled(6, start);
-        waiting.sign(1);
+        waiting.push_heartbeat(1);
         assert_eq!(waiting.due(THINNED, false, late), Due::Batch);
-        assert_eq!(waiting.take(4).unwrap().sign, None, "two wait before it");
-        // Who comes after it doesn't hold it up.
+        assert_eq!(
+            waiting.take(4).unwrap().sign,
+            None,
+            "two messages are ahead of the heartbeat"
+        );
+        // A message that arrives after the heartbeat doesn't delay it.
         let more = message(6, Some((9, 0, 2)), 0);
         waiting.queue(arrived(more, start)).unwrap();
         assert!(waiting.keep_state(arrived(message(7, Some((8, 0, 1)), 0), start)));
@@ -807,7 +824,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_batch_costs_no_more_it_gets_as_much_as_states_had() {
+    fn downsampled_batches_take_as_many_messages_as_states_did() {
         let start = clock::now();
         let late = start + STATE_AFTER;
         let mut waiting = filled(8, start);
@@ -826,8 +843,8 @@ mod tests {
     }
 
     #[test]
-    fn states_from_a_broker_wait_for_one_batch_of_its_backlog_and_no_more() {
-        let (start, (tickets, _told)) = (clock::now(), receipts());
+    fn live_states_wait_for_at_most_one_backlog_batch() {
+        let (start, (tickets, _settlements)) = (clock::now(), receipts());
         let mut waiting = Waiting::default();
         let of = |observer| message(0, Some((observer, 0, 1)), 0);
         for observer in 0..12 {
@@ -842,27 +859,31 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_takes_all_there_is_needs_no_states_first() {
+    fn states_do_not_overtake_a_batch_that_empties_the_queue() {
         let start = clock::now();
         let late = start + STATE_AFTER;
         assert_eq!(filled(3, start).due(LIMITS, false, late), Due::Batch);
     }
 
     #[test]
-    fn states_that_wait_alone_go_before_a_batch_but_not_before_every_one() {
+    fn overflow_states_alternate_with_batches() {
         let start = clock::now();
         let mut waiting = filled(4, start);
         assert!(waiting.keep_state(arrived(message(9, Some((1, 1, 1)), 0), start)));
         assert_eq!(waiting.due(LIMITS, false, start), Due::States);
         assert_eq!(waiting.states(LIMITS).alone.len(), 1);
         assert!(waiting.keep_state(arrived(message(9, Some((1, 1, 2)), 0), start)));
-        assert_eq!(waiting.due(LIMITS, false, start), Due::Batch, "its turn");
+        assert_eq!(
+            waiting.due(LIMITS, false, start),
+            Due::Batch,
+            "a batch follows states"
+        );
     }
 
     #[test]
-    fn a_backlog_has_room_of_its_own_and_gets_a_quarter_of_each_batch_at_least() {
+    fn backlog_has_its_own_capacity_and_a_quarter_of_each_batch() {
         let start = clock::now();
-        let (tickets, _told) = receipts();
+        let (tickets, _settlements) = receipts();
         let mut waiting = filled(WAITING_MAX, start);
         for id in 0..BACKLOG_MAX {
             let message = message(id, Some((0, 1, 1)), 0);
@@ -884,22 +905,22 @@ mod tests {
     #[test]
     fn a_long_batch_timeout_delays_no_state() {
         let start = clock::now();
-        let patient = Limits {
+        let long_timeout = Limits {
             timeout: Duration::from_secs(5),
             ..LIMITS
         };
         let mut waiting = filled(3, start);
         let late = start + STATE_AFTER;
-        assert_eq!(waiting.due(patient, false, start), Due::At(late));
-        assert_eq!(waiting.due(patient, false, late), Due::States);
+        assert_eq!(waiting.due(long_timeout, false, start), Due::At(late));
+        assert_eq!(waiting.due(long_timeout, false, late), Due::States);
         waiting.states(LIMITS);
-        let due = start + patient.timeout;
-        assert_eq!(waiting.due(patient, false, late), Due::At(due));
-        assert_eq!(waiting.due(patient, false, due), Due::Batch);
+        let due = start + long_timeout.timeout;
+        assert_eq!(waiting.due(long_timeout, false, late), Due::At(due));
+        assert_eq!(waiting.due(long_timeout, false, due), Due::Batch);
     }
 
     #[test]
-    fn who_floods_delays_himself_alone() {
+    fn flooding_sender_does_not_delay_other_senders() {
         let start = clock::now();
         let mut waiting = Waiting::default();
         let reading = |observer, id: usize| {
@@ -919,12 +940,15 @@ mod tests {
         };
         let states = waiting.states(LIMITS);
         assert!(states.waiting.iter().any(is_other));
-        assert!(states.waiting.len() + states.alone.len() < 2000, "and soon");
+        assert!(
+            states.waiting.len() + states.alone.len() < 2000,
+            "the flood's share is limited"
+        );
         assert!(waiting.take(1000).unwrap().messages.iter().any(is_other));
     }
 
     #[test]
-    fn each_bound_holds_to_the_last_one() {
+    fn queue_and_overflow_fill_exactly_to_their_limits() {
         let now = clock::now();
         let mut waiting = filled(WAITING_MAX, now);
         let further = arrived(message(0, Some((0, 0, 1)), 0), now);
@@ -943,11 +967,14 @@ mod tests {
         }
         assert!(!waiting.keep_state(arrived(message(0, Some((1, 0, 1)), 0), now)));
         let newer = arrived(message(0, Some((0, 0, 2)), 0), now);
-        assert!(waiting.keep_state(newer), "a known one has its place");
+        assert!(
+            waiting.keep_state(newer),
+            "a newer reading replaces a held state"
+        );
     }
 
     #[test]
-    fn what_is_large_is_stored_in_small_portions() {
+    fn large_messages_are_split_by_the_batch_byte_limit() {
         let start = clock::now();
         let padding = BATCH_BYTES_MAX / 3;
         let large = || message(0, Some((0, 0, 1)), padding);
@@ -964,7 +991,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_for_the_states_is_not_kept() {
+    fn oversized_reading_is_not_kept_as_an_overflow_state() {
         let mut waiting = small();
         let now = clock::now();
         assert!(!waiting.keep_state(arrived(message(0, Some((0, 0, 1)), 5000), now)));

@@ -1,5 +1,4 @@
-//! The spool against a model of it: whatever is appended, read, sent, damaged or cut short in whatever
-//! order, and however often its process is killed or loses power.
+//! Model-based tests of the spool: appends, reads, sends, corruption, truncation, kills and power loss in any order.
 
 mod formats;
 
@@ -29,7 +28,7 @@ use ceilometer_ha::publisher::spool::store::{
 use ceilometer_ha::publisher::spool::{HANG_LIMIT, READY_MAX, Spool, worker};
 use proptest::prelude::*;
 
-/// Room for a dozen or two of the batches below.
+/// The spool's capacity: about 12 to 24 of the batches generated below.
 const BYTES_MAX: u64 = 200_000;
 
 fn noon() -> UtcTime {
@@ -60,7 +59,7 @@ fn reading(seq: u64, padding: usize) -> Reading {
     }
 }
 
-/// A batch of so many readings, each with the same number.
+/// A batch of `readings` readings that all have the sequence number `seq`.
 fn batch(seq: u64, readings: usize, padding: usize) -> Vec<Reading> {
     vec![reading(seq, padding); readings]
 }
@@ -71,7 +70,7 @@ fn records_of(batch: &[Reading]) -> Vec<Record> {
     records
 }
 
-/// Files in memory, which outlive the store that uses them.
+/// An in-memory [`Folder`] that outlives the store that uses it.
 #[derive(Debug, Clone, Default)]
 struct Files(Rc<RefCell<State>>);
 
@@ -79,20 +78,20 @@ struct Files(Rc<RefCell<State>>);
 struct State {
     segments: BTreeMap<u64, Vec<u8>>,
     removed: BTreeMap<u64, Vec<u8>>,
-    aside: BTreeSet<u64>,
+    quarantined: BTreeSet<u64>,
     progress: Vec<u8>,
-    /// Everything that was ever saved as progress.
+    /// Every earlier version of the progress file.
     history: Vec<Vec<u8>>,
-    /// Of the next append only so many bytes get through.
+    /// If set, the next append writes only this many bytes and fails.
     cut: Option<usize>,
     fails: bool,
-    /// Each record that was appended whole: its number, and where it stands.
+    /// Each completely appended record: its sequence number, position and length.
     places: Vec<(u64, Position, usize)>,
 }
 
 impl Folder for Files {
     fn segments(&mut self) -> io::Result<Vec<u64>> {
-        // In no order.
+        // Reversed, because the store must not rely on the order.
         Ok(self.0.borrow().segments.keys().rev().copied().collect())
     }
 
@@ -120,12 +119,12 @@ impl Folder for Files {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if at.offset == 0 {
-            // A new file is synced with its folder: what was deleted before stays so whatever happens.
+            // Creating a file syncs the directory, which makes earlier deletions permanent.
             state.removed.clear();
         }
         for (position, line) in lines(bytes, at) {
             let (_, readings) = read_line(line, position).unwrap();
-            // With the line breaks around it.
+            // Include the newlines around the record.
             let place = Position {
                 offset: position.offset - 1,
                 ..position
@@ -146,7 +145,7 @@ impl Folder for Files {
 
     fn set_aside(&mut self, segment: u64) -> io::Result<()> {
         self.remove(segment)?;
-        self.0.borrow_mut().aside.insert(segment);
+        self.0.borrow_mut().quarantined.insert(segment);
         Ok(())
     }
 
@@ -168,15 +167,15 @@ enum Step {
         readings: usize,
         padding: usize,
     },
-    /// Only so many bytes reach the disk.
+    /// An append that fails after writing `cut` bytes.
     AppendFails {
         cut: usize,
     },
     Read(usize),
-    /// So many of those that were read.
+    /// Marks some of the records that were read as sent.
     Sent(prop::sample::Index),
     Kill,
-    /// Old progress comes back, and so do files that had been deleted; garbage stands at the end.
+    /// Restores an older progress file and optionally a deleted segment, and appends garbage to the last segment.
     PowerLoss {
         progress: prop::sample::Index,
         garbage: Vec<u8>,
@@ -218,18 +217,18 @@ fn disasters() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What should be so.
+/// The store under test and its expected state.
 struct Model {
     files: Files,
     store: Store<Files>,
-    /// Readings of each batch that was accepted, by its number.
+    /// The number of readings in each accepted batch, by sequence number.
     accepted: BTreeMap<u64, usize>,
-    /// How often each was read.
+    /// How often each batch was read.
     read: BTreeMap<u64, usize>,
     sent: BTreeSet<u64>,
-    /// Those of which a byte was changed or cut off.
+    /// The batches that were corrupted or truncated.
     damaged: BTreeSet<u64>,
-    in_hand: Vec<Stored>,
+    in_flight: Vec<Stored>,
     last: u64,
     losses: Losses,
     lost_power: bool,
@@ -247,7 +246,7 @@ impl Model {
             read: BTreeMap::new(),
             sent: BTreeSet::new(),
             damaged: BTreeSet::new(),
-            in_hand: Vec::new(),
+            in_flight: Vec::new(),
             last: 0,
             losses: Losses::default(),
             lost_power: false,
@@ -271,8 +270,8 @@ impl Model {
             }
             Step::Read(most) => self.read(*most),
             Step::Sent(count) => {
-                let count = count.index(self.in_hand.len() + 1);
-                let done: Vec<Stored> = self.in_hand.drain(..count).collect();
+                let count = count.index(self.in_flight.len() + 1);
+                let done: Vec<Stored> = self.in_flight.drain(..count).collect();
                 if let Some(last) = done.last() {
                     self.store.sent(last.end).unwrap();
                 }
@@ -312,13 +311,13 @@ impl Model {
             let was_sent = self.sent.contains(&seq);
             assert!(!was_sent || self.lost_power, "{seq} was sent");
             *self.read.entry(seq).or_default() += 1;
-            self.in_hand.push(stored);
+            self.in_flight.push(stored);
         }
     }
 
     fn reopen(&mut self) {
         self.losses = sum(self.losses, self.store.losses());
-        self.in_hand.clear();
+        self.in_flight.clear();
         self.last = 0;
         self.store = Store::open(self.files.clone(), BYTES_MAX).unwrap();
     }
@@ -327,7 +326,7 @@ impl Model {
         self.lost_power = true;
         let state = &mut *self.files.0.borrow_mut();
         if !state.history.is_empty() {
-            // What was newer is gone for good.
+            // Newer versions of the progress file are permanently lost.
             let kept = progress.index(state.history.len());
             state.progress = state.history[kept].clone();
             state.history.truncate(kept);
@@ -341,8 +340,8 @@ impl Model {
         }
     }
 
-    /// All files of segments end to end are one place to hurt.
-    fn somewhere(&self, at: prop::sample::Index) -> Option<Position> {
+    /// Picks a position to damage, treating all segments as one contiguous file.
+    fn pick_position(&self, at: prop::sample::Index) -> Option<Position> {
         let state = self.files.0.borrow();
         let total: usize = state.segments.values().map(Vec::len).sum();
         let mut offset = (total > 0).then(|| at.index(total))?;
@@ -357,7 +356,7 @@ impl Model {
     }
 
     fn flip(&mut self, at: prop::sample::Index, bits: u8) {
-        let Some(place) = self.somewhere(at) else {
+        let Some(place) = self.pick_position(at) else {
             return;
         };
         let state = &mut *self.files.0.borrow_mut();
@@ -372,7 +371,7 @@ impl Model {
     }
 
     fn cut(&mut self, at: prop::sample::Index) {
-        let Some(place) = self.somewhere(at) else {
+        let Some(place) = self.pick_position(at) else {
             return;
         };
         let state = &mut *self.files.0.borrow_mut();
@@ -396,7 +395,7 @@ impl Model {
         assert!(self.store.stats().bytes <= BYTES_MAX);
     }
 
-    /// Whatever is left is read by another life.
+    /// Reopens the store, reads all that remains, and checks that every loss was counted.
     fn finish(mut self) {
         let is_undamaged = self.damaged.is_empty() && !self.lost_power;
         if is_undamaged && !self.was_killed && self.garbage == 0 {
@@ -406,7 +405,7 @@ impl Model {
         self.reopen();
         while self.store.has_unread() {
             self.read(3);
-            let Some(last) = self.in_hand.drain(..).next_back() else {
+            let Some(last) = self.in_flight.drain(..).next_back() else {
                 continue;
             };
             self.store.sent(last.end).unwrap();
@@ -428,26 +427,26 @@ impl Model {
         assert_eq!(self.losses.too_old, 0);
         if is_undamaged && self.garbage == 0 {
             assert_eq!(self.losses.damaged, 0);
-            assert!(self.files.0.borrow().aside.is_empty());
+            assert!(self.files.0.borrow().quarantined.is_empty());
         }
         assert_eq!(self.store.stats().records, 0);
         assert!(self.files.0.borrow().segments.is_empty());
     }
 
-    /// In one life with a disk that is well, every reading is waiting, sent or given up, and counted.
+    /// Without restarts or disk faults, every reading is pending, sent, or counted as dropped.
     fn check_counts(&self) {
         let of =
             |seqs: &BTreeSet<u64>| -> usize { seqs.iter().map(|seq| self.accepted[seq]).sum() };
         let accepted: usize = self.accepted.values().sum();
-        let lent: BTreeSet<u64> = self
-            .in_hand
+        let in_flight_seqs: BTreeSet<u64> = self
+            .in_flight
             .iter()
             .map(|stored| stored.readings[0].identity.seq)
             .collect();
         let stats = self.store.stats();
         let waiting = accepted - of(&self.sent) - self.losses.full;
-        // What is in hand may belong to a segment that has made room since.
-        assert!(stats.readings <= waiting && waiting <= stats.readings + of(&lent));
+        // Records that were read but not sent may belong to a segment that was since dropped to make room.
+        assert!(stats.readings <= waiting && waiting <= stats.readings + of(&in_flight_seqs));
     }
 }
 
@@ -459,7 +458,7 @@ fn sum(a: Losses, b: Losses) -> Losses {
     }
 }
 
-fn follow(steps: &[Step]) {
+fn run_steps(steps: &[Step]) {
     let mut model = Model::new();
     for (seq, step) in (1..).zip(steps) {
         model.step(seq, step);
@@ -471,28 +470,28 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(150) })]
 
     #[test]
-    fn what_is_accepted_comes_out_in_order_or_is_counted(
+    fn accepted_readings_are_read_in_order_or_counted_as_lost(
         steps in prop::collection::vec(orderly(), 0..120),
     ) {
-        follow(&steps);
+        run_steps(&steps);
     }
 
     #[test]
-    fn a_life_that_is_killed_costs_nothing_that_was_accepted_and_repeats_nothing_that_was_sent(
+    fn kills_lose_no_accepted_records_and_repeat_no_sent_ones(
         steps in prop::collection::vec(crashes(), 0..120),
     ) {
-        follow(&steps);
+        run_steps(&steps);
     }
 
     #[test]
-    fn whatever_is_damaged_costs_itself_alone(
+    fn corruption_loses_only_the_affected_records(
         steps in prop::collection::vec(disasters(), 0..120),
     ) {
-        follow(&steps);
+        run_steps(&steps);
     }
 
     #[test]
-    fn readings_come_back_as_they_were(readings in prop::collection::vec(any_reading(), 0..270)) {
+    fn readings_round_trip_through_records(readings in prop::collection::vec(any_reading(), 0..270)) {
         let (records, too_large) = Record::of(&readings);
         prop_assert_eq!(too_large, 0);
         let mut back = Vec::new();
@@ -573,7 +572,7 @@ fn any_reading() -> impl Strategy<Value = Reading> {
 }
 
 #[test]
-fn a_reading_that_no_collector_would_take_is_left_out_and_counted() {
+fn oversized_reading_is_skipped_and_counted() {
     let readings = [
         reading(1, 0),
         reading(2, READINGS_BYTES_MAX),
@@ -587,7 +586,7 @@ fn a_reading_that_no_collector_would_take_is_left_out_and_counted() {
 }
 
 #[test]
-fn what_a_disk_brings_back_of_another_file_is_not_believed() {
+fn record_at_the_wrong_position_fails_its_checksum() {
     let files = Files::default();
     let mut store = Store::open(files.clone(), BYTES_MAX).unwrap();
     store.append(&records_of(&batch(1, 1, 10)), noon()).unwrap();
@@ -598,14 +597,14 @@ fn what_a_disk_brings_back_of_another_file_is_not_believed() {
         found.collect::<Vec<_>>()
     };
     assert_eq!(records(&one, 1), [true]);
-    // The same bytes in another segment, and at another position of their own.
+    // The same bytes are invalid in another segment, or at another offset of the same segment.
     assert_eq!(records(&one, 2), [false]);
     let moved = [vec![b'\n'; 7], one].concat();
     assert_eq!(records(&moved, 1), [false]);
 }
 
 #[test]
-fn what_is_too_old_is_given_up_and_counted() {
+fn expired_records_are_dropped_and_counted() {
     let files = Files::default();
     let mut store = Store::open(files.clone(), BYTES_MAX).unwrap();
     let append = |store: &mut Store<Files>, seq, at| {
@@ -615,7 +614,11 @@ fn what_is_too_old_is_given_up_and_counted() {
     append(&mut store, 2, later(Duration::from_secs(60)));
     let due = later(AGE_MAX + Duration::from_secs(1));
     store.expire(due);
-    assert_eq!(store.stats().readings, 2, "the other one may still go");
+    assert_eq!(
+        store.stats().readings,
+        2,
+        "the newer record has not expired"
+    );
     let read = store.read(9, due).unwrap();
     assert_eq!(read.len(), 1);
     assert_eq!(read[0].readings[0].identity.seq, 2);
@@ -625,7 +628,7 @@ fn what_is_too_old_is_given_up_and_counted() {
     assert_eq!(store.losses().too_old, 2, "what is being sent is not lost");
     store.sent(read[0].end).unwrap();
     assert!(files.0.borrow().segments.is_empty());
-    // A clock that is behind makes nothing old.
+    // A clock that is behind expires nothing.
     let mut store = Store::open(files, BYTES_MAX).unwrap();
     append(&mut store, 4, later(AGE_MAX * 9));
     store.expire(noon());
@@ -633,12 +636,12 @@ fn what_is_too_old_is_given_up_and_counted() {
 }
 
 #[test]
-fn a_process_that_dies_again_and_again_makes_no_more_files_than_may_be() {
+fn repeated_restarts_respect_the_segment_limit() {
     let files = Files::default();
-    let lives = u64::try_from(SEGMENTS_MAX).unwrap();
-    let left = (1..=lives).map(|number| (number, one_record(number)));
+    let runs = u64::try_from(SEGMENTS_MAX).unwrap();
+    let left = (1..=runs).map(|number| (number, one_record(number)));
     files.0.borrow_mut().segments.extend(left);
-    for seq in lives + 1..lives + 4 {
+    for seq in runs + 1..runs + 4 {
         let mut store = Store::open(files.clone(), 64 << 20).unwrap();
         store
             .append(&records_of(&batch(seq, 1, 0)), noon())
@@ -655,27 +658,27 @@ fn one_record(segment: u64) -> Vec<u8> {
     record.line(begin, noon()).into_bytes()
 }
 
-/// A disk that a test stops and breaks, with a real folder below it.
+/// Injects hangs and errors into a real spool directory.
 #[derive(Clone, Default)]
-struct Switch(Arc<(Mutex<Switched>, Condvar)>);
+struct FaultInjector(Arc<(Mutex<Faults>, Condvar)>);
 
 #[derive(Default)]
-struct Switched {
+struct Faults {
     hangs: bool,
-    /// Whether somebody waits for it.
+    /// Whether the worker has blocked on the hung disk.
     is_waited_for: bool,
     error: Option<io::ErrorKind>,
-    /// How many records each sync made safe.
+    /// The number of records in each append, and so in each sync.
     appends: Vec<usize>,
 }
 
-impl Switch {
-    fn set(&self, change: impl FnOnce(&mut Switched)) {
+impl FaultInjector {
+    fn set(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.0.0.lock().unwrap());
         self.0.1.notify_all();
     }
 
-    /// Waits while it hangs.
+    /// Blocks while the disk hangs, then returns the injected error, if any.
     fn pass(&self) -> io::Result<()> {
         let mut state = self.0.0.lock().unwrap();
         while state.hangs {
@@ -686,9 +689,9 @@ impl Switch {
         state.error.map_or(Ok(()), |kind| Err(kind.into()))
     }
 
-    fn wait_until_somebody_waits(&self) {
+    fn wait_until_blocked(&self) {
         let state = self.0.0.lock().unwrap();
-        let waits = |state: &mut Switched| !state.is_waited_for;
+        let waits = |state: &mut Faults| !state.is_waited_for;
         drop(self.0.1.wait_while(state, waits).unwrap());
     }
 
@@ -697,9 +700,9 @@ impl Switch {
     }
 }
 
-struct Switchable(DiskFolder, Switch);
+struct FaultyFolder(DiskFolder, FaultInjector);
 
-impl Folder for Switchable {
+impl Folder for FaultyFolder {
     fn segments(&mut self) -> io::Result<Vec<u64>> {
         self.0.segments()
     }
@@ -733,38 +736,38 @@ impl Folder for Switchable {
     }
 }
 
-/// A spool in a folder, with its worker.
+/// A spool on disk with its worker thread.
 struct Running {
     spool: Arc<Spool>,
-    switch: Switch,
-    told: Arc<Mutex<Vec<SpoolEvent>>>,
+    faults: FaultInjector,
+    events: Arc<Mutex<Vec<SpoolEvent>>>,
     worker: Option<JoinHandle<()>>,
 }
 
 impl Running {
-    fn start(folder: &std::path::Path, rounds_max: usize) -> Self {
-        let told = Arc::<Mutex<Vec<SpoolEvent>>>::default();
-        let hearer = Arc::clone(&told);
-        let tell = move |spooling| hearer.lock().unwrap().push(spooling);
-        let spool = Arc::new(Spool::new(rounds_max, Box::new(tell)));
-        let switch = Switch::default();
-        let (served, theirs, folder) = (Arc::clone(&spool), switch.clone(), folder.to_owned());
+    fn start(dir: &std::path::Path, rounds_max: usize) -> Self {
+        let events = Arc::<Mutex<Vec<SpoolEvent>>>::default();
+        let recorded = Arc::clone(&events);
+        let on_event = move |event| recorded.lock().unwrap().push(event);
+        let spool = Arc::new(Spool::new(rounds_max, Box::new(on_event)));
+        let faults = FaultInjector::default();
+        let (served, worker_faults, dir) = (Arc::clone(&spool), faults.clone(), dir.to_owned());
         let worker = std::thread::spawn(move || {
             worker::work(&served, 4 << 20, || {
-                Ok(Switchable(DiskFolder::open(&folder)?, theirs.clone()))
+                Ok(FaultyFolder(DiskFolder::open(&dir)?, worker_faults.clone()))
             });
         });
         Running {
             spool,
-            switch,
-            told,
+            faults,
+            events,
             worker: Some(worker),
         }
     }
 
-    /// Another life, which has looked at what is there.
-    fn again(folder: &std::path::Path) -> Self {
-        let running = Running::start(folder, 50);
+    /// Restarts the spool on an existing directory, and waits until it has been opened.
+    fn again(dir: &std::path::Path) -> Self {
+        let running = Running::start(dir, 50);
         running.settle();
         running
     }
@@ -778,7 +781,7 @@ impl Running {
         seqs.map(put).sum()
     }
 
-    /// The publisher's side.
+    /// The publisher's handle to the spool.
     fn spool(&self) -> Arc<Spool> {
         Arc::clone(&self.spool)
     }
@@ -791,20 +794,20 @@ impl Running {
         }
     }
 
-    /// Whether the disk works and everything that was put is safe.
+    /// Whether the disk works and all rounds have been written.
     fn is_settled(&self) -> bool {
         let view = self.spool.view(clock::now());
         view.works && view.waiting == 0
     }
 
-    /// The numbers of what is given next, without saying that it is sent.
+    /// The backlog and sequence numbers of the next rounds, without marking them as sent.
     fn peek(&self, most: usize, ahead: Duration) -> Vec<(u64, u64)> {
         let given = self.spool().peek(most, clock::now() + ahead);
         let seq = |(number, round): (u64, Undelivered)| (number, round.batch[0].identity.seq);
         given.into_iter().map(seq).collect()
     }
 
-    /// Sends everything there is, in order.
+    /// Marks all rounds as sent, and returns their sequence numbers in order.
     fn drain(&self) -> Vec<u64> {
         let mut seqs = Vec::new();
         let limit = clock::now() + Duration::from_secs(60);
@@ -822,24 +825,24 @@ impl Running {
 
     fn wait_for(&self, what: impl Fn(&[SpoolEvent]) -> bool) {
         let limit = clock::now() + Duration::from_secs(60);
-        while !what(&self.told.lock().unwrap()) {
-            assert!(clock::now() < limit, "{:?}", self.told);
+        while !what(&self.events.lock().unwrap()) {
+            assert!(clock::now() < limit, "{:?}", self.events);
             std::thread::yield_now();
         }
     }
 
     fn count(&self, what: impl Fn(&SpoolEvent) -> bool) -> usize {
-        let told = self.told.lock().unwrap();
-        told.iter().filter(|told| what(told)).count()
+        let events = self.events.lock().unwrap();
+        events.iter().filter(|event| what(event)).count()
     }
 
     fn written(&self) -> usize {
-        let told = self.told.lock().unwrap();
-        let of = |told: &SpoolEvent| match told {
+        let events = self.events.lock().unwrap();
+        let of = |event: &SpoolEvent| match event {
             SpoolEvent::Written(readings) => *readings,
             _ => 0,
         };
-        told.iter().map(of).sum()
+        events.iter().map(of).sum()
     }
 
     fn end(&mut self) {
@@ -848,31 +851,31 @@ impl Running {
     }
 }
 
-fn failures(told: &SpoolEvent) -> bool {
-    matches!(told, SpoolEvent::Failed(_))
+fn failures(event: &SpoolEvent) -> bool {
+    matches!(event, SpoolEvent::Failed(_))
 }
 
 #[test]
-fn nothing_is_accepted_before_it_is_synced_and_a_disk_that_hangs_delays_nobody() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut running = Running::start(&folder.path().join("spool"), 300);
+fn hung_disk_accepts_no_readings_and_does_not_block_the_publisher() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(&dir.path().join("spool"), 300);
     running.put(1..=2);
     running.settle();
-    running.switch.set(|state| state.hangs = true);
+    running.faults.set(|state| state.hangs = true);
     running.put(3..=3);
-    running.switch.wait_until_somebody_waits();
-    assert!(!running.is_settled(), "nothing is safe yet");
-    // Three hundred may wait, and the oldest that isn't being written goes first.
+    running.faults.wait_until_blocked();
+    assert!(!running.is_settled(), "the round is not on disk yet");
+    // Memory holds 300 rounds. The oldest one that isn't being written is dropped first.
     assert_eq!(running.put(4..=310), 308 - 300);
     assert_eq!(running.written(), 2);
-    assert!(running.count(|told| *told == SpoolEvent::Lost(SpoolLoss::Disk, 1)) == 8);
+    assert!(running.count(|event| *event == SpoolEvent::Lost(SpoolLoss::Disk, 1)) == 8);
 
     let seqs = |given: Vec<(u64, u64)>| given.into_iter().map(|(_, seq)| seq).collect::<Vec<u64>>();
     let given = seqs(running.peek(999, Duration::ZERO));
     assert_eq!(given, [1, 2], "a disk may take a moment");
-    // Once the disk counts as hung, what waits is sent from memory, all but what is being written.
+    // Once the disk counts as hung, pending rounds are sent from memory, except those being written.
     let hung = HANG_LIMIT * 2;
-    // What was read before it hung is first.
+    // Rounds read before the hang come first.
     let all: Vec<u64> = (1..=2).chain(12..=310).collect();
     assert_eq!(seqs(running.peek(999, hung)), all);
     assert_eq!(running.count(failures), 1);
@@ -881,24 +884,24 @@ fn nothing_is_accepted_before_it_is_synced_and_a_disk_that_hangs_delays_nobody()
     running.spool().sent(last);
     running.put(311..=311);
 
-    running.switch.set(|state| state.hangs = false);
+    running.faults.set(|state| state.hangs = false);
     running.settle();
-    running.wait_for(|told| told.contains(&SpoolEvent::Works));
-    assert_eq!(running.count(failures), 1, "told once");
+    running.wait_for(|events| events.contains(&SpoolEvent::Works));
+    assert_eq!(running.count(failures), 1, "the failure is reported once");
     assert_eq!(running.drain(), [3, 311], "in order, and nothing twice");
     running.end();
 }
 
 #[test]
-fn what_waits_is_written_with_one_sync() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut running = Running::start(&folder.path().join("spool"), 9999);
-    running.switch.set(|state| state.hangs = true);
+fn pending_rounds_share_one_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(&dir.path().join("spool"), 9999);
+    running.faults.set(|state| state.hangs = true);
     running.put(1..=500);
-    running.switch.set(|state| state.hangs = false);
+    running.faults.set(|state| state.hangs = false);
     running.settle();
-    let appends = running.switch.appends();
-    // The first may have begun before the others came; then three do it all.
+    let appends = running.faults.appends();
+    // The first write may have started before all rounds arrived, so allow up to three.
     assert!(appends.len() <= 3, "{appends:?}");
     assert_eq!(appends.iter().sum::<usize>(), 500);
     let given = running.peek(9999, Duration::ZERO);
@@ -908,32 +911,32 @@ fn what_waits_is_written_with_one_sync() {
 }
 
 #[test]
-fn a_full_disk_costs_nothing_that_memory_holds_and_is_used_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut running = Running::start(&folder.path().join("spool"), 50);
+fn full_disk_falls_back_to_memory_and_recovers() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(&dir.path().join("spool"), 50);
     running.put(1..=10);
     running.settle();
     running
-        .switch
+        .faults
         .set(|state| state.error = Some(io::ErrorKind::StorageFull));
     running.put(11..=20);
-    running.wait_for(|told| told.iter().any(failures));
+    running.wait_for(|events| events.iter().any(failures));
     assert!(!running.spool.view(clock::now()).works);
-    // What is on the disk can be read although it is full, and what isn't is sent from memory.
+    // Records on the full disk are still readable, and the other rounds are sent from memory.
     assert_eq!(running.drain(), (1..=20).collect::<Vec<_>>());
     running.put(21..=80);
-    running.switch.set(|state| state.error = None);
+    running.faults.set(|state| state.error = None);
     running.settle();
-    running.wait_for(|told| told.contains(&SpoolEvent::Works));
-    assert_eq!(running.count(failures), 1, "told once");
+    running.wait_for(|events| events.contains(&SpoolEvent::Works));
+    assert_eq!(running.count(failures), 1, "the failure is reported once");
     assert_eq!(running.drain(), (31..=80).collect::<Vec<_>>());
     running.end();
 }
 
 #[test]
-fn another_life_sends_what_this_one_left_and_nothing_that_was_sent() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("spool");
+fn next_run_sends_only_the_unsent_rounds() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("spool");
     let mut first = Running::start(&path, 50);
     first.put(1..=20);
     first.settle();
@@ -943,26 +946,26 @@ fn another_life_sends_what_this_one_left_and_nothing_that_was_sent() {
     let seventh = first.peek(7, Duration::ZERO)[6];
     assert_eq!(seventh.1, 7);
     first.spool().sent(seventh.0);
-    // Two at once: the second one runs without a disk, and says so.
+    // A second spool on the same directory reports the lock and runs without the disk.
     let mut second = Running::start(&path, 50);
     second.wait_for(
-        |told| matches!(told, [SpoolEvent::Failed(why), ..] if why.contains("another publisher")),
+        |events| matches!(events, [SpoolEvent::Failed(why), ..] if why.contains("another publisher")),
     );
     second.put(90..=91);
     assert_eq!(second.drain(), [90, 91]);
     first.put(21..=22);
     first.end();
-    // It has the disk as soon as it is free, and what the first one left.
-    second.wait_for(|told| told.contains(&SpoolEvent::Works));
+    // The second spool takes over the directory once it is free, with the first one's unsent rounds.
+    second.wait_for(|events| events.contains(&SpoolEvent::Works));
     assert_eq!(second.drain(), (8..=22).collect::<Vec<_>>());
     second.end();
     assert_eq!(Running::again(&path).drain(), [0; 0]);
 }
 
 #[test]
-fn a_round_that_is_put_in_again_is_safe_before_the_disk_forgets_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("spool");
+fn original_record_is_kept_until_its_requeued_copy_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("spool");
     let mut first = Running::start(&path, 50);
     first.put(1..=2);
     first.settle();
@@ -971,26 +974,26 @@ fn a_round_that_is_put_in_again_is_safe_before_the_disk_forgets_it() {
     }
     let given = first.peek(2, Duration::ZERO);
     first
-        .switch
+        .faults
         .set(|state| state.error = Some(io::ErrorKind::StorageFull));
-    // The first one was refused: it is put in again, behind the others, and its place is given up.
+    // Simulate a rejection of the first round: it is appended again, and its original is marked as sent.
     first.put(1..=1);
     first.spool().sent(given[0].0);
-    first.wait_for(|told| told.iter().any(failures));
+    first.wait_for(|events| events.iter().any(failures));
     first.end();
     assert_eq!(
-        first.count(|told| *told == SpoolEvent::Lost(SpoolLoss::Disk, 1)),
+        first.count(|event| *event == SpoolEvent::Lost(SpoolLoss::Disk, 1)),
         1
     );
     assert_eq!(
         Running::again(&path).drain(),
         [1, 2],
-        "the original is there"
+        "the original record was kept"
     );
 }
 
 #[test]
-fn its_files_are_the_owner_s_alone_and_damaged_ones_are_few() {
+fn spool_files_are_private_and_damaged_segments_are_limited() {
     let state_path = tempfile::tempdir().unwrap();
     let path = folder_of(state_path.path(), "notifier://?topic=metering_ha");
     let name = path.file_name().unwrap().to_str().unwrap();
@@ -1018,15 +1021,15 @@ fn its_files_are_the_owner_s_alone_and_damaged_ones_are_few() {
     assert_eq!(
         numbers.len(),
         1,
-        "the damaged ones of earlier lives are aside"
+        "damaged segments of earlier runs are quarantined"
     );
     for entry in std::fs::read_dir(&path).unwrap() {
         let mode = entry.unwrap().metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
-    for folder in path.ancestors().take(2) {
-        let mode = std::fs::metadata(folder).unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o700, "{}", folder.display());
+    for dir in path.ancestors().take(2) {
+        let mode = std::fs::metadata(dir).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o700, "{}", dir.display());
     }
     let mut store = Store::open(DiskFolder::open(&path).unwrap(), BYTES_MAX).unwrap();
     assert_eq!(store.losses().damaged, 1);
@@ -1041,9 +1044,9 @@ fn its_files_are_the_owner_s_alone_and_damaged_ones_are_few() {
 }
 
 #[test]
-fn a_file_that_somebody_deletes_is_noticed_before_anything_in_it_is_called_safe() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("spool");
+fn deleted_spool_directory_is_detected_and_recreated() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("spool");
     let mut running = Running::start(&path, 50);
     running.put(1..=3);
     running.settle();

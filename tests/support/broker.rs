@@ -1,4 +1,4 @@
-//! A client of a test's broker: it publishes as senders do, and looks at what is in queues.
+//! An AMQP client for tests: publishes like an agent, and inspects queues.
 
 use ceilometer_ha::model::{Reading, Secret, UtcTime};
 use ceilometer_ha::wire::envelope::{self, Notification};
@@ -28,7 +28,7 @@ pub struct Client {
     connection: Connection,
 }
 
-/// What a queue gave.
+/// A message taken from a queue.
 pub struct Taken {
     pub body: Vec<u8>,
     pub headers: FieldTable,
@@ -62,12 +62,12 @@ impl Client {
         }
     }
 
-    /// Declares the queue of the topic as senders do, so that what is published waits in it.
+    /// Declares the topic's queue as agents do, so that published messages are retained.
     pub fn declare(&self, options: QueueDeclareOptions) {
         self.declare_at(EXCHANGE, &format!("{TOPIC}.sample"), options);
     }
 
-    /// Declares an exchange, and a queue that gets what has its name as routing key.
+    /// Declares an exchange and a queue, bound with the queue's name as the routing key.
     pub fn declare_at(&self, exchange: &str, queue: &str, options: QueueDeclareOptions) {
         self.runtime.block_on(async {
             let none = FieldTable::default;
@@ -91,13 +91,13 @@ impl Client {
         });
     }
 
-    /// Publishes bodies to the topic as senders do, and waits until the broker has them.
+    /// Publishes bodies to the topic as agents do, and waits for the confirms.
     #[track_caller]
     pub fn publish(&self, bodies: &[Vec<u8>]) {
         self.publish_at(EXCHANGE, &format!("{TOPIC}.sample"), bodies);
     }
 
-    /// The same to an exchange with a routing key.
+    /// Like [`Self::publish`], with an explicit exchange and routing key.
     #[track_caller]
     pub fn publish_at(&self, exchange: &str, key: &str, bodies: &[Vec<u8>]) {
         let options = BasicPublishOptions {
@@ -126,10 +126,10 @@ impl Client {
         });
     }
 
-    /// Takes what is first in a queue out of it; None if there is nothing, or no such queue.
+    /// Removes the first message from a queue. Returns `None` if the queue is empty or missing.
     pub fn take(&self, queue: &str) -> Option<Taken> {
         let got = self.runtime.block_on(async {
-            // A queue that isn't there costs its channel.
+            // Use a new channel, because a missing queue closes it.
             let channel = self.connection.create_channel().await.expect("a channel");
             let options = BasicGetOptions { no_ack: true };
             let got = channel.basic_get(queue.into(), options).await.ok()?;
@@ -146,12 +146,12 @@ impl Client {
     }
 }
 
-/// The body that brings these readings.
+/// Encodes these readings as a signed message body.
 pub fn body(readings: &[Reading]) -> Vec<u8> {
     body_with(readings, SECRET)
 }
 
-/// The same, signed with this secret.
+/// Like [`body`], signed with this secret.
 pub fn body_with(readings: &[Reading], secret: &str) -> Vec<u8> {
     let signing = Signing::new("openstack", Secret::new(secret));
     let path = format!("notifier://?topic={TOPIC}");

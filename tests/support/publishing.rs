@@ -1,4 +1,4 @@
-//! A publisher to a message broker in a thread of its own, as the agent has it, and all that it tells.
+//! Runs a RabbitMQ publisher on its own thread, as the agent does, and records its events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,16 +19,16 @@ use ceilometer_ha::wire::Signing;
 use super::site::{HOST, SECRET, reading};
 use super::wait_until;
 
-/// Where it publishes to.
+/// The topic that the publisher sends to.
 pub const TOPIC: &str = "metering_ha";
 /// The topic's queue.
 pub const QUEUE: &str = "metering_ha.sample";
-/// What its readings call it.
+/// The publisher's URL, as included in its messages.
 pub const PATH: &str = "notifier://?topic=metering_ha";
 
-/// What a publisher told so far.
+/// A summary of a publisher's events so far.
 #[derive(Debug, Clone, Default)]
-pub struct Told {
+pub struct PublisherEvents {
     pub members: Vec<String>,
     pub disconnected: Vec<String>,
     pub is_blocked: bool,
@@ -38,8 +38,8 @@ pub struct Told {
     pub backlog: usize,
 }
 
-impl Told {
-    fn hear(&mut self, delivery: &Delivery<'_>) {
+impl PublisherEvents {
+    fn record(&mut self, delivery: &Delivery<'_>) {
         match delivery {
             Delivery::Connected { member } => self.members.push((*member).to_owned()),
             Delivery::Disconnected { why } => self.disconnected.push((*why).to_owned()),
@@ -55,10 +55,10 @@ impl Told {
     }
 }
 
-/// A publisher in a thread of its own, as the agent has it.
+/// A publisher running on its own thread, as in the agent.
 pub struct Publishing {
     pub queue: Arc<Queue>,
-    told: Arc<Mutex<Told>>,
+    events: Arc<Mutex<PublisherEvents>>,
     thread: Option<JoinHandle<()>>,
     seq: u64,
 }
@@ -72,25 +72,28 @@ impl Publishing {
             path: PATH.to_owned(),
         };
         let signing = Shared::new(Signing::new("openstack", Secret::new(SECRET)));
-        let (queue, told) = (Arc::<Queue>::default(), Arc::<Mutex<Told>>::default());
-        let hearer = Arc::clone(&told);
+        let (queue, events) = (
+            Arc::<Queue>::default(),
+            Arc::<Mutex<PublisherEvents>>::default(),
+        );
+        let recorded = Arc::clone(&events);
         let publisher = NotifierPublisher::new(
             &target,
             HOST,
             (&Arc::new(broker(url, options)), &signing),
             notifier::in_memory(policy),
             Arc::clone(&queue),
-            Box::new(move |delivery| hearer.lock().unwrap().hear(delivery)),
+            Box::new(move |delivery| recorded.lock().unwrap().record(delivery)),
         );
         Publishing {
             queue,
-            told,
+            events,
             thread: Some(std::thread::spawn(move || publisher.run())),
             seq: 0,
         }
     }
 
-    /// Hands so many rounds of one reading over, numbered on; returns the last number.
+    /// Queues this many rounds of one reading each, numbered consecutively. Returns the last sequence number.
     pub fn push(&mut self, rounds: u64) -> u64 {
         for _ in 0..rounds {
             self.seq += 1;
@@ -100,20 +103,24 @@ impl Publishing {
         self.seq
     }
 
-    pub fn told(&self) -> Told {
-        self.told.lock().unwrap().clone()
+    pub fn told(&self) -> PublisherEvents {
+        self.events.lock().unwrap().clone()
     }
 
     #[track_caller]
-    pub fn wait(&self, what: &str, is: impl Fn(&Told) -> bool) -> Told {
+    pub fn wait(
+        &self,
+        what: &str,
+        condition: impl Fn(&PublisherEvents) -> bool,
+    ) -> PublisherEvents {
         wait_until(what, || match self.told() {
-            told if is(&told) => Ok(told),
-            told => Err(format!("{told:?}")),
+            events if condition(&events) => Ok(events),
+            events => Err(format!("{events:?}")),
         })
     }
 
-    /// Tells it to end and waits for that.
-    pub fn end(mut self) -> (Told, Duration) {
+    /// Shuts the publisher down, and returns its events and how long the shutdown took.
+    pub fn end(mut self) -> (PublisherEvents, Duration) {
         let begin = clock::now();
         self.queue.close();
         self.thread.take().unwrap().join().expect("no panic");
@@ -127,10 +134,10 @@ impl Drop for Publishing {
     }
 }
 
-/// What a configuration says of the broker.
+/// Loads the broker settings for this URL and these `[oslo_messaging_rabbit]` options.
 pub fn broker(url: &str, options: &str) -> BrokerSettings {
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("agent.conf");
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("agent.conf");
     let text = format!(
         "[DEFAULT]\ntransport_url = {url}\n[oslo_messaging_rabbit]\n{options}\n[publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n"
     );
@@ -147,10 +154,10 @@ pub fn broker(url: &str, options: &str) -> BrokerSettings {
         .broker
 }
 
-/// What an agent's log at level debug says was accepted, by epoch: its readings are numbered without a gap.
+/// The sequence numbers that an agent's debug log reports as accepted, by epoch.
 pub fn accepted(log: &str) -> BTreeMap<u64, BTreeSet<u64>> {
     let mut accepted: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
-    // With their ends, for a number is whole only where something follows it.
+    // Keep the newlines, because a number is known to be complete only if another character follows it.
     let lines = log.split_inclusive('\n');
     for line in lines.filter(|line| line.contains("readings accepted")) {
         let (epoch, first, last) = (
@@ -159,7 +166,7 @@ pub fn accepted(log: &str) -> BTreeMap<u64, BTreeSet<u64>> {
             field(line, "last"),
         );
         let (Some(epoch), Some(first), Some(last)) = (epoch, first, last) else {
-            // The line in which it was killed.
+            // The agent was killed while writing this line.
             continue;
         };
         accepted.entry(epoch).or_default().extend(first..=last);
@@ -167,7 +174,7 @@ pub fn accepted(log: &str) -> BTreeMap<u64, BTreeSet<u64>> {
     accepted
 }
 
-/// The number behind `name=` in a line of a log.
+/// The number after `name=` in a log line.
 fn field(line: &str, name: &str) -> Option<u64> {
     let (_, rest) = line.split_once(&format!(" {name}="))?;
     let end = rest.find(|c: char| !c.is_ascii_digit())?;

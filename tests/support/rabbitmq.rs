@@ -18,16 +18,16 @@ use nix::sys::signal::Signal;
 use super::process::Process;
 use super::{run, wait_until, wait_within};
 
-/// The virtual host in it that is ours.
+/// The virtual host that the tests use.
 pub const VHOST: &str = "ha";
-/// Who may use it.
+/// The user that the tests log in as.
 pub const USER: &str = "ceilometer";
-/// The user's password, with characters that a URL has to hide.
+/// The user's password, with characters that must be escaped in a URL.
 pub const PASSWORD: &str = "p@ss:w/rd";
 const PASSWORD_IN_URL: &str = "p%40ss%3Aw%2Frd";
 
-/// Options for `start_tls_with`: only a client that shows a certificate of our CA gets in.
-pub const PROVE_CLIENTS: [(&str, &str); 2] = [
+/// Options for `start_tls_with` that require a client certificate signed by the test CA.
+pub const REQUIRE_CLIENT_CERTIFICATE: [(&str, &str); 2] = [
     ("ssl_options.verify", "verify_peer"),
     ("ssl_options.fail_if_no_peer_cert", "true"),
 ];
@@ -37,26 +37,26 @@ pub const PROVE_CLIENTS: [(&str, &str); 2] = [
 /// allocate tables for a million processes.
 const ERLANG: &str = "+S 1:1 +SDcpu 1:1 +SDio 2 +sbwt none +sbwtdcpu none +sbwtdio none \
                       -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}";
-/// How much memory it may use before it blocks publishers, unless a test says otherwise.
+/// The default memory limit above which the server blocks publishers.
 const MEMORY: &str = "\"1GB\"";
-/// What a client says first: AMQP 0-9-1.
-const HELLO: &[u8] = b"AMQP\x00\x00\x09\x01";
-/// The longest that one look at a server may take.
-const LOOK_LIMIT: Duration = Duration::from_secs(5);
+/// The protocol header that an AMQP 0-9-1 client sends first.
+const PROTOCOL_HEADER: &[u8] = b"AMQP\x00\x00\x09\x01";
+/// Timeout for one readiness probe of a server.
+const PROBE_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for a start, which needs about four seconds of CPU time on a machine that may be busy.
 pub const START_LIMIT: Duration = Duration::from_secs(100);
 
-/// A server, running or not. Its processes and files go when the test ends.
-// They go in this order: the server before the names, and its files last.
+/// A RabbitMQ server, running or stopped. Dropping it ends its processes and deletes its files.
+// The field order matters: the server is dropped before epmd, and the files last.
 pub struct Server {
     server: Option<Process>,
     installation: Installation,
     name: String,
-    _names: Arc<Process>,
+    _epmd: Arc<Process>,
     ports: Ports,
     tls: Option<Tls>,
-    folder: PathBuf,
-    _own: tempfile::TempDir,
+    dir: PathBuf,
+    _temp_dir: tempfile::TempDir,
 }
 
 /// An installed RabbitMQ and the Erlang that runs it.
@@ -116,46 +116,46 @@ impl Installation {
     }
 }
 
-/// Where it listens.
+/// The ports that a server and its epmd listen on.
 #[derive(Clone, Copy)]
 struct Ports {
     amqp: u16,
     tls: u16,
     erlang: u16,
-    names: u16,
+    epmd: u16,
 }
 
-/// Where it listens with TLS, and the files of those that talk to it.
+/// A server's TLS port, and the certificate files for its clients.
 #[derive(Clone)]
 pub struct Tls {
     pub port: u16,
-    /// The CA of the server's certificate, which is for `localhost` and 127.0.0.1, and of the client's.
+    /// The CA that signed the client certificate and the server's, which is valid for `localhost` and 127.0.0.1.
     pub ca: PathBuf,
     pub client_certificate: PathBuf,
     pub client_key: PathBuf,
-    /// A CA that has nothing to do with it, and a client's certificate by that one.
+    /// An unrelated CA. The next two fields are a client certificate that it signed.
     pub other_ca: PathBuf,
     pub other_certificate: PathBuf,
     pub other_key: PathBuf,
 }
 
 impl Server {
-    /// Starts one with an empty virtual host.
+    /// Starts a server with an empty virtual host.
     pub fn start() -> Self {
         Server::start_with(&[])
     }
 
-    /// The same with further lines of rabbitmq.conf, which win over those that are there already.
+    /// Like [`Self::start`], with extra lines of rabbitmq.conf that override the defaults.
     pub fn start_with(options: &[(&str, &str)]) -> Self {
         Server::start_as(options, false)
     }
 
-    /// The same, listening on a second port with TLS; clients needn't show a certificate.
+    /// Like [`Self::start`], with TLS on a second port. Client certificates are optional.
     pub fn start_tls() -> Self {
         Server::start_tls_with(&[])
     }
 
-    /// The same with further lines of rabbitmq.conf, such as [`PROVE_CLIENTS`].
+    /// Like [`Self::start_tls`], with extra lines of rabbitmq.conf, such as [`REQUIRE_CLIENT_CERTIFICATE`].
     pub fn start_tls_with(options: &[(&str, &str)]) -> Self {
         Server::start_as(options, true)
     }
@@ -166,9 +166,9 @@ impl Server {
         Server::start_member(installation, NODE, None, options, false)
     }
 
-    /// Starts three that are one broker.
+    /// Starts a cluster of three nodes.
     pub fn start_cluster() -> Vec<Self> {
-        let mut names = None;
+        let mut epmd = None;
         let start = |member| {
             // RabbitMQ 4 ignores a peer list that doesn't include the node itself.
             let (first, own) = (
@@ -180,14 +180,9 @@ impl Server {
                 peers.push(("cluster_formation.classic_config.nodes.2", own.as_str()));
             }
             let name = format!("{NODE}{member}");
-            let server = Server::start_member(
-                Installation::selected(),
-                &name,
-                names.clone(),
-                &peers,
-                false,
-            );
-            names = Some((Arc::clone(&server._names), server.ports.names));
+            let server =
+                Server::start_member(Installation::selected(), &name, epmd.clone(), &peers, false);
+            epmd = Some((Arc::clone(&server._epmd), server.ports.epmd));
             server
         };
         (1..=3).map(start).collect()
@@ -197,114 +192,117 @@ impl Server {
         Server::start_member(Installation::selected(), NODE, None, options, has_tls)
     }
 
-    /// Starts one with its own name server, or with that of others, whose cluster it can then be in.
+    /// Starts a node with its own epmd, or with that of other nodes so that it can join their cluster.
     fn start_member(
         installation: Installation,
         name: &str,
-        names: Option<(Arc<Process>, u16)>,
+        epmd: Option<(Arc<Process>, u16)>,
         options: &[(&str, &str)],
         has_tls: bool,
     ) -> Self {
-        let own = tempfile::tempdir().expect("make a folder");
-        let folder = own.path().to_owned();
+        let own = tempfile::tempdir().expect("create a directory");
+        let dir = own.path().to_owned();
         let mut ports = free_ports();
-        let names = match names {
-            Some((names, port)) => {
-                ports.names = port;
-                names
+        let epmd = match epmd {
+            Some((epmd, port)) => {
+                ports.epmd = port;
+                epmd
             }
-            None => Arc::new(start_names(&installation, &folder, ports.names)),
+            None => Arc::new(start_epmd(&installation, &dir, ports.epmd)),
         };
-        let tls = has_tls.then(|| make_certificates(&folder, ports.tls));
-        write_files(&folder, ports, tls.as_ref(), options);
-        installation.copy_core(&folder.join("home"));
+        let tls = has_tls.then(|| make_certificates(&dir, ports.tls));
+        write_files(&dir, ports, tls.as_ref(), options);
+        installation.copy_core(&dir.join("home"));
         let mut server = Server {
             server: None,
             installation,
             name: format!("{name}@localhost"),
-            _names: names,
+            _epmd: epmd,
             ports,
             tls,
-            folder,
-            _own: own,
+            dir,
+            _temp_dir: own,
         };
         server.start_again();
         server
     }
 
-    /// Starts it on the data that it left, and waits until it answers.
+    /// Starts the server on its existing data, and waits until it accepts connections.
     pub fn start_again(&mut self) {
-        assert!(self.server.is_none(), "it runs");
+        assert!(self.server.is_none(), "the server is already running");
         let mut command = self.command("rabbitmq-server");
-        let log = self.folder.join("log");
+        let log = self.dir.join("log");
         self.server = Some(Process::start(&mut command, &log));
         self.wait_until_it_serves();
     }
 
-    /// Its port of AMQP without TLS.
+    /// The plain AMQP port.
     pub fn port(&self) -> u16 {
         self.ports.amqp
     }
 
-    /// Where it listens with TLS.
+    /// The TLS port and certificate files.
     pub fn tls(&self) -> &Tls {
         self.tls.as_ref().expect("it was started with TLS")
     }
 
-    /// It as `transport_url` names it.
+    /// The server's `transport_url`.
     pub fn url(&self) -> String {
         url_on(self.ports.amqp)
     }
 
-    /// Its port with TLS as `transport_url` names it.
+    /// The `transport_url` of the TLS port.
     pub fn tls_url(&self) -> String {
         url_on(self.tls().port)
     }
 
-    /// The pid of its Erlang machine, which is the whole server.
+    /// The pid of the Erlang VM, which is the whole server.
     pub fn pid(&self) -> u32 {
         self.running().pid()
     }
 
-    /// What it has printed so far.
+    /// The server's output so far.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
-    /// Ends it in good order.
+    /// Stops the server gracefully.
     pub fn stop(&mut self) -> ExitStatus {
-        self.server.take().expect("it runs").terminate()
+        self.server
+            .take()
+            .expect("the server is running")
+            .terminate()
     }
 
-    /// Kills it.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
-        self.server.take().expect("it runs").kill();
+        self.server.take().expect("the server is running").kill();
     }
 
-    /// Sends it a signal, such as SIGSTOP.
+    /// Sends the server a signal, such as SIGSTOP.
     pub fn signal(&self, signal: Signal) {
         self.running().signal(signal);
     }
 
-    /// Stops serving as `rabbitmqctl stop_app` does: the ports are closed, the Erlang machine stays.
+    /// Like `rabbitmqctl stop_app`: closes the ports and keeps the Erlang VM running.
     pub fn stop_app(&self) {
         self.eval("rabbit:stop()");
     }
 
-    /// Serves again after `stop_app`, and waits until it answers.
+    /// Restarts the application after `stop_app`, and waits until it accepts connections.
     pub fn start_app(&mut self) {
         self.eval("rabbit:start()");
         self.wait_until_it_serves();
     }
 
-    /// How many messages a queue holds, delivered but unacknowledged ones with them; None where there is no such queue.
+    /// The number of messages in a queue, including unacknowledged ones. `None` if the queue doesn't exist.
     #[track_caller]
     pub fn queue_length(&self, queue: &str) -> Option<u64> {
         let text = self.with_queue(queue, "[{_, N}] = rabbit_amqqueue:info(Q, [messages]), N");
         (text != "none").then(|| number(&text))
     }
 
-    /// Deletes a queue with all that it holds; whether there was one.
+    /// Deletes a queue and its messages. Returns whether it existed.
     #[track_caller]
     pub fn delete_queue(&self, queue: &str) -> bool {
         let delete = "{ok, _} = rabbit_amqqueue:delete(Q, false, false, <<\"test\">>), deleted";
@@ -320,7 +318,7 @@ impl Server {
         )) == "ok"
     }
 
-    /// Raises its alarm for lack of memory, at which it stops reading from those who publish, or takes it back.
+    /// Raises or clears the memory alarm, which blocks publishing connections.
     #[track_caller]
     pub fn memory_alarm(&self, is_on: bool) {
         let limit = if is_on { "1" } else { MEMORY };
@@ -338,34 +336,34 @@ impl Server {
         });
     }
 
-    /// How many clients are connected, those that are still logging in with them.
+    /// The number of client connections, including those that are still logging in.
     #[track_caller]
     pub fn connections(&self) -> u64 {
         number(&self.eval("length(rabbit_networking:connections())"))
     }
 
-    /// Closes every client's connection in AMQP's good order (320, CONNECTION_FORCED), as an operator can.
+    /// Closes all client connections gracefully (320, CONNECTION_FORCED), as an operator can.
     #[track_caller]
     pub fn close_connections(&self) {
         self.eval("rabbit_networking:close_all_connections(\"the test says so\")");
     }
 
-    /// Evaluates an Erlang expression in the server and returns what it yields, as Erlang writes it. This takes
-    /// milliseconds, for it starts no Erlang machine as `ctl` does.
+    /// Evaluates an Erlang expression in the server and returns the printed result. Unlike `ctl`, this starts no Erlang
+    /// VM and takes only milliseconds.
     #[track_caller]
     pub fn eval(&self, expression: &str) -> String {
         let output = self.call(&format!("begin {expression} end.\n"));
-        let said = String::from_utf8_lossy(&output.stdout);
-        let yielded = said.trim().strip_prefix("{ok, ");
-        let yielded = yielded.and_then(|rest| rest.strip_suffix('}'));
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let result = printed.trim().strip_prefix("{ok, ");
+        let result = result.and_then(|rest| rest.strip_suffix('}'));
         let errors = String::from_utf8_lossy(&output.stderr);
-        let Some(yielded) = yielded.filter(|_| output.status.success()) else {
-            panic!("{expression}: {said}{errors}\n{}", self.log());
+        let Some(result) = result.filter(|_| output.status.success()) else {
+            panic!("{expression}: {printed}{errors}\n{}", self.log());
         };
-        yielded.to_owned()
+        result.to_owned()
     }
 
-    /// Runs rabbitmqctl, for what the others don't do: it takes seconds.
+    /// Runs rabbitmqctl. It takes seconds, so prefer the other methods.
     #[track_caller]
     pub fn ctl(&self, arguments: &[&str]) -> String {
         let mut command = self.command("rabbitmqctl");
@@ -373,7 +371,7 @@ impl Server {
         run(command.args(arguments))
     }
 
-    /// Evaluates an expression with a queue as `Q`; "none" where there is no such queue.
+    /// Evaluates an expression with the queue bound to `Q`. Returns "none" if the queue doesn't exist.
     #[track_caller]
     fn with_queue(&self, queue: &str, expression: &str) -> String {
         let name = queue.replace('\\', "\\\\").replace('"', "\\\"");
@@ -386,67 +384,71 @@ impl Server {
     fn call(&self, code: &str) -> Output {
         let mut command = Command::new(self.installation.erlang.join("erl_call"));
         command
-            .env("HOME", &self.folder)
+            .env("HOME", &self.dir)
             .arg("-address")
             .arg(format!("localhost:{}", self.ports.erlang))
-            // A name that the server makes up, so that two calls at once are two.
+            // `-R` lets the server assign the node name, so that concurrent calls don't collide.
             .args(["-R", "-timeout", "20", "-e"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mut child = command.spawn().expect("run erl_call");
         let mut input = child.stdin.take().expect("a pipe");
-        // Whoever can't reach the server ends without reading.
+        // erl_call exits without reading its input if it can't reach the server.
         let _ = input.write_all(code.as_bytes());
         drop(input);
         child.wait_with_output().expect("wait for erl_call")
     }
 
-    /// One of RabbitMQ's programs, told to leave everything alone that isn't this server's.
+    /// A command for one of RabbitMQ's programs, isolated from the machine's own configuration and data.
     fn command(&self, program: &str) -> Command {
-        let in_folder = |name: &str| self.folder.join(name);
-        let mut command = Command::new(in_folder("home/sbin").join(program));
+        let in_dir = |name: &str| self.dir.join(name);
+        let mut command = Command::new(in_dir("home/sbin").join(program));
         let erlang = self.installation.erlang.display();
         command
-            .current_dir(&self.folder)
+            .current_dir(&self.dir)
             .env_clear()
             .env("PATH", format!("{erlang}:/usr/sbin:/usr/bin:/sbin:/bin"))
             .env("LANG", "C.UTF-8")
-            .env("HOME", &self.folder)
+            .env("HOME", &self.dir)
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-            .env("ERL_EPMD_PORT", self.ports.names.to_string())
-            .env("ERL_CRASH_DUMP", in_folder("crash"))
+            .env("ERL_EPMD_PORT", self.ports.epmd.to_string())
+            .env("ERL_CRASH_DUMP", in_dir("crash"))
             .env("RABBITMQ_NODENAME", &self.name)
             .env("RABBITMQ_DIST_PORT", self.ports.erlang.to_string())
-            // Empty, instead of the machine's.
+            // An empty file instead of the machine's configuration.
             .env("RABBITMQ_CONF_ENV_FILE", "/dev/null")
-            .env("RABBITMQ_CONFIG_FILE", in_folder("rabbitmq.conf"))
-            .env("RABBITMQ_CONFIG_FILES", in_folder("conf.d"))
-            .env("RABBITMQ_ADVANCED_CONFIG_FILE", in_folder("advanced"))
-            .env("RABBITMQ_ENABLED_PLUGINS_FILE", in_folder("plugins"))
-            .env("RABBITMQ_PLUGINS_DIR", in_folder("home/plugins"))
-            .env("RABBITMQ_MNESIA_BASE", in_folder("data"))
-            .env("RABBITMQ_LOG_BASE", in_folder("logs"))
+            .env("RABBITMQ_CONFIG_FILE", in_dir("rabbitmq.conf"))
+            .env("RABBITMQ_CONFIG_FILES", in_dir("conf.d"))
+            .env("RABBITMQ_ADVANCED_CONFIG_FILE", in_dir("advanced"))
+            .env("RABBITMQ_ENABLED_PLUGINS_FILE", in_dir("plugins"))
+            .env("RABBITMQ_PLUGINS_DIR", in_dir("home/plugins"))
+            .env("RABBITMQ_MNESIA_BASE", in_dir("data"))
+            .env("RABBITMQ_LOG_BASE", in_dir("logs"))
             .env("RABBITMQ_LOGS", "-")
-            .env("RABBITMQ_PID_FILE", in_folder("pid"))
-            // The script then ends in exec, so that the pid is the Erlang machine's.
+            .env("RABBITMQ_PID_FILE", in_dir("pid"))
+            // The script then ends in exec, so that the pid is the Erlang VM's.
             .env("RUNNING_UNDER_SYSTEMD", "true")
             .env("RABBITMQ_SERVER_ERL_ARGS", ERLANG)
             .env("RABBITMQ_CTL_ERL_ARGS", ERLANG);
         command
     }
 
-    /// Waits until it has greeted a client and says itself that its start is over.
+    /// Waits until the server answers the AMQP handshake and reports that it is running.
     fn wait_until_it_serves(&mut self) {
         let ports = [Some(self.ports.amqp), self.tls.as_ref().map(|tls| tls.port)];
         wait_within(START_LIMIT, "RabbitMQ to answer", || {
             let process = self.server.as_mut().expect("it was started");
-            assert!(process.is_running(), "it ended: {}", process.log());
+            assert!(
+                process.is_running(),
+                "the process exited: {}",
+                process.log()
+            );
             let log = process.log();
-            let said = |error: io::Error| format!("{error}; its log:\n{log}");
-            greet(self.ports.amqp).map_err(said)?;
+            let with_log = |error: io::Error| format!("{error}; its log:\n{log}");
+            probe_amqp(self.ports.amqp).map_err(with_log)?;
             for port in ports.into_iter().flatten() {
-                TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(said)?;
+                TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(with_log)?;
             }
             let output = self.call("rabbit:is_running().\n");
             if output.stdout.starts_with(b"{ok, true}") {
@@ -458,18 +460,18 @@ impl Server {
     }
 
     fn running(&self) -> &Process {
-        self.server.as_ref().expect("it runs")
+        self.server.as_ref().expect("the server is running")
     }
 }
 
-/// The same for all that have a name server of their own.
+/// The node name, which all servers can share because each has its own epmd.
 const NODE: &str = "ha";
 
 fn url_on(port: u16) -> String {
     url_at(&format!("127.0.0.1:{port}"))
 }
 
-/// The members of a cluster as `transport_url` names them.
+/// The `transport_url` of a cluster.
 pub fn url_of_cluster(members: &[Server]) -> String {
     let logins: Vec<String> = (members.iter())
         .map(|member| format!("{USER}:{PASSWORD_IN_URL}@127.0.0.1:{}", member.ports.amqp))
@@ -477,7 +479,7 @@ pub fn url_of_cluster(members: &[Server]) -> String {
     format!("rabbit://{}/{VHOST}", logins.join(","))
 }
 
-/// A server as `transport_url` names it, where another address leads to it.
+/// The `transport_url` of a server that is reached at this address.
 pub fn url_at(place: &str) -> String {
     format!("rabbit://{USER}:{PASSWORD_IN_URL}@{place}/{VHOST}")
 }
@@ -488,11 +490,11 @@ fn number(text: &str) -> u64 {
         .unwrap_or_else(|_| panic!("{text} is no whole number"))
 }
 
-/// Says hello to a server as a client of AMQP; Ok if it begins to answer with a method.
-fn greet(port: u16) -> io::Result<()> {
+/// Sends the AMQP protocol header. Succeeds if the server replies with a method frame.
+fn probe_amqp(port: u16) -> io::Result<()> {
     let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    client.set_read_timeout(Some(LOOK_LIMIT))?;
-    client.write_all(HELLO)?;
+    client.set_read_timeout(Some(PROBE_LIMIT))?;
+    client.write_all(PROTOCOL_HEADER)?;
     let mut kind = [0];
     client.read_exact(&mut kind)?;
     if kind == [1] {
@@ -502,8 +504,8 @@ fn greet(port: u16) -> io::Result<()> {
     }
 }
 
-/// What it reads at its start.
-fn write_files(folder: &Path, ports: Ports, tls: Option<&Tls>, options: &[(&str, &str)]) {
+/// Writes the server's configuration files.
+fn write_files(dir: &Path, ports: Ports, tls: Option<&Tls>, options: &[(&str, &str)]) {
     let mut lines = vec![
         format!("listeners.tcp.1 = 127.0.0.1:{}", ports.amqp),
         format!("default_vhost = {VHOST}"),
@@ -519,39 +521,44 @@ fn write_files(folder: &Path, ports: Ports, tls: Option<&Tls>, options: &[(&str,
         lines.extend([
             format!("listeners.ssl.1 = 127.0.0.1:{}", tls.port),
             format!("ssl_options.cacertfile = {}", tls.ca.display()),
-            format!("ssl_options.certfile = {}/server.pem", folder.display()),
-            format!("ssl_options.keyfile = {}/server.key", folder.display()),
+            format!("ssl_options.certfile = {}/server.pem", dir.display()),
+            format!("ssl_options.keyfile = {}/server.key", dir.display()),
         ]);
     }
-    // Of two lines for one thing the later is taken.
+    // If an option appears twice, the later line wins.
     lines.extend(
         options
             .iter()
             .map(|(name, value)| format!("{name} = {value}")),
     );
-    let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("write a file");
+    let write = |name: &str, text: &str| fs::write(dir.join(name), text).expect("write a file");
     write("rabbitmq.conf", &(lines.join("\n") + "\n"));
     write("plugins", "[].\n");
     // Erlang refuses a cookie that others can read.
-    write(".erlang.cookie", &format!("cookie{}", ports.names));
+    write(".erlang.cookie", &format!("cookie{}", ports.epmd));
     let mode = fs::Permissions::from_mode(0o400);
-    fs::set_permissions(folder.join(".erlang.cookie"), mode).expect("close a file");
+    fs::set_permissions(dir.join(".erlang.cookie"), mode)
+        .expect("restrict the cookie's permissions");
 }
 
-/// Erlang's name server, for one server alone: the machine's would stay when the test has ended.
-fn start_names(installation: &Installation, folder: &Path, port: u16) -> Process {
+/// Starts a private epmd, Erlang's name server. The machine's own would outlive the test.
+fn start_epmd(installation: &Installation, dir: &Path, port: u16) -> Process {
     let mut command = Command::new(installation.erlang.join("epmd"));
     command.args(["-address", "127.0.0.1", "-port", &port.to_string()]);
-    let mut process = Process::start(&mut command, &folder.join("names.log"));
+    let mut process = Process::start(&mut command, &dir.join("names.log"));
     wait_until("epmd to answer", || {
-        assert!(process.is_running(), "it ended: {}", process.log());
+        assert!(
+            process.is_running(),
+            "the process exited: {}",
+            process.log()
+        );
         TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(|error| error.to_string())
     });
     process
 }
 
-/// Each process of tests has sixteen ports of its own. It holds the first of them as long as it lives, so that no other one
-/// takes the rest while a server is down. They lie below those that Linux gives to clients by itself.
+/// Each test process reserves 16 ports by holding the first for its lifetime, so that no other test takes the rest
+/// while a server is down. They lie below Linux's ephemeral port range.
 static LEASE: LazyLock<(TcpListener, u16)> = LazyLock::new(|| {
     const LEASES: u32 = 1_400;
     let own = std::process::id();
@@ -564,7 +571,7 @@ static LEASE: LazyLock<(TcpListener, u16)> = LazyLock::new(|| {
     held.expect("free ports")
 });
 
-/// Ports that nobody has, and that no client is given by chance while a server is down.
+/// Picks unused ports from this process's reservation, which no client can be assigned while a server is down.
 fn free_ports() -> Ports {
     static NEXT: AtomicU16 = AtomicU16::new(1);
     let own = std::iter::from_fn(|| {
@@ -577,15 +584,15 @@ fn free_ports() -> Ports {
         amqp: port(),
         tls: port(),
         erlang: port(),
-        names: port(),
+        epmd: port(),
     }
 }
 
-/// A CA with certificates of the server and of a client, and another CA with a client's.
-fn make_certificates(folder: &Path, port: u16) -> Tls {
+/// Creates a CA with a server and a client certificate, and an unrelated CA with a client certificate.
+fn make_certificates(dir: &Path, port: u16) -> Tls {
     let openssl = |arguments: &str| {
         let arguments = arguments.split_whitespace();
-        run(Command::new("openssl").current_dir(folder).args(arguments));
+        run(Command::new("openssl").current_dir(dir).args(arguments));
     };
     let key = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2";
     for ca in ["ca", "other_ca"] {
@@ -594,23 +601,23 @@ fn make_certificates(folder: &Path, port: u16) -> Tls {
              -addext basicConstraints=critical,CA:TRUE"
         ));
     }
-    for (ca, name, names) in [
+    for (ca, name, subject_names) in [
         ("ca", "server", "DNS:localhost,IP:127.0.0.1"),
         ("ca", "client", "DNS:client"),
         ("other_ca", "other", "DNS:other"),
     ] {
         openssl(&format!(
             "{key} -CA {ca}.pem -CAkey {ca}.key -keyout {name}.key -out {name}.pem -subj /CN={name} \
-             -addext subjectAltName={names} -addext basicConstraints=CA:FALSE"
+             -addext subjectAltName={subject_names} -addext basicConstraints=CA:FALSE"
         ));
     }
     Tls {
         port,
-        ca: folder.join("ca.pem"),
-        client_certificate: folder.join("client.pem"),
-        client_key: folder.join("client.key"),
-        other_ca: folder.join("other_ca.pem"),
-        other_certificate: folder.join("other.pem"),
-        other_key: folder.join("other.key"),
+        ca: dir.join("ca.pem"),
+        client_certificate: dir.join("client.pem"),
+        client_key: dir.join("client.key"),
+        other_ca: dir.join("other_ca.pem"),
+        other_certificate: dir.join("other.pem"),
+        other_key: dir.join("other.key"),
     }
 }

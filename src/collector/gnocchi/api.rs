@@ -15,10 +15,10 @@ use crate::storage::{StoreError, StoredSample};
 /// How long a request may take, including any login. Its samples are then sent again later.
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
-/// Why samples aren't in Gnocchi.
+/// A failure to send samples to Gnocchi.
 #[derive(Debug, Error)]
 pub(super) enum SendError {
-    /// They couldn't be read.
+    /// Reading the samples from the database failed.
     #[error(transparent)]
     Database(#[from] StoreError),
     /// A request to Keystone or Gnocchi failed.
@@ -27,9 +27,9 @@ pub(super) enum SendError {
 }
 
 impl SendError {
-    /// Whether it may be about what was sent, so that the same would be refused again. Gnocchi has no better answer than
-    /// 500 to what its own database can't hold.
-    pub(super) fn may_be_about_content(&self) -> bool {
+    /// Whether the samples themselves may have caused the error, so that a retry would fail again. This includes status
+    /// 500, which Gnocchi returns for values that its database can't store.
+    pub(super) fn may_be_caused_by_samples(&self) -> bool {
         self.is(StatusCode::BAD_REQUEST)
             || self.is(StatusCode::PAYLOAD_TOO_LARGE)
             || self.is(StatusCode::INTERNAL_SERVER_ERROR)
@@ -41,11 +41,11 @@ impl SendError {
     }
 }
 
-/// What Gnocchi is asked by.
+/// The Gnocchi client.
 pub(super) struct Gnocchi {
     settings: GnocchiSettings,
     client: Client,
-    /// Whether the archive policy is known to be there.
+    /// Whether the archive policy is known to exist.
     has_policy: bool,
     /// Whether Ceilometer is known to use this Gnocchi, and its archive policies exist.
     is_shared: bool,
@@ -77,11 +77,11 @@ impl Gnocchi {
         }
     }
 
-    /// Has Gnocchi take samples, and makes what it lacks for that: the archive policy, resources, metrics.
-    pub(super) async fn take(&mut self, samples: &[StoredSample]) -> Result<(), SendError> {
+    /// Sends samples to Gnocchi, creating any missing archive policy, resources and metrics.
+    pub(super) async fn send(&mut self, samples: &[StoredSample]) -> Result<(), SendError> {
         if !self.has_policy {
             let name = self.settings.archive_policy.clone();
-            self.make_policy(&name, &message::archive_policy(&name))
+            self.ensure_policy(&name, &message::archive_policy(&name))
                 .await?;
             self.has_policy = true;
         }
@@ -109,19 +109,20 @@ impl Gnocchi {
         };
         let unknown = message::unknown_resources(body);
         if unknown.is_empty() {
-            // It may be about a policy that is gone, with all that Gnocchi had.
+            // Gnocchi may have lost its data, including the archive policies, so check them again next time.
             self.has_policy = false;
             self.is_shared = false;
             return Err(refused.into());
         }
         for id in unknown {
-            self.make_resource(message::resources(id, &samples)).await?;
+            self.create_resource(message::resources(id, &samples))
+                .await?;
         }
         Ok(self.post_measures(&measures).await?)
     }
 
-    /// Whether it takes a sample that is certainly good.
-    pub(super) async fn takes_others(&mut self) -> bool {
+    /// Whether Gnocchi accepts a test sample that is known to be valid.
+    pub(super) async fn accepts_test_sample(&mut self) -> bool {
         let sample = StoredSample {
             id: 0,
             resource: "ceilometer-collector-ha".to_owned(),
@@ -132,7 +133,7 @@ impl Gnocchi {
             volume: Some(1.0),
             taken_at: Some(clock::utc()),
         };
-        self.take(&[sample]).await.is_ok()
+        self.send(&[sample]).await.is_ok()
     }
 
     /// Creates Ceilometer's archive policies if Ceilometer uses this Gnocchi. Returns whether they can be used.
@@ -142,17 +143,17 @@ impl Gnocchi {
                 return Ok::<_, SendError>(false);
             }
             for (name, policy) in ceilometer::archive_policies() {
-                self.make_policy(name, &policy).await?;
+                self.ensure_policy(name, &policy).await?;
             }
             Ok(true)
         };
         match preparing.await {
-            Err(no) if no.is(StatusCode::FORBIDDEN) => {
+            Err(error) if error.is(StatusCode::FORBIDDEN) => {
                 if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
                     tracing::warn!(
                         kept_back,
                         "no permission to create Ceilometer's archive policies; new metrics get \
-                         [dispatcher_gnocchi] archive_policy until Ceilometer creates them: {no}"
+                         [dispatcher_gnocchi] archive_policy until Ceilometer creates them: {error}"
                     );
                 }
                 Ok(false)
@@ -161,13 +162,13 @@ impl Gnocchi {
         }
     }
 
-    async fn make_policy(&self, name: &str, policy: &Value) -> Result<(), SendError> {
+    async fn ensure_policy(&self, name: &str, policy: &Value) -> Result<(), SendError> {
         if self.exists(&["archive_policy", name]).await? {
             return Ok(());
         }
         match self.post(&["archive_policy"], policy).await {
             // Another client created it in the meantime.
-            Err(no) if no.is(StatusCode::CONFLICT) => Ok(()),
+            Err(error) if error.is(StatusCode::CONFLICT) => Ok(()),
             result => result,
         }
     }
@@ -179,16 +180,17 @@ impl Gnocchi {
         }
     }
 
-    /// Makes a resource of the first of these types that Gnocchi takes.
-    async fn make_resource(&self, types: Vec<(&str, Value)>) -> Result<(), SendError> {
+    /// Creates a resource with the first of these types that Gnocchi accepts.
+    async fn create_resource(&self, types: Vec<(&str, Value)>) -> Result<(), SendError> {
         let mut done = Ok(());
         for (name, resource) in types {
             done = self.post(&["resource", name], &resource).await;
             match &done {
-                // Somebody else made it just now.
-                Err(no) if no.is(StatusCode::CONFLICT) => return Ok(()),
+                // Another client created it in the meantime.
+                Err(error) if error.is(StatusCode::CONFLICT) => return Ok(()),
                 // The type is missing or defined differently. A temporary error must not select the wrong type for good.
-                Err(no) if no.is(StatusCode::NOT_FOUND) || no.is(StatusCode::BAD_REQUEST) => {}
+                Err(error)
+                    if error.is(StatusCode::NOT_FOUND) || error.is(StatusCode::BAD_REQUEST) => {}
                 _ => break,
             }
         }

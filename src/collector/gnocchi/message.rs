@@ -10,16 +10,16 @@ use super::ceilometer;
 use crate::openstack::Project;
 use crate::storage::StoredSample;
 
-/// How long a unit may be in Gnocchi, in characters; the rest of a longer one is cut off.
+/// Maximum length of a unit in Gnocchi, in characters. Longer units are truncated.
 const UNIT_CHARS_MAX: usize = 31;
 
-/// The ID of a project that is given by ID or, if it is our own, by name.
-pub(super) fn project_id(own: Option<Project>, meant: &str) -> String {
-    let own = own.filter(|own| own.name == meant);
-    own.map_or_else(|| meant.to_owned(), |own| own.id)
+/// Resolves a project ID or name to an ID. Only the name of our own project can be resolved.
+pub(super) fn project_id(own: Option<Project>, id_or_name: &str) -> String {
+    let own = own.filter(|own| own.name == id_or_name);
+    own.map_or_else(|| id_or_name.to_owned(), |own| own.id)
 }
 
-/// The points that a new archive policy keeps: those of Gnocchi's own `medium`.
+/// The definition of a new archive policy, with the granularities of Gnocchi's built-in `medium` policy.
 pub(super) fn archive_policy(name: &str) -> Value {
     json!({"name": name, "definition": [
         {"granularity": "1 minute", "timespan": "7 days"},
@@ -51,17 +51,17 @@ pub(super) fn measures<'a>(
     json!(all)
 }
 
-/// Gnocchi's name of a resource or a metric: as Ceilometer's publisher, because a name has no slash there.
-fn name(ours: &str) -> String {
-    ours.replace('/', "_")
+/// Converts a resource or metric name for Gnocchi, which forbids slashes, as Ceilometer's publisher does.
+fn name(original: &str) -> String {
+    original.replace('/', "_")
 }
 
-/// The resources that Gnocchi doesn't know, if it refused measures for that.
+/// The resource IDs listed in an "Unknown resources" error response. Empty for other responses.
 pub(super) fn unknown_resources(answer: &Value) -> BTreeSet<&str> {
     let description = answer.get("description").unwrap_or(answer);
-    let is_that = description.get("cause").and_then(Value::as_str) == Some("Unknown resources");
+    let has_cause = description.get("cause").and_then(Value::as_str) == Some("Unknown resources");
     let unknown = description.get("detail").and_then(Value::as_array);
-    let unknown = unknown.into_iter().flatten().filter(|_| is_that);
+    let unknown = unknown.into_iter().flatten().filter(|_| has_cause);
     let ids = unknown.filter_map(|one| one.get("original_resource_id"));
     ids.filter_map(Value::as_str).collect()
 }
@@ -69,9 +69,9 @@ pub(super) fn unknown_resources(answer: &Value) -> BTreeSet<&str> {
 /// The types and request bodies with which to create a resource, best first: Ceilometer's type, then `generic` for a
 /// Gnocchi that lacks it.
 pub(super) fn resources(id: &str, samples: &[&StoredSample]) -> Vec<(&'static str, Value)> {
-    let mut about = samples.iter().filter(|sample| name(&sample.resource) == id);
-    let typed = ceilometer::resource(id, about.clone().map(|it| it.meter.as_str()));
-    let (user, project) = about
+    let mut matching = samples.iter().filter(|sample| name(&sample.resource) == id);
+    let typed = ceilometer::resource(id, matching.clone().map(|it| it.meter.as_str()));
+    let (user, project) = matching
         .next()
         .map_or((&None, &None), |it| (&it.user, &it.project));
     let mut candidates: Vec<_> = typed.into_iter().chain([("generic", json!({}))]).collect();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn measures_are_those_that_gnocchi_can_take() {
+    fn measures_skip_infinity_replace_slashes_and_truncate_units() {
         let samples = [
             sample("h/10.0.0.1", "loss", 0.5),
             sample("h/10.0.0.1", "loss", f64::INFINITY),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_is_made_as_ceilometer_makes_it() {
+    fn uuid_resource_gets_ceilometers_instance_type() {
         let id = "b0000000-0000-4000-8000-000000000001";
         let sample = sample(id, "instance.state", 1.0);
         let types = |id| resources(id, &[&sample]);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_is_meant_by_its_id_or_by_our_own_name_of_it() {
+    fn project_id_accepts_an_id_or_the_own_project_name() {
         let own = Project {
             id: "1".to_owned(),
             name: "service".to_owned(),

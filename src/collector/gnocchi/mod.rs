@@ -21,7 +21,7 @@ use crate::program::Configuration;
 use crate::storage::Database;
 
 metrics! {
-    /// What is counted of samples on their way to Gnocchi.
+    /// Metrics of the Gnocchi export.
     METRICS:
     SAMPLES = Counter::new("ceilometer_ha_gnocchi_samples_total", &["outcome"],
         "Samples for Gnocchi by outcome: taken (accepted), refused as invalid, or deleted before they were sent")
@@ -37,15 +37,16 @@ const REFUSED: &str = "refused";
 const DELETED: &str = "deleted";
 const OUTCOMES: [&str; 3] = [TAKEN, REFUSED, DELETED];
 
-/// How many samples are sent at once. What is more goes with the next request.
+/// Maximum number of samples per request. The rest are sent in later requests.
 const BATCH_SAMPLES_MAX: usize = 1000;
 
-/// The pause between two rounds.
+/// The pause between two export passes.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The pause after one that failed.
+/// The pause after a failed pass.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
-/// Sends what is stored from now on, or where it was sent before, from there on; until the task is aborted.
+/// Spawns the export task, which runs until aborted. It resumes from the recorded position, or starts with newly stored
+/// samples if there is none.
 pub(super) async fn spawn(
     configuration: &Configuration,
     database: Arc<Database>,
@@ -54,7 +55,7 @@ pub(super) async fn spawn(
     if !settings.meter_dispatchers.contains(&Dispatcher::Gnocchi) {
         return None;
     }
-    // A database that is away is asked again in the first round.
+    // If the database is unavailable, the first pass retries the claim.
     let _ = database.claim_gnocchi(None).await;
     let sender = Sender {
         database,
@@ -68,9 +69,9 @@ pub(super) async fn spawn(
 struct Sender {
     database: Arc<Database>,
     gnocchi: Gnocchi,
-    /// The last sample that there was in the round before.
+    /// The highest sample ID at the time of the previous pass.
     settled: i64,
-    /// How many samples are sent at once now.
+    /// The current batch size.
     size: usize,
 }
 
@@ -97,8 +98,8 @@ impl Sender {
         }
     }
 
-    /// Sends what was there in the round before already. Of two transactions the one with the lower numbers may end last,
-    /// and what it stored would be left out.
+    /// Sends the samples that already existed during the previous pass. Newer ones must wait, because a transaction
+    /// with lower IDs may commit last, and its samples would be skipped.
     async fn round(&mut self) -> Result<(), SendError> {
         let (first, last) = self.database.sample_range().await?;
         let until = std::mem::replace(&mut self.settled, last);
@@ -124,8 +125,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Sends the next samples; returns up to which Gnocchi has them now. If it refuses them, half as many are tried, until one
-    /// is left. That one is given up if Gnocchi takes others.
+    /// Sends the next batch and returns the new export position. A rejected batch is halved until one sample remains.
+    /// That sample is skipped if Gnocchi accepts a test sample.
     async fn send(&mut self, sent: i64, until: i64) -> Result<i64, SendError> {
         let samples = self
             .database
@@ -135,16 +136,18 @@ impl Sender {
             return Ok(until);
         };
         let count = samples.len();
-        match self.gnocchi.take(&samples).await {
+        match self.gnocchi.send(&samples).await {
             Ok(()) => {
                 SAMPLES.add(&[TAKEN], count);
                 self.size = (self.size * 2).min(BATCH_SAMPLES_MAX);
             }
-            Err(error) if error.may_be_about_content() && count > 1 => {
+            Err(error) if error.may_be_caused_by_samples() && count > 1 => {
                 self.size = count / 2;
                 return Ok(sent);
             }
-            Err(error) if error.may_be_about_content() && self.gnocchi.takes_others().await => {
+            Err(error)
+                if error.may_be_caused_by_samples() && self.gnocchi.accepts_test_sample().await =>
+            {
                 SAMPLES.inc(&[REFUSED]);
                 if let Some(kept_back) = now_and_then("gnocchi_refused", "", clock::now()) {
                     let (meter, resource) = (&last.meter, &last.resource);
@@ -163,9 +166,9 @@ impl Sender {
     }
 }
 
-/// Behind which sample to go on, and how many are gone that Gnocchi doesn't have.
+/// Returns the sample ID to resume after, and the number of samples deleted before they were sent.
 fn position(sent: i64, until: i64, (first, last): (i64, i64)) -> (i64, i64) {
-    // SQLite begins anew with 1 when all samples were deleted.
+    // SQLite restarts IDs at 1 after all samples have been deleted.
     if first == 1 && last < sent {
         return (0, 0);
     }
@@ -178,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_deleted_is_counted_and_numbers_may_begin_anew() {
+    fn position_counts_deleted_samples_and_handles_id_restart() {
         for (sent, until, range, expected) in [
             (5, 9, (1, 12), (5, 0)),
             (5, 9, (6, 12), (5, 0)),

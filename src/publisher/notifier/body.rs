@@ -10,20 +10,20 @@ use crate::publisher::queue::Batch;
 use crate::wire::envelope::Notification;
 use crate::wire::{self, Message, Signing};
 
-/// Readings in one body: what is lost with it is sent again as a whole.
+/// Maximum number of readings in one body. A lost body is resent in full.
 const READINGS_MAX: usize = 128;
-/// The most bytes of a body. What alone has more is refused: no message of ours comes near.
+/// Maximum size of a body in bytes. A single reading that exceeds it is refused; ours are far smaller.
 const BODY_BYTES_MAX: usize = 128 << 10;
-/// The key by which messages are told apart where each meter has a notification of its own.
+/// The field that messages are grouped by when each meter gets its own notification.
 const METER: &str = "counter_name";
 
-/// How bodies are made.
+/// Encodes readings as message bodies.
 pub(super) struct BodyEncoder<'a> {
-    /// The host that sends.
+    /// The sending host's name.
     pub(super) host: &'a str,
-    /// Where to.
+    /// The destination topic and its options.
     pub(super) target: &'a NotifierTarget,
-    /// Who signs.
+    /// The settings for signing messages.
     pub(super) signing: &'a Signing,
 }
 
@@ -31,33 +31,33 @@ pub(super) struct BodyEncoder<'a> {
 #[derive(Debug, Clone)]
 pub(super) struct EncodedBatch {
     pub(super) batch: Batch,
-    /// What brings them. None for a reading that no body holds.
+    /// The message bodies that carry the batch. Empty if its one reading is too large for a body.
     pub(super) bodies: Vec<Vec<u8>>,
 }
 
 impl BodyEncoder<'_> {
-    /// The parcels of a round, in its order.
-    pub(super) fn parcels(&self, batch: &Batch, at: UtcTime) -> Vec<EncodedBatch> {
-        let mut parcels = Vec::new();
+    /// Encodes a polling round in order, splitting it into batches that each fit one body.
+    pub(super) fn encode_batches(&self, batch: &Batch, at: UtcTime) -> Vec<EncodedBatch> {
+        let mut batches = Vec::new();
         let mut rest = vec![Batch::clone(batch)];
         while let Some(batch) = rest.pop() {
             let is_small = batch.len() <= READINGS_MAX;
             let bodies = is_small.then(|| self.bodies(&batch, at)).flatten();
             if let Some(bodies) = bodies {
-                parcels.push(EncodedBatch { batch, bodies });
+                batches.push(EncodedBatch { batch, bodies });
             } else if batch.len() == 1 {
                 let bodies = Vec::new();
-                parcels.push(EncodedBatch { batch, bodies });
+                batches.push(EncodedBatch { batch, bodies });
             } else {
                 let size = batch.len().div_ceil(2).min(READINGS_MAX);
                 rest.extend(batch.chunks(size).rev().map(Batch::from));
             }
         }
-        parcels.retain(|parcel| !parcel.batch.is_empty());
-        parcels
+        batches.retain(|encoded| !encoded.batch.is_empty());
+        batches
     }
 
-    /// The bodies of readings that fit into one; None if they don't.
+    /// Encodes readings as one body, plus one for each meter if configured. Returns `None` if a body is too large.
     fn bodies(&self, readings: &[Reading], at: UtcTime) -> Option<Vec<Vec<u8>>> {
         let sign = |reading| wire::signed(reading, &self.target.path, self.signing);
         let mut messages: Vec<Message> = readings.iter().map(sign).collect();
@@ -126,9 +126,9 @@ mod tests {
         readings.into()
     }
 
-    fn parcels(batch: &Batch, per_meter: bool) -> Vec<EncodedBatch> {
+    fn encode_batches(batch: &Batch, per_meter: bool) -> Vec<EncodedBatch> {
         let signing = Signing::new("openstack", Secret::new("s".to_owned()));
-        let maker = BodyEncoder {
+        let encoder = BodyEncoder {
             host: "n",
             target: &NotifierTarget {
                 topic: "t".to_owned(),
@@ -138,11 +138,11 @@ mod tests {
             },
             signing: &signing,
         };
-        maker.parcels(batch, UtcTime::from_unix_micros(0))
+        encoder.encode_batches(batch, UtcTime::from_unix_micros(0))
     }
 
-    /// The event type of a body, and its messages' ids and meters.
-    fn opened(body: &[u8]) -> (String, Vec<(String, String)>) {
+    /// Decodes a body into its event type and the ID and meter of each message.
+    fn decode(body: &[u8]) -> (String, Vec<(String, String)>) {
         let outer: Json = serde_json::from_slice(body).unwrap();
         let inner: Json = serde_json::from_str(outer["oslo.message"].as_str().unwrap()).unwrap();
         let text = |value: &Json| value.as_str().unwrap().to_owned();
@@ -157,7 +157,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(12))]
         #[test]
-        fn every_reading_is_in_one_body_in_order_or_alone_too_large(
+        fn bodies_keep_reading_order_and_isolate_oversized_readings(
             sizes in prop::collection::vec(prop_oneof![
                 60 => 0usize..300,
                 2 => 30_000usize..60_000,
@@ -165,20 +165,20 @@ mod tests {
             ], 0..300),
         ) {
             let batch = readings(&sizes);
-            let parcels = parcels(&batch, false);
+            let batches = encode_batches(&batch, false);
             let together: Vec<Reading> =
-                parcels.iter().flat_map(|parcel| parcel.batch.iter().cloned()).collect();
+                batches.iter().flat_map(|encoded| encoded.batch.iter().cloned()).collect();
             prop_assert_eq!(&together[..], &batch[..]);
-            for parcel in parcels {
+            for encoded in batches {
                 let ids: Vec<String> =
-                    parcel.batch.iter().map(|reading| reading.message_id.clone()).collect();
-                let Some(body) = parcel.bodies.first() else {
+                    encoded.batch.iter().map(|reading| reading.message_id.clone()).collect();
+                let Some(body) = encoded.bodies.first() else {
                     let size = sizes[ids[0].parse::<usize>().unwrap() - 1];
                     prop_assert_eq!((ids.len(), size), (1, BODY_BYTES_MAX));
                     continue;
                 };
                 prop_assert!(body.len() <= BODY_BYTES_MAX && ids.len() <= READINGS_MAX);
-                let (event_type, messages) = opened(body);
+                let (event_type, messages) = decode(body);
                 let in_body: Vec<String> = messages.into_iter().map(|(id, _)| id).collect();
                 prop_assert_eq!((&*event_type, in_body), ("t", ids));
             }
@@ -186,10 +186,10 @@ mod tests {
     }
 
     #[test]
-    fn each_meter_has_a_body_more_where_that_is_asked_for() {
-        let parcels = parcels(&readings(&[1; 5]), true);
-        assert_eq!(parcels.len(), 1, "delivered together or not at all");
-        let bodies: Vec<_> = parcels[0].bodies.iter().map(|body| opened(body)).collect();
+    fn per_meter_option_adds_one_body_for_each_meter() {
+        let batches = encode_batches(&readings(&[1; 5]), true);
+        assert_eq!(batches.len(), 1, "delivered together or not at all");
+        let bodies: Vec<_> = batches[0].bodies.iter().map(|body| decode(body)).collect();
         let types: Vec<&str> = bodies.iter().map(|(event_type, _)| &**event_type).collect();
         assert_eq!(
             types,

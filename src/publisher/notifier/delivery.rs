@@ -11,7 +11,7 @@ use crate::model::{Reading, closed_list};
 use crate::publisher::{PUBLISHED, SENT_AGE, SENT_BYTES};
 
 metrics! {
-    /// What a publisher has for having a message broker.
+    /// Metrics specific to RabbitMQ publishers.
     METRICS:
     MESSAGES = Counter::new("ceilometer_ha_publisher_messages_total", &["publisher"],
         "Published messages that RabbitMQ confirmed");
@@ -26,7 +26,7 @@ metrics! {
         "Undelivered polling rounds waiting to be retried");
 }
 
-/// A publisher with a message broker begins.
+/// Initializes the metrics of a RabbitMQ publisher.
 pub fn begin(publisher: &str) {
     metrics::begin(&[METRICS], &[("publisher", publisher)]);
     for gauge in [&CONNECTED, &BLOCKED, &BACKLOG] {
@@ -34,57 +34,57 @@ pub fn begin(publisher: &str) {
     }
 }
 
-/// One thing worth telling.
+/// A connection or delivery event to log and count.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Delivery<'a> {
-    /// There is a connection, and what is needed there is declared.
+    /// The publisher connected, and declared its exchange and queue.
     Connected {
-        /// Which member of the cluster it leads to.
+        /// The address of the cluster node.
         member: &'a str,
     },
-    /// There is none, or none any more.
+    /// Connecting failed, or the connection was lost.
     Disconnected {
-        /// Why.
+        /// The error message.
         why: &'a str,
     },
-    /// The broker takes nothing for now.
+    /// RabbitMQ has blocked publishing.
     Blocked {
-        /// What it says of itself.
+        /// The reason that RabbitMQ gave.
         why: &'a str,
     },
-    /// It takes messages again.
+    /// RabbitMQ has unblocked publishing.
     Unblocked,
-    /// The broker has readings now.
+    /// RabbitMQ confirmed readings.
     Confirmed {
-        /// Which ones.
+        /// The confirmed readings.
         readings: &'a [Reading],
-        /// In how many messages.
+        /// The number of AMQP messages that carried them.
         messages: u64,
-        /// Of how many bytes.
+        /// The total size of those messages in bytes.
         bytes: u64,
     },
-    /// A try failed; what becomes of the readings is the policy's.
+    /// A delivery attempt failed. The publisher's policy decides whether the readings are retried.
     Undelivered {
-        /// Why.
+        /// The cause of the failure.
         reason: Undeliverable,
-        /// How many readings.
+        /// The number of affected readings.
         readings: usize,
     },
-    /// Readings will not be tried again.
+    /// Readings were dropped and will not be retried.
     Lost {
-        /// How many.
+        /// The number of dropped readings.
         readings: usize,
     },
-    /// So many rounds wait for a way to be sent after all.
+    /// The size of the retry backlog changed.
     Backlog {
-        /// How many.
+        /// The number of polling rounds in the backlog.
         rounds: usize,
     },
 }
 
 impl Delivery<'_> {
-    /// Logs and counts it. Readings are sent once the broker has confirmed them, and failed once nobody will try them
-    /// again.
+    /// Logs and counts the event. Readings count as sent once RabbitMQ confirms them, and as failed once they are
+    /// dropped.
     pub fn record(&self, publisher: &str, now: Instant) {
         match self {
             Delivery::Connected { member } => {
@@ -96,7 +96,7 @@ impl Delivery<'_> {
                 CONNECTED.set(&[publisher], false);
                 BLOCKED.set(&[publisher], false);
                 match was_connected(publisher, false) {
-                    // Nobody needs a line for every attempt while a broker is away.
+                    // During an outage, log repeated attempts only at debug level.
                     Some(false) => {
                         tracing::debug!(publisher, why, "RabbitMQ is still unavailable");
                     }
@@ -151,15 +151,15 @@ impl Delivery<'_> {
     }
 }
 
-/// Whether a publisher had a connection when it last told, and what is so now.
+/// Records a publisher's connection state and returns the previous one, if any.
 fn was_connected(publisher: &str, is_connected: bool) -> Option<bool> {
-    static TOLD: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
-    let mut told = TOLD.lock();
-    told.insert(publisher.to_owned(), is_connected)
+    static STATES: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
+    let mut states = STATES.lock();
+    states.insert(publisher.to_owned(), is_connected)
 }
 
-/// Says which readings nothing that may happen to this agent can lose any more, at the broker or on the disk. Whoever
-/// looks for a missing reading begins with this line.
+/// Logs the range of readings that RabbitMQ or the spool has accepted, and that an agent crash can no longer lose. This
+/// line is the starting point for tracing a missing reading.
 pub(in crate::publisher) fn accepted(publisher: &str, readings: &[Reading]) {
     if let (Some(first), Some(last)) = (readings.first(), readings.last()) {
         let (epoch, first, last) = (first.identity.epoch, first.identity.seq, last.identity.seq);
@@ -170,15 +170,15 @@ pub(in crate::publisher) fn accepted(publisher: &str, readings: &[Reading]) {
 closed_list! {
     /// Why readings were not delivered.
     pub Undeliverable {
-        /// It was deleted.
+        /// The queue was deleted.
         NoRoute = "no_route", "the message is unroutable because its queue was deleted";
-        /// The broker said no.
+        /// RabbitMQ rejected the message.
         Refused = "refused", "the broker rejected the message; its queue may be full";
-        /// It took too long.
+        /// Sending the message or waiting for its confirmation timed out.
         Late = "late", "timed out waiting to send the message or for its confirmation";
-        /// Nobody knows whether the broker has them.
+        /// The connection closed, so it is unknown whether RabbitMQ has the readings.
         Disconnected = "disconnected", "the connection closed before the message was confirmed";
-        /// It will never be sent.
+        /// The reading is too large ever to be sent.
         TooLarge = "too_large", "a reading exceeds the maximum message size";
     }
 }

@@ -29,22 +29,22 @@ use crate::model::Shared;
 use crate::pipeline::{NotifierTarget, Policy};
 use crate::wire::Signing;
 
-/// How long a round may wait and still be sent as news. A collector that heard it later would call an old
-/// state the present.
+/// How long a round may wait and still be sent as current state. A collector that received it later would mistake an
+/// old state for the current one.
 pub const LIVE_LIMIT: Duration = Duration::from_secs(3);
-/// What a publisher that is told to end leaves itself to send what waits. The rest is the policy's.
+/// How long a publisher keeps sending queued rounds during shutdown. Its policy decides what happens to the rest.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(4);
-/// How long the broker may take for a goodbye.
-const GOODBYE_LIMIT: Duration = Duration::from_millis(500);
-/// The longest pause between two attempts to connect: how late a broker that is back is noticed.
+/// Timeout for closing the connection gracefully.
+const CLOSE_LIMIT: Duration = Duration::from_millis(500);
+/// The maximum pause between connection attempts, which bounds how late a recovered broker is noticed.
 const PAUSE_LIMIT: Duration = Duration::from_secs(5);
-/// How often it is looked whether a round has waited for too long.
-const LOOK: Duration = Duration::from_millis(250);
+/// How often to check for rounds older than [`LIVE_LIMIT`].
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Tells what happens, to logs and metrics.
+/// A callback that logs and counts delivery events.
 pub type Tell = Box<dyn Fn(&Delivery<'_>) + Send>;
 
-/// Sends to one topic.
+/// Publishes to one RabbitMQ topic.
 pub struct NotifierPublisher {
     target: NotifierTarget,
     host: String,
@@ -52,38 +52,38 @@ pub struct NotifierPublisher {
     broker: Arc<Broker>,
     backlog: Box<dyn Backlog>,
     queue: Arc<Queue>,
-    tell: Tell,
+    on_event: Tell,
     backoff: Backoff,
-    /// When it was told to end.
+    /// When shutdown was first noticed.
     closed: Option<Instant>,
-    /// How many rounds wait, as it was told last.
-    told_backlog: usize,
+    /// The last reported backlog size, in rounds.
+    reported_backlog: usize,
 }
 
-/// There is no connection, or none any more.
-struct Lost {
-    /// In words.
+/// A failed connection attempt or a lost connection.
+struct ConnectionLost {
+    /// The error message.
     why: String,
-    /// What that makes of what was on its way.
+    /// The failure reason to report for readings in flight.
     reason: Undeliverable,
 }
 
-impl Lost {
+impl ConnectionLost {
     fn new(why: &dyn Display) -> Self {
-        Lost {
+        ConnectionLost {
             why: why.to_string(),
             reason: Undeliverable::Disconnected,
         }
     }
 }
 
-impl<E: std::error::Error> From<E> for Lost {
+impl<E: std::error::Error> From<E> for ConnectionLost {
     fn from(error: E) -> Self {
-        Lost::new(&Chain(&error))
+        ConnectionLost::new(&Chain(&error))
     }
 }
 
-/// The place where rounds wait that a policy keeps.
+/// Creates the in-memory backlog for a policy.
 pub fn in_memory(policy: Policy) -> Box<dyn Backlog> {
     Box::new(match policy {
         Policy::Drop => Memory::new(0, None),
@@ -93,14 +93,14 @@ pub fn in_memory(policy: Policy) -> Box<dyn Backlog> {
 }
 
 impl NotifierPublisher {
-    /// A publisher for this target that takes rounds from the queue; `host` is who sends.
+    /// Creates a publisher that sends the rounds from `queue` to `target`. `host` is the sender's name.
     pub fn new(
         target: &NotifierTarget,
         host: &str,
         (broker, signing): (&Arc<BrokerSettings>, &Shared<Signing>),
         backlog: Box<dyn Backlog>,
         queue: Arc<Queue>,
-        tell: Tell,
+        on_event: Tell,
     ) -> Self {
         NotifierPublisher {
             target: target.clone(),
@@ -112,18 +112,18 @@ impl NotifierPublisher {
             )),
             backlog,
             queue,
-            tell,
+            on_event,
             backoff: Backoff::up_to(PAUSE_LIMIT),
             closed: None,
-            told_backlog: 0,
+            reported_backlog: 0,
         }
     }
 
-    /// Publishes until the queue is closed, and what waits then is sent, or the time for that is over.
+    /// Publishes until the queue is closed and drained, or until [`DRAIN_LIMIT`] expires.
     pub fn run(mut self) {
         let mut pause = Duration::ZERO;
-        while let Err(Lost { why, .. }) = self.live(pause) {
-            (self.tell)(&Delivery::Disconnected { why: &why });
+        while let Err(ConnectionLost { why, .. }) = self.run_connection(pause) {
+            (self.on_event)(&Delivery::Disconnected { why: &why });
             self.tried();
             if self.closed().is_some() {
                 break;
@@ -131,63 +131,63 @@ impl NotifierPublisher {
             pause = self.backoff.pause();
         }
         while let Some(batch) = self.queue.take() {
-            self.set_aside(batch, Undeliverable::Disconnected, 0);
+            self.move_to_backlog(batch, Undeliverable::Disconnected, 0);
         }
         let lost = self.backlog.close();
         self.lost(lost);
     }
 
-    /// Lives with one connection, after a pause, until it is lost or nothing is left to do.
-    fn live(&mut self, pause: Duration) -> Result<(), Lost> {
+    /// Waits for `pause`, then connects and publishes until the connection is lost or shutdown is complete.
+    fn run_connection(&mut self, pause: Duration) -> Result<(), ConnectionLost> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| {
-                Lost::new(&format_args!("failed to start the async runtime: {error}"))
+                ConnectionLost::new(&format_args!("failed to start the async runtime: {error}"))
             })?;
         let end = runtime.block_on(self.connected(pause));
         runtime.shutdown_background();
         end
     }
 
-    async fn connected(&mut self, pause: Duration) -> Result<(), Lost> {
+    async fn connected(&mut self, pause: Duration) -> Result<(), ConnectionLost> {
         let (queue, broker) = (Arc::clone(&self.queue), Arc::clone(&self.broker));
         let topic = self.target.topic.clone();
         let connecting = async {
-            // Who is told to end tries once more, and at once.
+            // Shutdown ends the pause early, for one last attempt.
             let _ = timeout(pause, queue.closed()).await;
             let queues = [broker::Queue::of_topic(&topic)];
             let declared = &broker.settings().declared;
             broker.connect_and_declare(declared, &queues).await
         };
-        let Some(link) = self.meanwhile(connecting).await else {
+        let Some(link) = self.wait_for(connecting).await else {
             return Ok(());
         };
         let link = link?;
         let member = link.member();
-        (self.tell)(&Delivery::Connected { member });
+        (self.on_event)(&Delivery::Connected { member });
         Session::open(self, &link).await?;
-        // Who doesn't answer a goodbye is gone as well.
-        let _ = timeout(GOODBYE_LIMIT, link.close()).await;
+        // The connection is abandoned anyway, so a timeout doesn't matter.
+        let _ = timeout(CLOSE_LIMIT, link.close()).await;
         Ok(())
     }
 
-    /// Waits for something; rounds grow old meanwhile. None if nothing is left to do before it comes.
-    async fn meanwhile<T>(&mut self, something: impl Future<Output = T>) -> Option<T> {
-        let mut something = pin!(something);
+    /// Awaits `future`, moving stale rounds to the backlog in the meantime. Returns `None` if shutdown completes first.
+    async fn wait_for<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
         loop {
-            // What is there counts, however late it is looked at.
-            if let Ok(there) = timeout(LOOK, something.as_mut()).await {
-                return Some(there);
+            // `timeout` polls the future first, so a result that is ready is never discarded.
+            if let Ok(output) = timeout(POLL_INTERVAL, future.as_mut()).await {
+                return Some(output);
             }
-            self.grow_old();
+            self.expire_stale_rounds();
             if self.is_over() {
                 return None;
             }
         }
     }
 
-    /// When it was seen that it is to end.
+    /// Returns when shutdown was first noticed, or `None` while the queue is open.
     fn closed(&mut self) -> Option<Instant> {
         if self.queue.is_closed() {
             self.closed.get_or_insert_with(clock::now);
@@ -195,7 +195,7 @@ impl NotifierPublisher {
         self.closed
     }
 
-    /// Whether, told to end, it has no round left or no time.
+    /// Whether shutdown is complete: the queue is closed, and nothing is left to send or the time is up.
     fn is_over(&mut self) -> bool {
         let has_nothing =
             self.queue.is_empty() && (self.backlog.is_empty() || self.backlog.is_kept());
@@ -207,55 +207,55 @@ impl NotifierPublisher {
         closed.is_none_or(|closed| clock::now() < closed + DRAIN_LIMIT)
     }
 
-    /// Rounds that waited for too long are no news any more.
-    fn grow_old(&mut self) {
+    /// Moves rounds older than [`LIVE_LIMIT`] to the backlog, because they are no longer current state.
+    fn expire_stale_rounds(&mut self) {
         let Some(since) = clock::now().checked_sub(LIVE_LIMIT) else {
             return;
         };
         while let Some(batch) = self.queue.take_older(since) {
-            self.set_aside(batch, Undeliverable::Late, 0);
+            self.move_to_backlog(batch, Undeliverable::Late, 0);
         }
     }
 
-    /// A round wasn't delivered: the policy has it, or nobody.
-    fn set_aside(&mut self, batch: Batch, reason: Undeliverable, tries: u32) {
+    /// Passes an undelivered round to the backlog, which keeps or drops it according to the policy.
+    fn move_to_backlog(&mut self, batch: Batch, reason: Undeliverable, tries: u32) {
         let readings = batch.len();
-        (self.tell)(&Delivery::Undelivered { reason, readings });
+        (self.on_event)(&Delivery::Undelivered { reason, readings });
         let lost = self.backlog.put(Undelivered { batch, tries }, clock::now());
         self.lost(lost);
-        self.tell_backlog();
+        self.report_backlog();
     }
 
-    /// An attempt to connect, or a connection, ended.
+    /// Counts a failed or lost connection as one attempt for each round in the backlog.
     fn tried(&mut self) {
         let lost = self.backlog.tried();
         self.lost(lost);
-        self.tell_backlog();
+        self.report_backlog();
     }
 
     fn lost(&self, readings: usize) {
         if readings > 0 {
-            (self.tell)(&Delivery::Lost { readings });
+            (self.on_event)(&Delivery::Lost { readings });
         }
     }
 
-    fn tell_backlog(&mut self) {
+    fn report_backlog(&mut self) {
         let rounds = self.backlog.len();
-        if self.told_backlog != rounds {
-            self.told_backlog = rounds;
-            (self.tell)(&Delivery::Backlog { rounds });
+        if self.reported_backlog != rounds {
+            self.reported_backlog = rounds;
+            (self.on_event)(&Delivery::Backlog { rounds });
         }
     }
 
-    /// A round as the bodies that bring it.
-    fn parcels(&self, batch: &Batch) -> Vec<EncodedBatch> {
+    /// Signs and encodes a round as message bodies.
+    fn encode_batches(&self, batch: &Batch) -> Vec<EncodedBatch> {
         let signing = self.signing.get();
-        let maker = BodyEncoder {
+        let encoder = BodyEncoder {
             host: &self.host,
             target: &self.target,
             signing: &signing,
         };
-        maker.parcels(batch, clock::utc())
+        encoder.encode_batches(batch, clock::utc())
     }
 }
 

@@ -15,58 +15,58 @@ use lapin::{BasicProperties, Channel, Event};
 use super::body::EncodedBatch;
 use super::delivery::{Delivery, Undeliverable};
 use super::undelivered::Undelivered;
-use super::{LOOK, Lost, NotifierPublisher, declare};
+use super::{ConnectionLost, NotifierPublisher, POLL_INTERVAL, declare};
 use crate::broker::{Link, Queue};
 use crate::clock;
 use crate::wire::envelope;
 
-/// Parcels that are sent together, and those that the last round has beyond it: more at once bring no more through, and all
-/// of them are sent again if the connection ends.
+/// The number of encoded batches at which a group is full; the round that fills it is still added completely. Larger
+/// groups add no throughput, and must be resent in full if the connection is lost.
 const GROUP_MAX: usize = 128;
-/// How long the broker may take to confirm a group. Then its member counts as hung.
+/// Timeout for the broker to confirm a group. After it, the cluster node is considered hung.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(5);
-/// The pause after a refusal until something is tried again: what is full is full for a while.
+/// The pause before the backlog is retried after a rejection, because a full queue stays full for a while.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
-/// What lives as long as the connection.
+/// The publishing state of one connection.
 pub(super) struct Session<'a> {
     publisher: &'a mut NotifierPublisher,
     link: &'a Link,
     channel: Channel,
-    /// When the backlog may be tried.
+    /// The earliest time to retry the backlog.
     backlog_from: Instant,
     is_blocked: bool,
 }
 
-/// A parcel that is being sent.
+/// An encoded batch that is being sent.
 struct InFlight {
-    parcel: EncodedBatch,
+    encoded: EncodedBatch,
     tries: u32,
     is_live: bool,
 }
 
 impl InFlight {
-    /// Whether one of its bodies is among these.
+    /// Whether any of the batch's bodies is in `bodies`.
     fn is_among(&self, bodies: &[Vec<u8>]) -> bool {
-        self.parcel.bodies.iter().any(|body| bodies.contains(body))
+        self.encoded.bodies.iter().any(|body| bodies.contains(body))
     }
 }
 
-/// The bodies of a group that the broker doesn't have.
+/// The bodies of a group that the broker did not accept.
 #[derive(Default)]
 struct Unconfirmed {
-    /// No queue takes them.
+    /// Bodies returned as unroutable.
     returned: Vec<Vec<u8>>,
-    /// The broker said no.
+    /// Bodies that the broker rejected.
     refused: Vec<Vec<u8>>,
 }
 
 impl<'a> Session<'a> {
-    /// Lives until the connection is lost or nothing is left to do.
+    /// Publishes until the connection is lost or shutdown is complete.
     pub(super) async fn open(
         publisher: &'a mut NotifierPublisher,
         link: &'a Link,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), ConnectionLost> {
         let channel = link.confirming_channel().await?;
         let session = Session {
             publisher,
@@ -78,17 +78,17 @@ impl<'a> Session<'a> {
         session.run().await
     }
 
-    async fn run(mut self) -> Result<(), Lost> {
+    async fn run(mut self) -> Result<(), ConnectionLost> {
         let mut events = self.link.connection().events_listener();
         let rounds = Arc::clone(&self.publisher.queue);
         while !self.publisher.is_over() {
-            self.publisher.grow_old();
+            self.publisher.expire_stale_rounds();
             let (mut group, last) = self.next_group();
             if group.is_empty() && last.is_none() {
                 tokio::select! {
-                    event = events.next() => self.heard(event)?,
+                    event = events.next() => self.handle_event(event)?,
                     () = rounds.changed() => {}
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
                 continue;
             }
@@ -98,13 +98,14 @@ impl<'a> Session<'a> {
             }
             if let Some(last) = last {
                 self.publisher.backlog.sent(last);
-                self.publisher.tell_backlog();
+                self.publisher.report_backlog();
             }
         }
         Ok(())
     }
 
-    /// What is live, and behind it some of what waits, with the number of the last such round.
+    /// Builds the next group: fresh rounds first, then backlog rounds. Also returns the number of the last backlog
+    /// round.
     fn next_group(&mut self) -> (Vec<InFlight>, Option<u64>) {
         let (mut group, mut last) = (Vec::new(), None);
         if self.is_blocked {
@@ -127,33 +128,33 @@ impl<'a> Session<'a> {
     }
 
     fn add(&self, group: &mut Vec<InFlight>, round: &Undelivered, is_live: bool) {
-        for parcel in self.publisher.parcels(&round.batch) {
-            if parcel.bodies.is_empty() {
-                // Nobody can send this, however often it is tried.
-                let (reason, readings) = (Undeliverable::TooLarge, parcel.batch.len());
-                (self.publisher.tell)(&Delivery::Undelivered { reason, readings });
+        for encoded in self.publisher.encode_batches(&round.batch) {
+            if encoded.bodies.is_empty() {
+                // The reading is too large, so retrying is pointless.
+                let (reason, readings) = (Undeliverable::TooLarge, encoded.batch.len());
+                (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
                 self.publisher.lost(readings);
                 continue;
             }
             group.push(InFlight {
-                parcel,
+                encoded,
                 tries: round.tries,
                 is_live,
             });
         }
     }
 
-    /// Sends a group until the broker has all of it or has refused it; after an error what is left in it has neither.
+    /// Sends a group until the broker has confirmed or rejected all of it. After an error, `group` holds the remainder.
     async fn deliver(
         &mut self,
         group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
-    ) -> Result<(), Lost> {
+    ) -> Result<(), ConnectionLost> {
         self.send(group, events).await?;
         if group.is_empty() {
             return Ok(());
         }
-        // Somebody deleted the queue.
+        // The queue was deleted, so declare it again.
         let topic = &self.publisher.target.topic;
         declare(&self.publisher.broker, self.link, topic).await?;
         self.send(group, events).await?;
@@ -161,7 +162,7 @@ impl<'a> Session<'a> {
             return Ok(());
         }
         let queue = Queue::of_topic(&self.publisher.target.topic).name;
-        Err(Lost {
+        Err(ConnectionLost {
             why: format!(
                 "RabbitMQ cannot route messages to queue {queue}, even after it was declared again"
             ),
@@ -169,14 +170,14 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Sends a group once. Only what no queue takes stays in it.
+    /// Sends a group once. Only unroutable batches remain in `group`.
     async fn send(
         &mut self,
         group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
-    ) -> Result<(), Lost> {
-        let Unconfirmed { returned, refused } = self.answers(group, events).await?;
-        // RabbitMQ 3.10 goes on refusing what comes by a channel that was opened while a quorum queue had no leader.
+    ) -> Result<(), ConnectionLost> {
+        let Unconfirmed { returned, refused } = self.await_confirms(group, events).await?;
+        // RabbitMQ 3.10 keeps rejecting messages on a channel that was opened while a quorum queue had no leader.
         let is_all_refused =
             !refused.is_empty() && group.iter().all(|flight| flight.is_among(&refused));
         if is_all_refused {
@@ -186,23 +187,23 @@ impl<'a> Session<'a> {
             if flight.is_among(&returned) {
                 group.push(flight);
             } else if flight.is_among(&refused) {
-                let (batch, tries) = (flight.parcel.batch, flight.tries.saturating_add(1));
+                let (batch, tries) = (flight.encoded.batch, flight.tries.saturating_add(1));
                 self.publisher
-                    .set_aside(batch, Undeliverable::Refused, tries);
+                    .move_to_backlog(batch, Undeliverable::Refused, tries);
                 self.backlog_from = clock::now() + REFUSED_PAUSE;
             } else {
-                self.confirmed(&flight.parcel);
+                self.confirmed(&flight.encoded);
             }
         }
         Ok(())
     }
 
-    /// Waits for the broker's answers; rounds grow old meanwhile.
-    async fn answers(
+    /// Publishes a group and waits for its confirms, moving stale rounds to the backlog in the meantime.
+    async fn await_confirms(
         &mut self,
         group: &[InFlight],
         events: &mut (impl Stream<Item = Event> + Unpin),
-    ) -> Result<Unconfirmed, Lost> {
+    ) -> Result<Unconfirmed, ConnectionLost> {
         let declared = &self.publisher.broker.settings().declared;
         let exchange = self.link.exchange(declared).to_owned();
         let queue = Queue::of_topic(&self.publisher.target.topic).name;
@@ -212,74 +213,74 @@ impl<'a> Session<'a> {
         loop {
             tokio::select! {
                 unconfirmed = &mut publishing => return Ok(unconfirmed?),
-                event = events.next() => self.heard(event)?,
-                () = tokio::time::sleep(LOOK) => {}
+                event = events.next() => self.handle_event(event)?,
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            self.publisher.grow_old();
+            self.publisher.expire_stale_rounds();
             let now = clock::now();
             if self.is_blocked {
-                // One that says that it takes nothing may.
+                // The confirm timeout doesn't run while the broker blocks publishing.
                 since = now;
             }
             if now.saturating_duration_since(since) >= CONFIRM_LIMIT {
                 let (member, seconds) = (self.link.member(), CONFIRM_LIMIT.as_secs());
-                return Err(Lost {
+                return Err(ConnectionLost {
                     why: format!("RabbitMQ at {member} sent no publisher confirm for {seconds} s"),
                     reason: Undeliverable::Late,
                 });
             }
             if !self.publisher.has_time() {
-                return Err(Lost::new(
+                return Err(ConnectionLost::new(
                     &"shutdown timed out while waiting for publisher confirms",
                 ));
             }
         }
     }
 
-    fn confirmed(&mut self, parcel: &EncodedBatch) {
+    fn confirmed(&mut self, encoded: &EncodedBatch) {
         self.publisher.backoff.worked();
-        let EncodedBatch { batch, bodies } = parcel;
+        let EncodedBatch { batch, bodies } = encoded;
         let bytes: usize = bodies.iter().map(Vec::len).sum();
-        (self.publisher.tell)(&Delivery::Confirmed {
+        (self.publisher.on_event)(&Delivery::Confirmed {
             readings: batch,
             messages: u64::try_from(bodies.len()).unwrap_or(u64::MAX),
             bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
         });
     }
 
-    /// Nobody waits for answers any more: news is the policy's, and what waited goes on waiting.
+    /// Abandons a group after a connection error. Fresh rounds go to the backlog, and backlog rounds stay there.
     fn give_up(&mut self, group: Vec<InFlight>, reason: Undeliverable) {
         for flight in group {
-            let batch = flight.parcel.batch;
+            let batch = flight.encoded.batch;
             if flight.is_live {
-                self.publisher.set_aside(batch, reason, 1);
+                self.publisher.move_to_backlog(batch, reason, 1);
             } else {
                 let readings = batch.len();
-                (self.publisher.tell)(&Delivery::Undelivered { reason, readings });
+                (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
             }
         }
     }
 
-    fn heard(&mut self, event: Option<Event>) -> Result<(), Lost> {
+    fn handle_event(&mut self, event: Option<Event>) -> Result<(), ConnectionLost> {
         match event {
             Some(Event::ConnectionBlocked(why)) => {
                 self.is_blocked = true;
-                (self.publisher.tell)(&Delivery::Blocked { why: &why });
+                (self.publisher.on_event)(&Delivery::Blocked { why: &why });
             }
             Some(Event::ConnectionUnblocked) => {
                 self.is_blocked = false;
-                (self.publisher.tell)(&Delivery::Unblocked);
+                (self.publisher.on_event)(&Delivery::Unblocked);
             }
             Some(Event::Error(error)) => return Err(error.into()),
             Some(_) => {}
-            None => return Err(Lost::new(&"the connection was closed")),
+            None => return Err(ConnectionLost::new(&"the connection was closed")),
         }
         Ok(())
     }
 }
 
-/// Publishes a group and waits for every answer. lapin hangs a message that came back to whichever is confirmed next,
-/// so only who has all answers knows by its body which one it was.
+/// Publishes a group and waits for all confirms. lapin attaches a returned message to whichever confirm arrives next,
+/// so returned messages can only be identified by their bodies, once all confirms have arrived.
 async fn publish(
     channel: &Channel,
     exchange: &str,
@@ -292,28 +293,28 @@ async fn publish(
     };
     let mut sent = Vec::new();
     for flight in group {
-        // The default exchange leads to the queue alone, and past everybody who waits for news.
+        // The default exchange routes only to the history queue, bypassing the queues for current state.
         let exchange = if flight.is_live { exchange } else { "" };
-        for body in &flight.parcel.bodies {
+        for body in &flight.encoded.bodies {
             let (exchange, key) = (exchange.into(), queue.into());
             let publishing = channel.basic_publish(exchange, key, options, body, properties());
             sent.push((body, publishing.await?));
         }
     }
     let mut unconfirmed = Unconfirmed::default();
-    for (body, answer) in sent {
-        let answer = answer.await?;
-        if !answer.is_ack() {
+    for (body, confirm) in sent {
+        let confirm = confirm.await?;
+        if !confirm.is_ack() {
             unconfirmed.refused.push(body.clone());
         }
-        let returned = answer.take_message();
+        let returned = confirm.take_message();
         let returned = returned.map(|message| message.delivery.data);
         unconfirmed.returned.extend(returned);
     }
     Ok(unconfirmed)
 }
 
-/// What oslo.messaging says of a body.
+/// The AMQP properties that oslo.messaging sets on a message.
 fn properties() -> BasicProperties {
     BasicProperties::default()
         .with_content_type(envelope::CONTENT_TYPE.into())

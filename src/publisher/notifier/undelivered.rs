@@ -12,59 +12,58 @@ use crate::publisher::queue::Batch;
 /// A round that couldn't be delivered.
 #[derive(Debug, Clone)]
 pub struct Undelivered {
-    /// Its readings.
+    /// The round's readings.
     pub batch: Batch,
-    /// How often it was tried.
+    /// The number of delivery attempts so far.
     pub tries: u32,
 }
 
-/// Rounds that wait for a way, oldest first. No method may wait for a disk: whoever keeps rounds on one
-/// does so by a thread of its own, and gives back here what that thread has read already.
+/// Rounds waiting to be retried, oldest first. No method may block on disk I/O: a disk-backed implementation uses its
+/// own thread, and returns only the rounds that this thread has already read.
 pub trait Backlog: Send {
-    /// Takes a round in, behind all others. Returns how many readings are lost: those of the oldest
-    /// rounds, which made room, or its own.
+    /// Appends a round. Returns the number of readings dropped, either from the oldest rounds to make room or from this
+    /// one.
     fn put(&mut self, round: Undelivered, now: Instant) -> usize;
 
-    /// The oldest rounds with their numbers, which grow; at most so many, and fewer where more can't be had at once: then
-    /// it is asked again soon. They stay here.
+    /// Returns up to `most` of the oldest rounds with their increasing numbers, without removing them. It may return
+    /// fewer if the rest are not available immediately; the caller polls again soon.
     fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)>;
 
-    /// Every round up to this number is delivered, or was put in again: it goes.
+    /// Removes all rounds up to this number, which have been delivered or appended again.
     fn sent(&mut self, number: u64);
 
-    /// There was another try to find a way, in vain. Returns the readings of rounds that are given up
-    /// by it.
+    /// Counts another failed connection attempt. Returns the number of readings dropped for reaching the retry limit.
     fn tried(&mut self) -> usize;
 
-    /// How many rounds wait.
+    /// The number of rounds in the backlog.
     fn len(&self) -> usize;
 
-    /// Whether none waits.
+    /// Whether the backlog is empty.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether what waits outlives the publisher, so that its end needs to wait for none of it.
+    /// Whether the backlog is persistent, so that shutdown need not wait for its delivery.
     fn is_kept(&self) -> bool {
         false
     }
 
-    /// Nobody will come for what waits. Returns how many readings are lost by that.
+    /// Closes the backlog at shutdown. Returns the number of readings lost as a result.
     fn close(&mut self) -> usize;
 }
 
-/// Rounds in memory: bounded in number, the oldest go first.
+/// A bounded in-memory backlog that drops the oldest rounds first.
 #[derive(Debug)]
 pub struct Memory {
     rounds: VecDeque<(u64, Undelivered)>,
-    /// The number of the last one.
+    /// The number assigned to the newest round.
     last: u64,
     rounds_max: usize,
     tries_max: Option<u32>,
 }
 
 impl Memory {
-    /// Keeps so many rounds, and each until it was tried so often; None is for ever.
+    /// Creates a backlog of at most `rounds_max` rounds, each kept for `tries_max` attempts (`None`: unlimited).
     pub fn new(rounds_max: usize, tries_max: Option<u32>) -> Self {
         Memory {
             rounds: VecDeque::new(),
@@ -74,8 +73,8 @@ impl Memory {
         }
     }
 
-    /// Keeps no more rounds than it may, and none that was tried too often. Returns how many readings are lost.
-    fn give_up(&mut self) -> usize {
+    /// Drops rounds that exceed the retry limit or the capacity. Returns the number of readings dropped.
+    fn enforce_limits(&mut self) -> usize {
         let rounds = std::mem::take(&mut self.rounds).into_iter();
         let is_kept =
             |(_, round): &(u64, Undelivered)| self.tries_max.is_none_or(|most| round.tries < most);
@@ -90,7 +89,7 @@ impl Backlog for Memory {
     fn put(&mut self, round: Undelivered, _: Instant) -> usize {
         self.last += 1;
         self.rounds.push_back((self.last, round));
-        self.give_up()
+        self.enforce_limits()
     }
 
     fn peek(&mut self, most: usize, _: Instant) -> Vec<(u64, Undelivered)> {
@@ -105,7 +104,7 @@ impl Backlog for Memory {
         for (_, round) in &mut self.rounds {
             round.tries = round.tries.saturating_add(1);
         }
-        self.give_up()
+        self.enforce_limits()
     }
 
     fn len(&self) -> usize {
@@ -176,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_reading_is_sent_in_order_or_lost_and_counted_and_no_more_wait_than_may(
+        fn backlog_is_bounded_keeps_order_and_counts_every_loss(
             steps in prop::collection::vec(step(), 0..60),
             rounds_max in 0usize..6,
             tries_max in prop::option::of(1u32..4),
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_given_up_after_its_last_try_and_the_oldest_makes_room() {
+    fn rounds_are_dropped_at_the_retry_limit_and_oldest_first_when_full() {
         let now = clock::now();
         let mut memory = Memory::new(2, Some(2));
         assert_eq!(memory.put(round(1, 3), now), 0);
@@ -231,7 +230,7 @@ mod tests {
         assert_eq!(
             Memory::new(0, None).put(round(1, 2), now),
             2,
-            "who keeps none"
+            "a backlog without capacity drops every round"
         );
     }
 }

@@ -15,19 +15,20 @@ use super::record::Position;
 use super::store::Folder;
 use super::version;
 
-/// Damaged segments that are kept for somebody to look at, beside what the spool may hold. The oldest go.
+/// Maximum number of damaged segments kept for inspection, in addition to the spool's size limit. The oldest are
+/// deleted.
 const SET_ASIDE_MAX: usize = 4;
 
-/// The name of a path is shortened to so many characters, with a digest behind it.
+/// Maximum length of the readable part of a spool directory's name. A digest follows it.
 const NAME_CHARS_MAX: usize = 64;
 
-/// How a segment's file ends.
+/// The file extension of a segment.
 const SEGMENT: &str = "seg";
-/// How one ends that was set aside.
+/// The file extension of a quarantined, damaged segment.
 const DAMAGED: &str = "damaged";
 
-/// The folder of a publisher's spool below this one. Its name begins with what is readable of the path, and
-/// ends with a digest of all of it.
+/// The spool directory of a publisher under `state_path`. Its name is a readable form of the publisher's URL, followed
+/// by a digest of the full URL.
 pub fn folder_of(state_path: &Path, publisher: &str) -> PathBuf {
     let readable = publisher
         .split(|c: char| !c.is_ascii_alphanumeric())
@@ -42,27 +43,30 @@ pub fn folder_of(state_path: &Path, publisher: &str) -> PathBuf {
         .join(format!("{readable}.{digest}"))
 }
 
-/// What a spool takes of its disk.
+/// The disk usage of a spool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Used {
-    /// Bytes that wait to be sent, and some that were sent since their segment began.
+    /// The total size of the segments in bytes, including records in them that were already sent.
     pub bytes: u64,
-    /// Damaged segments that were set aside.
+    /// The number of quarantined, damaged segments.
     pub damaged: usize,
 }
 
-/// Looks at the folder of a spool without disturbing whoever uses it. One that isn't there holds nothing.
-pub fn used(folder: &Path) -> io::Result<Used> {
-    let entries = match fs::read_dir(folder) {
+/// Measures a spool directory without locking it. A missing directory counts as empty.
+pub fn used(dir: &Path) -> io::Result<Used> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Used::default()),
         other => other?,
     };
-    version::check(folder)?;
+    version::check(dir)?;
     let mut used = Used::default();
     for entry in entries {
         let path = entry?.path();
-        match path.extension().and_then(|ending| ending.to_str()) {
-            // It may have been sent meanwhile.
+        match path
+            .extension()
+            .and_then(|file_extension| file_extension.to_str())
+        {
+            // The segment may have been sent and deleted in the meantime.
             Some(SEGMENT) => used.bytes += fs::metadata(&path).map_or(0, |found| found.len()),
             Some(DAMAGED) => used.damaged += 1,
             _ => {}
@@ -71,11 +75,11 @@ pub fn used(folder: &Path) -> io::Result<Used> {
     Ok(used)
 }
 
-/// A folder on a disk, locked.
+/// A locked spool directory on disk.
 #[derive(Debug)]
 pub struct DiskFolder {
     path: PathBuf,
-    /// Held for as long as the folder is in use.
+    /// Held for as long as the directory is in use.
     _lock: Flock<File>,
     progress: File,
     /// The segment that is being written.
@@ -83,12 +87,13 @@ pub struct DiskFolder {
 }
 
 impl DiskFolder {
-    /// Makes the folder if need be, and locks it. Fails for a spool in a newer format, and leaves its data untouched.
+    /// Creates the directory if necessary, and locks it. Fails for a spool in a newer format, and leaves its data
+    /// untouched.
     pub fn open(path: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-        // The folder itself must outlive a power failure, or what is in it won't.
-        for folder in path.ancestors().take(3) {
-            sync_folder(folder)?;
+        // Sync the directories too, or a power failure could lose the files in them.
+        for dir in path.ancestors().take(3) {
+            sync_dir(dir)?;
         }
         let lock = Flock::lock(open(&path.join("lock"))?, FlockArg::LockExclusiveNonblock);
         let lock = lock.map_err(|(_, error)| match error {
@@ -112,18 +117,18 @@ impl DiskFolder {
         })
     }
 
-    fn file_of(&self, segment: u64, ending: &str) -> PathBuf {
-        self.path.join(format!("{segment:020}.{ending}"))
+    fn file_of(&self, segment: u64, file_extension: &str) -> PathBuf {
+        self.path.join(format!("{segment:020}.{file_extension}"))
     }
 
-    /// The files with this ending, by number.
-    fn numbers(&self, ending: &str) -> io::Result<Vec<u64>> {
+    /// The sorted segment numbers of the files with this extension.
+    fn numbers(&self, file_extension: &str) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
             let number = name
-                .strip_suffix(ending)
+                .strip_suffix(file_extension)
                 .and_then(|name| name.strip_suffix('.'));
             numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
         }
@@ -131,8 +136,8 @@ impl DiskFolder {
         Ok(numbers)
     }
 
-    /// A new file for a segment; what a failed attempt left there is overwritten.
-    fn begin(&self, segment: u64) -> io::Result<File> {
+    /// Creates a segment file, truncating any leftover from a failed attempt.
+    fn create_segment(&self, segment: u64) -> io::Result<File> {
         let mut options = OpenOptions::new();
         let new = options.write(true).create(true).truncate(true);
         new.mode(0o600).open(self.file_of(segment, SEGMENT))
@@ -146,28 +151,28 @@ impl Folder for DiskFolder {
 
     fn read(&mut self, from: Position, most: usize) -> io::Result<Vec<u8>> {
         let mut file = File::open(self.file_of(from.segment, SEGMENT))?;
-        file.seek(SeekFrom::Start(wide(from.offset)))?;
+        file.seek(SeekFrom::Start(to_u64(from.offset)))?;
         let mut bytes = Vec::new();
-        file.take(wide(most)).read_to_end(&mut bytes)?;
+        file.take(to_u64(most)).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
     fn append(&mut self, at: Position, bytes: &[u8]) -> io::Result<()> {
         let file = match self.writing.take() {
             Some((segment, file)) if segment == at.segment && at.offset > 0 => file,
-            _ if at.offset == 0 => self.begin(at.segment)?,
+            _ if at.offset == 0 => self.create_segment(at.segment)?,
             _ => return Err(io::ErrorKind::NotFound.into()),
         };
-        file.write_all_at(bytes, wide(at.offset))?;
+        file.write_all_at(bytes, to_u64(at.offset))?;
         file.sync_data()?;
         if at.offset == 0 {
-            sync_folder(&self.path)?;
+            sync_dir(&self.path)?;
         }
         if file.metadata()?.nlink() == 0 {
             let error = "the spool file was deleted while it was being written";
             return Err(io::Error::new(io::ErrorKind::NotFound, error));
         }
-        // Only a file whose last write was safe is appended to.
+        // Keep the file open for appending only after a successful write.
         self.writing = Some((at.segment, file));
         Ok(())
     }
@@ -203,7 +208,7 @@ impl Folder for DiskFolder {
         Ok(bytes)
     }
 
-    /// Its length is always the same, so nothing of an earlier text is left behind it.
+    /// The text has a fixed length, so it overwrites the previous one completely.
     fn set_progress(&mut self, text: &str) -> io::Result<()> {
         self.progress.write_all_at(text.as_bytes(), 0)
     }
@@ -215,10 +220,10 @@ fn open(path: &Path) -> io::Result<File> {
     file.mode(0o600).open(path)
 }
 
-fn sync_folder(path: &Path) -> io::Result<()> {
+fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-fn wide(number: usize) -> u64 {
+fn to_u64(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }

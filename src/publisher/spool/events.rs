@@ -9,7 +9,7 @@ use crate::publisher::notifier::delivery::accepted;
 use crate::publisher::queue::Batch;
 
 metrics! {
-    /// What a publisher has for having a spool.
+    /// Metrics of a publisher's disk spool.
     METRICS:
     WRITTEN = Counter::new("ceilometer_ha_publisher_spool_written_readings_total", &["publisher"],
         "Readings written and synced to a publisher's disk spool");
@@ -26,23 +26,23 @@ metrics! {
         "1 if a publisher's disk spool is writable; 0 if its disk fails or hangs, or its format is unsupported");
 }
 
-/// One thing worth telling.
+/// A spool event to log and count.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SpoolEvent {
-    /// The disk is used again.
+    /// The disk is available again.
     Works,
-    /// It isn't, and why.
+    /// The disk is unavailable, for the given reason.
     Failed(String),
-    /// So many readings were accepted: they are on the disk.
+    /// This number of readings was written and synced.
     Written(usize),
-    /// Which ones, of one round.
+    /// The readings of this round were written and synced.
     Accepted(Batch),
-    /// So many readings are lost.
+    /// This number of readings was lost, for the given reason.
     Lost(SpoolLoss, usize),
 }
 
 impl SpoolEvent {
-    /// Logs and counts it.
+    /// Logs and counts the event.
     pub fn record(&self, publisher: &str, now: Instant) {
         match self {
             SpoolEvent::Works => {
@@ -77,38 +77,38 @@ impl SpoolEvent {
 }
 
 closed_list! {
-    /// Why a reading in a spool is lost.
+    /// Why a spooled reading was lost.
     pub SpoolLoss {
-        /// Newer ones needed the room.
+        /// The spool was full, and newer readings replaced it.
         Full = "full";
-        /// It would have come too late to be told from a new one.
+        /// The reading was too old for the collector to detect it as a duplicate.
         TooOld = "too_old";
-        /// The disk didn't give back what was written.
+        /// The record was corrupt when read back.
         Damaged = "damaged";
-        /// The disk took nothing, and there is no more room in memory.
+        /// The disk was not writable, and the in-memory buffer was full.
         Disk = "disk";
-        /// It is larger than a record may be.
+        /// The reading exceeds the maximum record size.
         TooLarge = "too_large";
     }
 }
 
-/// What a spool looks like now.
+/// A snapshot of a spool's state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SpoolView {
-    /// Bytes of its files.
+    /// The total size of the segment files in bytes.
     pub bytes: u64,
-    /// Readings on the disk that wait to be sent.
+    /// The number of unsent readings on disk.
     pub readings: usize,
-    /// How long ago the oldest of them was written; None where there is none.
+    /// The age of the oldest unsent reading on disk, if any.
     pub oldest: Option<Duration>,
-    /// Rounds in memory that aren't on the disk yet.
+    /// The number of rounds in memory that are not on disk yet.
     pub waiting: usize,
-    /// Whether the disk is used.
+    /// Whether the disk is usable.
     pub works: bool,
 }
 
 impl SpoolView {
-    /// Shows a publisher's spool in metrics; None if a reload took it and left the publisher.
+    /// Updates a publisher's spool metrics. `None` removes them, after a reload has disabled the spool.
     pub fn show(view: Option<Self>, publisher: &str) {
         BYTES.show(&[publisher], view.map(|view| view.bytes));
         READINGS.show(&[publisher], view.map(|view| view.readings));

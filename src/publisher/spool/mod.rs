@@ -33,87 +33,88 @@ use super::notifier::undelivered::{Backlog, Undelivered};
 use super::queue::Batch;
 use crate::clock;
 
-/// The most readings that are written and synced at once, unless one round has more. The rest is written right after.
+/// Maximum number of readings written and synced at once, unless a single round has more. The rest follow immediately.
 const GROUP_READINGS_MAX: usize = 4096;
 
-/// The most rounds that are read back before they are asked for.
+/// Maximum number of rounds read ahead from disk.
 pub const READY_MAX: usize = 64;
 
-/// How long the worker may be busy before the disk counts as hung: then what waits is sent from memory.
+/// How long one worker task may take before the disk counts as hung. Pending rounds are then sent from memory.
 pub const HANG_LIMIT: Duration = Duration::from_secs(2);
 
-/// Hears what is worth telling.
+/// A callback that logs and counts spool events.
 pub type Tell = Box<dyn Fn(SpoolEvent) + Send + Sync>;
 
 /// One publisher's spool.
 pub struct Spool {
     state: Mutex<State>,
     changed: Condvar,
-    /// How many rounds may be in memory alone.
+    /// Maximum number of rounds held only in memory.
     rounds_max: usize,
-    tell: Tell,
+    on_event: Tell,
 }
 
 #[derive(Default)]
 struct State {
-    /// Rounds that are in memory alone, oldest first.
+    /// Rounds that are only in memory, oldest first.
     waiting: VecDeque<Batch>,
-    /// How many of them, from the oldest on, the worker is writing.
+    /// How many of the oldest rounds in `waiting` the worker is writing.
     writing: usize,
-    /// Rounds that were read back and not yet asked for, oldest first.
+    /// Rounds read ahead from disk that the publisher has not requested yet, oldest first.
     ready: VecDeque<(Position, Batch)>,
-    /// Rounds that the publisher was given and that aren't sent yet, in that order.
+    /// Rounds handed to the publisher and not yet confirmed as sent, in order.
     given: VecDeque<Given>,
-    /// The number of the last of them; the first one has 1.
+    /// The number assigned to the last round in `given`. Numbering starts at 1.
     last_given: u64,
-    /// Everything on the disk before this position was sent, and the worker doesn't know it yet.
+    /// The position before which all records were sent, until the worker picks it up.
     sent: Option<Position>,
     stats: Stats,
-    /// When the worker last looked at the disk, and how old the oldest record was then.
+    /// When the worker last accessed the disk, and the age of the oldest record at that time.
     oldest: Option<(Instant, Duration)>,
     /// Whether the disk worked when the worker last used it.
     works: bool,
-    /// Since when the worker has been busy.
+    /// When the worker began its current task.
     busy_since: Option<Instant>,
-    /// Whether it was told that the disk can't be used.
-    failure_is_told: bool,
+    /// Whether the current disk failure has been reported.
+    failure_is_reported: bool,
     is_closed: bool,
 }
 
-/// A round that was given to the publisher.
+/// A round that was handed to the publisher.
 struct Given {
     number: u64,
-    /// Where it ends on the disk; None if it is in memory alone.
+    /// The record's end position on disk, or `None` if the round is only in memory.
     end: Option<Position>,
     batch: Batch,
 }
 
-/// What the worker is to do.
+/// One unit of work for the I/O thread.
 struct Task {
-    /// Write these.
+    /// The rounds to write.
     group: Vec<Batch>,
-    /// Everything before this position was sent.
+    /// The position before which all records were sent.
     sent: Option<Position>,
-    /// Read so many rounds back.
+    /// The number of rounds to read ahead.
     wanted: usize,
-    /// Whether writing may be tried: after a failure only when it is due.
+    /// Whether to attempt writing. After a failure, this is true only when a retry is due.
     may_write: bool,
-    /// Nothing more will come.
+    /// Whether the spool is closed.
     is_closed: bool,
 }
 
 impl Spool {
-    /// One that is empty until its worker has looked at the disk, with so many rounds in memory at most.
-    pub fn new(rounds_max: usize, tell: Tell) -> Self {
+    /// Creates a spool that holds at most `rounds_max` rounds in memory. It is empty until its worker has read the
+    /// disk.
+    pub fn new(rounds_max: usize, on_event: Tell) -> Self {
         Spool {
             state: Mutex::default(),
             changed: Condvar::new(),
             rounds_max,
-            tell,
+            on_event,
         }
     }
 
-    /// What it looks like now. It works once its worker has looked at the disk.
+    /// Returns a snapshot of the spool. `works` is false until the worker has opened the disk.
     pub fn view(&self, now: Instant) -> SpoolView {
         let state = self.state.lock();
         let age = |(then, age)| age + now.saturating_duration_since(then);
@@ -126,8 +127,8 @@ impl Spool {
         }
     }
 
-    /// What to do next, once there is something, or when it is `due`, at which all is tried again. `has_unread` says
-    /// whether there is more on the disk.
+    /// Blocks until there is work or until `due`, when failed operations are retried. `has_unread` indicates that the
+    /// disk has more records to read.
     fn next_task(&self, due: Instant, has_unread: bool) -> Task {
         let mut state = self.state.lock();
         loop {
@@ -136,53 +137,53 @@ impl Spool {
             let is_due = left.is_zero() || state.is_closed;
             let is_written = (is_due || state.works) && !state.waiting.is_empty();
             let is_wanted = has_unread && state.ready.len() <= READY_MAX / 2;
-            if is_due || is_written || is_wanted || state.forgettable().is_some() {
+            if is_due || is_written || is_wanted || state.deletable_until().is_some() {
                 return state.begin(is_due, now);
             }
             self.changed.wait_for(&mut state, left);
         }
     }
 
-    /// Whether the disk can be used, or why not. It is told when that changes.
+    /// Records whether the disk is usable, and emits an event if that changed.
     fn report(&self, failure: Option<String>) {
         let mut state = self.state.lock();
         state.works = failure.is_none();
-        let is_news = state.failure_is_told != failure.is_some();
-        state.failure_is_told = failure.is_some();
+        let has_changed = state.failure_is_reported != failure.is_some();
+        state.failure_is_reported = failure.is_some();
         drop(state);
-        if is_news {
-            (self.tell)(failure.map_or(SpoolEvent::Works, SpoolEvent::Failed));
+        if has_changed {
+            (self.on_event)(failure.map_or(SpoolEvent::Works, SpoolEvent::Failed));
         }
     }
 
-    /// Wakes the worker. If that has been busy for too long, it is told once.
+    /// Wakes the worker, and reports a hung disk once if the worker has been busy for too long.
     fn notice_hang(&self, mut state: MutexGuard<'_, State>, now: Instant) {
-        let hangs = state.is_hung(now) && !state.failure_is_told;
-        state.failure_is_told |= hangs;
+        let hangs = state.is_hung(now) && !state.failure_is_reported;
+        state.failure_is_reported |= hangs;
         drop(state);
         self.changed.notify_all();
         if hangs {
             let why = format!("disk I/O has been blocked for {} s", HANG_LIMIT.as_secs());
-            (self.tell)(SpoolEvent::Failed(why));
+            (self.on_event)(SpoolEvent::Failed(why));
         }
     }
 }
 
-/// The place where a notifier:// publisher keeps what it couldn't deliver. Rounds are kept until they are sent or too old,
-/// however often they were tried; what is lost is told by the spool itself, with the reason.
+/// The persistent backlog of a `notifier://` publisher. Rounds are kept until they are sent or expire, regardless of
+/// the number of attempts. The spool reports its own losses, with their reasons.
 impl Backlog for Arc<Spool> {
     fn put(&mut self, round: Undelivered, now: Instant) -> usize {
         let mut state = self.state.lock();
         state.waiting.push_back(round.batch);
         let mut dropped = 0;
         if state.in_memory() > self.rounds_max {
-            // What the worker is writing may be safe in a moment.
+            // Don't drop a round that is being written, because it may be on disk in a moment.
             let first = state.writing;
             dropped = state.waiting.remove(first).map_or(0, |batch| batch.len());
         }
         self.notice_hang(state, now);
         if dropped > 0 {
-            (self.tell)(SpoolEvent::Lost(SpoolLoss::Disk, dropped));
+            (self.on_event)(SpoolEvent::Lost(SpoolLoss::Disk, dropped));
         }
         dropped
     }
@@ -202,7 +203,7 @@ impl Backlog for Arc<Spool> {
             (given.number, Undelivered { batch, tries: 0 })
         });
         let found = found.collect();
-        // There is room for more to be read.
+        // Wake the worker, because the read-ahead buffer has room again.
         self.notice_hang(state, now);
         found
     }
@@ -238,10 +239,10 @@ impl Backlog for Arc<Spool> {
         true
     }
 
-    /// The worker writes what waits, and tells of what it can't.
+    /// Always returns 0: the worker writes the remaining rounds and reports any losses itself.
     fn close(&mut self) -> usize {
         let mut state = self.state.lock();
-        // What was given and is in memory alone is older than what waits.
+        // Memory-only rounds in `given` are older than those in `waiting`, so they go back in front.
         let first = state.writing;
         for given in std::mem::take(&mut state.given).into_iter().rev() {
             if given.end.is_none() {
@@ -260,7 +261,8 @@ impl State {
         self.waiting.len() + given.count()
     }
 
-    /// The next round to give, and where it ends on the disk: from memory only while the disk isn't used.
+    /// The next round for the publisher and its end position on disk. Rounds come from memory only while the disk is
+    /// unusable.
     fn next_round(&mut self, now: Instant) -> Option<(Option<Position>, Batch)> {
         if let Some((end, batch)) = self.ready.pop_front() {
             return Some((Some(end), batch));
@@ -271,9 +273,9 @@ impl State {
         Some((None, self.waiting.remove(self.writing)?))
     }
 
-    /// Up to where the disk may forget. A round in memory may be a copy of one that was sent in vain, so all of them
-    /// must be safe before the disk forgets the original.
-    fn forgettable(&self) -> Option<Position> {
+    /// The position up to which records may be deleted. A round in memory may be the copy of a record whose delivery
+    /// failed, so nothing is deleted until all rounds in memory are on disk.
+    fn deletable_until(&self) -> Option<Position> {
         self.sent.filter(|_| self.in_memory() == 0)
     }
 
@@ -288,7 +290,7 @@ impl State {
             }
             group.push(batch.clone());
         }
-        let sent = self.forgettable();
+        let sent = self.deletable_until();
         if sent.is_some() {
             self.sent = None;
         }
@@ -303,8 +305,8 @@ impl State {
         }
     }
 
-    /// The worker has done what it could.
-    fn rest(&mut self) {
+    /// Marks the worker's task as finished.
+    fn finish_task(&mut self) {
         self.writing = 0;
         self.busy_since = None;
     }

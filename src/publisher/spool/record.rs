@@ -12,17 +12,17 @@ use sha2::{Digest, Sha256};
 
 use crate::model::{Reading, UtcTime};
 
-/// The longest text of a record's readings, in bytes: the length of the longest datagram. A reading that needs more by
-/// itself isn't spooled; no collector would take it either.
+/// Maximum size of a record's readings as JSON, in bytes; equal to the maximum datagram size. A single reading that
+/// exceeds it is not spooled, and no collector would accept it either.
 pub const READINGS_BYTES_MAX: usize = 65_535;
 
-/// The most readings of one record; a larger round becomes several records.
+/// Maximum number of readings in one record. A larger round is split into several records.
 pub const READINGS_MAX: usize = 256;
 
-/// What a line has beside its readings: line break, checksum, blank, time, blank, brackets, line break.
+/// The overhead of a record in bytes: newline, checksum, space, time, space, brackets, newline.
 const FRAME_BYTES: usize = 1 + 16 + 1 + 20 + 1 + 2 + 1;
 
-/// The longest record.
+/// Maximum size of a record in bytes.
 pub const RECORD_BYTES_MAX: usize = FRAME_BYTES + READINGS_BYTES_MAX;
 
 /// A position in the spool: a segment, and an offset in its file.
@@ -30,12 +30,12 @@ pub const RECORD_BYTES_MAX: usize = FRAME_BYTES + READINGS_BYTES_MAX;
 pub struct Position {
     /// The segment's number.
     pub segment: u64,
-    /// The offset from the beginning of its file.
+    /// The byte offset in the segment file.
     pub offset: usize,
 }
 
 impl Position {
-    /// So many bytes further.
+    /// This position advanced by `bytes`.
     pub fn after(self, bytes: usize) -> Self {
         Position {
             offset: self.offset + bytes,
@@ -47,14 +47,14 @@ impl Position {
 /// Readings that are written together.
 #[derive(Debug)]
 pub struct Record {
-    /// The readings in JSON, divided by commas.
+    /// The readings as comma-separated JSON.
     text: String,
-    /// How many they are.
+    /// The number of readings.
     pub readings: usize,
 }
 
 impl Record {
-    /// The records that hold these readings, in order, and how many readings were too large for any.
+    /// Packs readings into records, in order. Also returns the number of readings that were too large for a record.
     pub fn of(readings: &[Reading]) -> (Vec<Record>, usize) {
         let mut records: Vec<Record> = Vec::new();
         let mut too_large = 0;
@@ -79,15 +79,15 @@ impl Record {
         (records, too_large)
     }
 
-    /// How many bytes it takes in a file.
+    /// The record's size on disk in bytes.
     pub fn bytes(&self) -> usize {
         FRAME_BYTES + self.text.len()
     }
 
-    /// The record as it stands at this position of a file.
+    /// Encodes the record for writing at `position`, with the timestamp `at`.
     pub fn line(&self, position: Position, at: UtcTime) -> String {
         let text = format!("{:020} [{}]", at.unix_micros(), self.text);
-        format!("\n{}\n", sealed(position.after(1), &text))
+        format!("\n{}\n", with_checksum(position.after(1), &text))
     }
 }
 
@@ -95,7 +95,7 @@ impl Record {
 pub(super) struct Decoded {
     pub(super) begin: Position,
     pub(super) end: Position,
-    /// When it was written.
+    /// When the record was written.
     pub(super) at: UtcTime,
     pub(super) readings: Vec<Reading>,
 }
@@ -114,7 +114,7 @@ pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     records.collect()
 }
 
-/// The lines of a segment from this position on, and where each begins. They may hold anything.
+/// Splits `bytes`, which begin at `from`, into non-empty lines with their positions. The lines are not validated.
 pub fn lines(bytes: &[u8], from: Position) -> impl Iterator<Item = (Position, &[u8])> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let mut next = from;
@@ -127,38 +127,38 @@ pub fn lines(bytes: &[u8], from: Position) -> impl Iterator<Item = (Position, &[
     lines.filter(|(_, line)| !line.is_empty())
 }
 
-/// When the record of a line was written, and its readings; None if the line is damaged.
+/// Decodes a line into its write time and readings. Returns `None` if it is corrupt.
 pub fn read_line(line: &[u8], position: Position) -> Option<(UtcTime, Vec<Reading>)> {
-    let (at, readings) = unsealed(line, position)?.split_once(' ')?;
+    let (at, readings) = verify_checksum(line, position)?.split_once(' ')?;
     let at = UtcTime::from_unix_micros(at.parse().ok()?);
     Some((at, serde_json::from_str(readings).ok()?))
 }
 
-/// The text of the file of progress: everything before this position was sent.
+/// Encodes the progress file, which records that everything before `done` was sent.
 pub fn progress(done: Position) -> String {
     let text = format!("{:020} {:020}", done.segment, done.offset);
-    sealed(Position::default(), &text)
+    with_checksum(Position::default(), &text)
 }
 
-/// The position in a file of progress; None if it isn't whole.
+/// Decodes the progress file. Returns `None` if it is corrupt.
 pub fn read_progress(text: &[u8]) -> Option<Position> {
-    let (segment, offset) = unsealed(text, Position::default())?.split_once(' ')?;
+    let (segment, offset) = verify_checksum(text, Position::default())?.split_once(' ')?;
     Some(Position {
         segment: segment.parse().ok()?,
         offset: offset.parse().ok()?,
     })
 }
 
-fn sealed(position: Position, text: &str) -> String {
+fn with_checksum(position: Position, text: &str) -> String {
     format!("{} {text}", checksum(position, text))
 }
 
-fn unsealed(line: &[u8], position: Position) -> Option<&str> {
+fn verify_checksum(line: &[u8], position: Position) -> Option<&str> {
     let (found, text) = std::str::from_utf8(line).ok()?.split_once(' ')?;
     (found == checksum(position, text)).then_some(text)
 }
 
-/// The checksum of a text at this position: 16 digits of its SHA-256.
+/// The first 16 hex digits of the SHA-256 of the position and text.
 fn checksum(Position { segment, offset }: Position, text: &str) -> String {
     let mut digits =
         base16ct::lower::encode_string(&Sha256::digest(format!("{segment} {offset} {text}")));

@@ -15,93 +15,94 @@ use super::format1;
 use super::record::{self, Decoded, Position, RECORD_BYTES_MAX, Record};
 use crate::model::{Reading, UtcTime};
 
-/// The longest file of a segment, in bytes. What is sent goes from the disk by segments.
+/// Maximum size of a segment file in bytes. Disk space is freed one whole segment at a time.
 pub const SEGMENT_BYTES_MAX: usize = 1 << 20;
 
-/// The most segments: an agent that starts again and again makes one each time. Beyond it the oldest goes,
-/// and its readings are counted.
+/// Maximum number of segments; each agent restart may add one. Beyond it the oldest is deleted, and its readings are
+/// counted as lost.
 pub const SEGMENTS_MAX: usize = 4096;
 
-/// Segments that the whole spool should have at least: so much of it goes when it is full.
+/// The minimum number of segments that the spool's capacity is divided into. A full spool discards one segment at a
+/// time.
 const SEGMENTS_MIN: u64 = 16;
 
-/// How old a record may be. A collector tells a copy from a new reading for a day after it last heard of
-/// it; what is older than this when its turn comes is given up and counted, rather than perhaps stored twice.
+/// Maximum age of a record. A collector can detect duplicates for one day after it last saw an agent's epoch, so older
+/// records are dropped and counted rather than possibly stored twice.
 pub const AGE_MAX: Duration = Duration::from_secs(23 * 3600);
 
-/// Where segments and progress are kept.
+/// The storage for segments and the progress file.
 pub trait Folder {
-    /// Every segment's number, in any order.
+    /// Lists the segment numbers, in any order.
     fn segments(&mut self) -> io::Result<Vec<u64>>;
 
-    /// At most so many bytes of a segment from a position on.
+    /// Reads at most `most` bytes of a segment, starting at `from`.
     fn read(&mut self, from: Position, most: usize) -> io::Result<Vec<u8>>;
 
-    /// Puts bytes at the end of a segment, which is at this position. Those at offset 0 make it, or make it
-    /// anew. They outlive a power failure once this returns. After an error nobody knows what is there.
+    /// Appends durably to a segment whose current end is `at`. Offset 0 creates or truncates the segment. After an
+    /// error its contents are undefined.
     fn append(&mut self, at: Position, bytes: &[u8]) -> io::Result<()>;
 
-    /// Deletes a segment; one that isn't there is fine.
+    /// Deletes a segment. A missing segment is not an error.
     fn remove(&mut self, segment: u64) -> io::Result<()>;
 
-    /// Keeps a damaged segment under another name for somebody to look at, if there aren't too many.
+    /// Quarantines a damaged segment under another name for inspection. Only a limited number are kept.
     fn set_aside(&mut self, segment: u64) -> io::Result<()>;
 
-    /// What was last saved as progress; nothing if nothing was.
+    /// Reads the saved progress, which is empty if none was saved.
     fn progress(&mut self) -> io::Result<Vec<u8>>;
 
-    /// Saves it. It need not outlive a power failure.
+    /// Saves the progress. It need not survive a power failure.
     fn set_progress(&mut self, text: &str) -> io::Result<()>;
 }
 
-/// Readings that were given up since somebody last asked, by reason.
+/// The number of readings lost since the last call to [`Store::losses`], by reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Losses {
-    /// Newer ones needed the room.
+    /// Readings replaced by newer ones because the spool was full.
     pub full: usize,
-    /// They would have come too late to be told from new ones.
+    /// Readings too old for the collector to detect as duplicates.
     pub too_old: usize,
-    /// What the disk gave back isn't what was written; 1 for each record of which nobody knows how many it held.
+    /// Readings in corrupt records. A record whose number of readings is unknown counts as 1.
     pub damaged: usize,
 }
 
-/// What is in it now.
+/// The current size and contents of a store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Bytes of all segments.
+    /// The total size of all segments in bytes.
     pub bytes: u64,
-    /// Records that wait to be sent.
+    /// The number of unsent records.
     pub records: usize,
-    /// Their readings.
+    /// The number of readings in unsent records.
     pub readings: usize,
-    /// When the oldest of them was written.
+    /// When the oldest unsent record was written.
     pub oldest: Option<UtcTime>,
 }
 
 /// A record that was read and is to be sent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stored {
-    /// Its readings.
+    /// The record's readings.
     pub readings: Vec<Reading>,
-    /// What is to be said once it is sent: everything before this position is done.
+    /// The record's end position, to pass to [`Store::sent`] after delivery.
     pub end: Position,
 }
 
-/// The queue.
+/// A persistent queue of records, stored in segment files.
 #[derive(Debug)]
 pub struct Store<F> {
-    folder: F,
-    /// The most bytes of all segments.
+    dir: F,
+    /// Maximum total size of all segments in bytes.
     bytes_max: u64,
-    /// Oldest first.
+    /// The segments, oldest first.
     segments: VecDeque<Segment>,
     /// Whether the last segment may be appended to.
     is_open: bool,
-    /// The next segment's number: no number is ever used twice.
+    /// The next segment's number. Numbers are never reused.
     next: u64,
-    /// What waits to be sent, oldest first.
-    records: VecDeque<Waiting>,
-    /// How many of them, from the oldest on, were read.
+    /// The unsent records, oldest first.
+    records: VecDeque<IndexEntry>,
+    /// How many of the oldest `records` have been read.
     read: usize,
     /// The progress that was last saved.
     saved: Position,
@@ -115,9 +116,9 @@ struct Segment {
     is_damaged: bool,
 }
 
-/// A record in a file.
+/// The index entry of an unsent record.
 #[derive(Debug, Clone, Copy)]
-struct Waiting {
+struct IndexEntry {
     begin: Position,
     end: Position,
     readings: usize,
@@ -125,17 +126,17 @@ struct Waiting {
 }
 
 impl<F: Folder> Store<F> {
-    /// Finds what earlier lives left, in a spool of at most so many bytes.
-    pub fn open(mut folder: F, bytes_max: u64) -> io::Result<Self> {
-        let progress = folder.progress()?;
+    /// Opens a store of at most `bytes_max` bytes, and recovers the records that earlier runs left.
+    pub fn open(mut dir: F, bytes_max: u64) -> io::Result<Self> {
+        let progress = dir.progress()?;
         let done = record::read_progress(&progress)
             .or_else(|| format1::read_progress(&progress))
             .unwrap_or_default();
-        let mut numbers = folder.segments()?;
+        let mut numbers = dir.segments()?;
         numbers.sort_unstable();
         let last = numbers.last().copied().unwrap_or_default();
         let mut store = Store {
-            folder,
+            dir,
             bytes_max,
             segments: VecDeque::new(),
             is_open: false,
@@ -146,25 +147,25 @@ impl<F: Folder> Store<F> {
             losses: Losses::default(),
         };
         for number in numbers {
-            store.find(number, done);
+            store.recover_segment(number, done);
         }
         store.delete_done();
         store.make_room(0);
         Ok(store)
     }
 
-    /// Goes on as another store of the same folder, which had read everything before this position.
+    /// Resumes after an earlier store on the same directory, which had read everything before `read`.
     pub fn resume(&mut self, read: Position) {
         self.read = self.records.partition_point(|record| record.end <= read);
         self.next = self.next.max(read.segment.saturating_add(1));
     }
 
-    /// Appends records and syncs them; returns how many were taken, which are safe from now on. More may
-    /// be left where a segment is full. After an error none was.
+    /// Appends and syncs records, and returns how many are durable. That may be fewer than given if the segment fills
+    /// up. After an error, none count as appended.
     pub fn append(&mut self, records: &[Record], at: UtcTime) -> io::Result<usize> {
-        let least = records.first().map_or(0, Record::bytes);
-        self.make_room(least);
-        if !self.has_room(least) {
+        let first_bytes = records.first().map_or(0, Record::bytes);
+        self.make_room(first_bytes);
+        if !self.has_room(first_bytes) {
             let error =
                 "the spool is full because files that were already delivered cannot be deleted";
             return Err(io::Error::new(io::ErrorKind::StorageFull, error));
@@ -172,7 +173,7 @@ impl<F: Folder> Store<F> {
         let full = usize::try_from(self.bytes_max / SEGMENTS_MIN).unwrap_or(usize::MAX);
         let full = full.clamp(RECORD_BYTES_MAX, SEGMENT_BYTES_MAX);
         let begin = match self.segments.back() {
-            Some(last) if self.is_open && last.bytes + least <= full => Position {
+            Some(last) if self.is_open && last.bytes + first_bytes <= full => Position {
                 segment: last.number,
                 offset: last.bytes,
             },
@@ -188,7 +189,7 @@ impl<F: Folder> Store<F> {
                 break;
             }
             text.push_str(&record.line(from, at));
-            taken.push(Waiting {
+            taken.push(IndexEntry {
                 begin: from,
                 end: begin.after(text.len()),
                 readings: record.readings,
@@ -196,7 +197,7 @@ impl<F: Folder> Store<F> {
             });
         }
         self.is_open = false;
-        self.folder.append(begin, text.as_bytes())?;
+        self.dir.append(begin, text.as_bytes())?;
         self.is_open = true;
         if begin.offset == 0 {
             self.next = begin.segment.saturating_add(1);
@@ -213,19 +214,19 @@ impl<F: Folder> Store<F> {
         Ok(taken.len())
     }
 
-    /// The next records in order, this many at most; what is older than allowed is passed over.
+    /// Reads up to `most` of the next records in order, dropping those older than [`AGE_MAX`].
     pub fn read(&mut self, most: usize, now: UtcTime) -> io::Result<Vec<Stored>> {
         let mut stored = Vec::new();
         while stored.len() < most
             && let Some(&record) = self.records.get(self.read)
         {
-            let Waiting { begin, end, .. } = record;
+            let IndexEntry { begin, end, .. } = record;
             if is_too_old(&record, now) {
                 self.losses.too_old += record.readings;
                 self.records.remove(self.read);
                 continue;
             }
-            let bytes = match self.folder.read(begin, end.offset - begin.offset) {
+            let bytes = match self.dir.read(begin, end.offset - begin.offset) {
                 Ok(bytes) => bytes,
                 Err(error) if stored.is_empty() => return Err(error),
                 Err(_) => break,
@@ -246,13 +247,13 @@ impl<F: Folder> Store<F> {
         Ok(stored)
     }
 
-    /// Whether there is something behind what was read.
+    /// Whether there are records that have not been read.
     pub fn has_unread(&self) -> bool {
         self.read < self.records.len()
     }
 
-    /// Everything before this position, which was the end of a record that was read, has been sent. An error
-    /// means that the next life may send it once more.
+    /// Marks everything before `end`, the end of a record that was read, as sent. After an error, the next run may send
+    /// those records again.
     pub fn sent(&mut self, end: Position) -> io::Result<()> {
         let sent = self.records.partition_point(|record| record.end <= end);
         self.records.drain(..sent);
@@ -266,13 +267,13 @@ impl<F: Folder> Store<F> {
             |oldest| oldest.begin,
         );
         if done != self.saved {
-            self.folder.set_progress(&record::progress(done))?;
+            self.dir.set_progress(&record::progress(done))?;
             self.saved = done;
         }
         Ok(())
     }
 
-    /// Gives up what is too old, but for what was read: that will still be sent.
+    /// Drops expired records, except those already read, which will still be sent.
     pub fn expire(&mut self, now: UtcTime) {
         while let Some(record) = self.records.get(self.read)
             && is_too_old(record, now)
@@ -283,12 +284,12 @@ impl<F: Folder> Store<F> {
         self.delete_done();
     }
 
-    /// What was given up since this was last asked.
+    /// Returns and resets the loss counts.
     pub fn losses(&mut self) -> Losses {
         std::mem::take(&mut self.losses)
     }
 
-    /// What is in it.
+    /// The store's current size and contents.
     pub fn stats(&self) -> Stats {
         Stats {
             bytes: self.bytes(),
@@ -298,13 +299,13 @@ impl<F: Folder> Store<F> {
         }
     }
 
-    /// The folder back.
+    /// Consumes the store and returns its [`Folder`].
     pub fn into_folder(self) -> F {
-        self.folder
+        self.dir
     }
 
-    /// Finds what an earlier life left in a segment.
-    fn find(&mut self, number: u64, done: Position) {
+    /// Recovers the unsent records that an earlier run left in a segment.
+    fn recover_segment(&mut self, number: u64, done: Position) {
         let from = Position {
             segment: number,
             offset: if number == done.segment {
@@ -319,10 +320,10 @@ impl<F: Folder> Store<F> {
             is_damaged: false,
         };
         if number >= done.segment {
-            match self.folder.read(from, SEGMENT_BYTES_MAX) {
+            match self.dir.read(from, SEGMENT_BYTES_MAX) {
                 Ok(bytes) => {
                     segment.bytes += bytes.len();
-                    segment.is_damaged = self.find_records(&bytes, from);
+                    segment.is_damaged = self.recover_records(&bytes, from);
                 }
                 Err(_) => {
                     segment.is_damaged = true;
@@ -333,12 +334,12 @@ impl<F: Folder> Store<F> {
         self.segments.push_back(segment);
     }
 
-    /// Returns whether something was damaged.
-    fn find_records(&mut self, bytes: &[u8], from: Position) -> bool {
+    /// Indexes the records in `bytes`. Returns whether any was corrupt.
+    fn recover_records(&mut self, bytes: &[u8], from: Position) -> bool {
         let damaged_before = self.losses.damaged;
         for record in decode(bytes, from) {
             match record {
-                Some(record) => self.records.push_back(Waiting {
+                Some(record) => self.records.push_back(IndexEntry {
                     begin: record.begin,
                     end: record.end,
                     readings: record.readings.len(),
@@ -350,7 +351,7 @@ impl<F: Folder> Store<F> {
         self.losses.damaged > damaged_before
     }
 
-    /// Gives up the oldest segment until there is room for so many bytes more. What was read of it will still be sent.
+    /// Drops the oldest segments until `bytes` more bytes fit. Records that were already read will still be sent.
     fn make_room(&mut self, bytes: usize) {
         while (!self.has_room(bytes) || self.segments.len() >= SEGMENTS_MAX)
             && let Some(oldest) = self.records.front().map(|record| record.begin.segment)
@@ -369,7 +370,7 @@ impl<F: Folder> Store<F> {
         }
     }
 
-    /// Deletes the oldest segments as long as nothing in them waits. One that can't be deleted is tried again later.
+    /// Deletes the oldest segments that have no unsent records. A failed deletion is retried later.
     fn delete_done(&mut self) {
         let oldest = self.records.front().map(|record| record.begin.segment);
         while let Some(segment) = self.segments.front()
@@ -379,8 +380,8 @@ impl<F: Folder> Store<F> {
                 self.is_open = false;
             }
             let deleted = match segment.is_damaged {
-                true => self.folder.set_aside(segment.number),
-                false => self.folder.remove(segment.number),
+                true => self.dir.set_aside(segment.number),
+                false => self.dir.remove(segment.number),
             };
             if deleted.is_err() {
                 return;
@@ -413,6 +414,6 @@ fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     current
 }
 
-fn is_too_old(record: &Waiting, now: UtcTime) -> bool {
+fn is_too_old(record: &IndexEntry, now: UtcTime) -> bool {
     now.seconds_since(record.at) > AGE_MAX.as_secs_f64()
 }

@@ -14,8 +14,8 @@ const FILE: &str = "version";
 
 /// Returns whether the current version is recorded. Fails with [`io::ErrorKind::Unsupported`] for an unknown one,
 /// whose records this build would discard as corrupt.
-pub(super) fn check(folder: &Path) -> io::Result<bool> {
-    let bytes = match fs::read(folder.join(FILE)) {
+pub(super) fn check(dir: &Path) -> io::Result<bool> {
+    let bytes = match fs::read(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         result => result?,
     };
@@ -28,18 +28,18 @@ pub(super) fn check(folder: &Path) -> io::Result<bool> {
     };
     let message = format!(
         "spool {} {problem}; it was left untouched: run the agent version that wrote it, or move the directory away",
-        folder.display()
+        dir.display()
     );
     Err(io::Error::new(io::ErrorKind::Unsupported, message))
 }
 
 /// Records the current version atomically.
-pub(super) fn record(folder: &Path) -> io::Result<()> {
-    let temporary = folder.join(FILE).with_extension("new");
+pub(super) fn record(dir: &Path) -> io::Result<()> {
+    let temporary = dir.join(FILE).with_extension("new");
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut file = options.open(&temporary)?;
     writeln!(file, "{CURRENT}")?;
     file.sync_all()?;
-    fs::rename(temporary, folder.join(FILE))
+    fs::rename(temporary, dir.join(FILE))
 }

@@ -11,15 +11,16 @@ use crate::clock;
 use crate::model::UtcTime;
 use crate::publisher::queue::Batch;
 
-/// How long after a failure the disk is tried again, at first.
+/// The initial pause before retrying after a disk error.
 const PAUSE_FIRST: Duration = Duration::from_millis(250);
-/// The longest pause between two tries.
+/// The maximum pause between retries.
 const PAUSE_LIMIT: Duration = Duration::from_secs(5);
 
-/// How often what is too old is looked for.
+/// How often to check for expired records.
 const EXPIRE_PERIOD: Duration = Duration::from_secs(30);
 
-/// Serves a spool until it is closed and what waits is written, or can't be. It takes so many bytes of the disk at most.
+/// Runs a spool's I/O until it is closed and its pending rounds are written or can't be. Uses at most `bytes_max` bytes
+/// of disk space.
 pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Result<F>) {
     let mut worker = Worker {
         spool,
@@ -31,15 +32,15 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         began: (clock::utc(), clock::now()),
     };
     let mut pause = PAUSE_FIRST;
-    // The first look is at once.
+    // Open the disk immediately.
     let mut due = clock::now();
     loop {
         let has_unread = worker.store.as_ref().is_some_and(Store::has_unread);
         let task = spool.next_task(due, has_unread);
         let result = worker.attempt(&task);
-        spool.state.lock().rest();
+        spool.state.lock().finish_task();
         match result {
-            // Who may write nothing doesn't know whether the disk takes anything again.
+            // A task that could not write doesn't show whether the disk has recovered.
             Ok(()) if !task.may_write => {}
             Ok(()) => {
                 spool.report(None);
@@ -47,19 +48,19 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
                 due = clock::now() + EXPIRE_PERIOD;
             }
             Err(error) => {
-                worker.doubt(&error);
+                worker.reset_after_error(&error);
                 spool.report(Some(error.to_string()));
                 due = clock::now() + pause;
                 pause = (pause * 2).min(PAUSE_LIMIT);
             }
         }
         let mut state = spool.state.lock();
-        let has_work = !state.waiting.is_empty() || state.forgettable().is_some();
+        let has_work = !state.waiting.is_empty() || state.deletable_until().is_some();
         if task.is_closed && !(state.works && has_work) {
             let waiting = std::mem::take(&mut state.waiting);
             drop(state);
             let lost = waiting.iter().map(|batch| batch.len()).sum();
-            return worker.tell_lost(SpoolLoss::Disk, lost);
+            return worker.report_lost(SpoolLoss::Disk, lost);
         }
     }
 }
@@ -68,14 +69,14 @@ struct Worker<'a, F, O> {
     spool: &'a Spool,
     bytes_max: u64,
     open: O,
-    /// None until the disk works.
+    /// `None` until the store has been opened successfully.
     store: Option<Store<F>>,
-    /// Everything before this position was read in this life, also where the disk is opened anew.
+    /// The position before which this run has read all records. It survives reopening the store.
     read: Position,
     /// Everything before this position was sent.
     sent: Position,
-    /// The time by which records age: the wall clock as it stood at the start, and from then on a clock that nobody
-    /// sets. So a step of the wall clock makes nothing old.
+    /// The wall-clock and monotonic times at startup. Record ages derive from them, so a step of the wall clock expires
+    /// nothing.
     began: (UtcTime, Instant),
 }
 
@@ -92,7 +93,7 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
             }
         };
         store.expire(now);
-        // What is on the disk is read and done with although the disk is full.
+        // Reading and deleting records must continue even if writing fails on a full disk.
         let sent = store.sent(self.sent);
         let written = self.write(&mut store, &task.group, now);
         let read = store.read(task.wanted, now);
@@ -101,9 +102,9 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
             too_old,
             damaged,
         } = store.losses();
-        self.tell_lost(SpoolLoss::Full, full);
-        self.tell_lost(SpoolLoss::TooOld, too_old);
-        self.tell_lost(SpoolLoss::Damaged, damaged);
+        self.report_lost(SpoolLoss::Full, full);
+        self.report_lost(SpoolLoss::TooOld, too_old);
+        self.report_lost(SpoolLoss::Damaged, damaged);
         let stats = store.stats();
         self.store = Some(store);
 
@@ -122,7 +123,7 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         written.and(sent)
     }
 
-    /// Writes a group, and syncs it once where it fits one segment.
+    /// Writes a group of rounds, with a single sync if it fits in one segment.
     fn write(&self, store: &mut Store<F>, group: &[Batch], now: UtcTime) -> io::Result<()> {
         let (mut records, mut too_large) = (Vec::new(), 0);
         for batch in group {
@@ -137,31 +138,31 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         }
         let written: usize = records.iter().map(|record| record.readings).sum();
         if written > 0 {
-            (self.spool.tell)(SpoolEvent::Written(written));
+            (self.spool.on_event)(SpoolEvent::Written(written));
         }
-        self.tell_lost(SpoolLoss::TooLarge, too_large);
+        self.report_lost(SpoolLoss::TooLarge, too_large);
         for batch in group {
-            (self.spool.tell)(SpoolEvent::Accepted(batch.clone()));
+            (self.spool.on_event)(SpoolEvent::Accepted(batch.clone()));
         }
         Ok(())
     }
 
-    /// A disk that is full or read-only is what it was; any other one is looked at anew.
-    fn doubt(&mut self, error: &io::Error) {
-        let is_as_before = matches!(
+    /// Closes the store so that it is reopened, unless the error (disk full or read-only) left the files unchanged.
+    fn reset_after_error(&mut self, error: &io::Error) {
+        let is_intact = matches!(
             error.kind(),
             io::ErrorKind::StorageFull
                 | io::ErrorKind::QuotaExceeded
                 | io::ErrorKind::ReadOnlyFilesystem
         );
-        if !is_as_before {
+        if !is_intact {
             self.store = None;
         }
     }
 
-    fn tell_lost(&self, reason: SpoolLoss, readings: usize) {
+    fn report_lost(&self, reason: SpoolLoss, readings: usize) {
         if readings > 0 {
-            (self.spool.tell)(SpoolEvent::Lost(reason, readings));
+            (self.spool.on_event)(SpoolEvent::Lost(reason, readings));
         }
     }
 

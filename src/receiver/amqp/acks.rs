@@ -6,28 +6,28 @@ use std::collections::BTreeSet;
 
 use super::super::receipt::Settled;
 
-/// What is said of a delivery, by its number.
+/// An acknowledgement or rejection, with its delivery tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ack {
-    /// Something of it is lost for good.
+    /// Rejects a delivery of which a part is permanently lost.
     Reject(u64),
-    /// It is done with.
+    /// Acknowledges one delivery.
     Acknowledge(u64),
-    /// It is done with, and so is every earlier one that has no answer yet.
+    /// Acknowledges this delivery and all earlier unacknowledged ones.
     AcknowledgeUpTo(u64),
 }
 
-/// The deliveries of a channel that were taken and have no answer yet: no more than its prefetch.
+/// The tags of a channel's unacknowledged deliveries. The prefetch count bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Unacked(BTreeSet<u64>);
 
 impl Unacked {
-    /// Notes the channel's next delivery.
+    /// Records a new delivery on the channel.
     pub(super) fn taken(&mut self, delivery: u64) {
         self.0.insert(delivery);
     }
 
-    /// The answers to these deliveries and to no others, in the order in which they must be given.
+    /// Returns the frames that settle exactly these deliveries, in the order in which they must be sent.
     pub(super) fn answer(&mut self, settled: &[Settled]) -> Vec<Ack> {
         for one in settled {
             self.0.remove(&one.delivery);
@@ -58,37 +58,37 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_the_oldest_deliveries_gets_one_answer() {
-        let mut unanswered = Unacked((1..=5).collect());
+    fn oldest_deliveries_share_one_acknowledgement() {
+        let mut unacked = Unacked((1..=5).collect());
         let batch = [2, 3, 1].map(|delivery| settled(delivery, false));
-        assert_eq!(unanswered.answer(&batch), [Ack::AcknowledgeUpTo(3)]);
+        assert_eq!(unacked.answer(&batch), [Ack::AcknowledgeUpTo(3)]);
     }
 
     proptest! {
         #[test]
-        fn a_broker_understands_of_each_delivery_what_became_of_it_and_not_before(
+        fn acks_cover_exactly_the_settled_deliveries_in_any_order(
             order in Just(Vec::from_iter(1..=8_u64)).prop_shuffle(),
             lost in prop::collection::btree_set(1..=8_u64, 0..3),
             at_once in 1..=8_usize,
         ) {
             let mut in_broker: BTreeSet<u64> = (1..=8).collect();
-            let mut unanswered = Unacked(in_broker.clone());
+            let mut unacked = Unacked(in_broker.clone());
             for batch in order.chunks(at_once) {
                 let mut batch = Vec::from_iter(batch.iter().map(|one| settled(*one, lost.contains(one))));
-                let mut understood = Vec::new();
-                for answer in unanswered.answer(&batch) {
-                    let (meant, is_lost) = match answer {
+                let mut decoded = Vec::new();
+                for answer in unacked.answer(&batch) {
+                    let (tags, is_lost) = match answer {
                         Ack::Reject(one) => (one..=one, true),
                         Ack::Acknowledge(one) => (one..=one, false),
                         Ack::AcknowledgeUpTo(last) => (1..=last, false),
                     };
-                    prop_assert!(in_broker.contains(meant.end()), "RabbitMQ would close the channel");
-                    let meant = meant.filter(|one| in_broker.remove(one));
-                    understood.extend(meant.map(|one| settled(one, is_lost)));
+                    prop_assert!(in_broker.contains(tags.end()), "RabbitMQ would close the channel");
+                    let tags = tags.filter(|one| in_broker.remove(one));
+                    decoded.extend(tags.map(|one| settled(one, is_lost)));
                 }
-                understood.sort_by_key(|one| one.delivery);
+                decoded.sort_by_key(|one| one.delivery);
                 batch.sort_by_key(|one| one.delivery);
-                prop_assert_eq!(understood, batch);
+                prop_assert_eq!(decoded, batch);
             }
         }
     }

@@ -11,27 +11,26 @@ use crate::config::BrokerSettings;
 use crate::model::Shared;
 use crate::wire::Verifier;
 
-/// The longest pause before a broker is tried again. Nothing is lost by it: what is sent meanwhile waits in
-/// the broker.
+/// The maximum pause between connection attempts. Messages wait in RabbitMQ meanwhile, so none are lost.
 pub(super) const PAUSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Consumes one topic.
 pub struct Consumer {
-    /// The topic.
+    /// The topic name.
     pub topic: String,
-    /// Where the broker is.
+    /// The RabbitMQ connection settings.
     pub settings: Arc<BrokerSettings>,
-    /// What the broker's operator sees as the connections' names.
+    /// The connection name shown in RabbitMQ's management tools.
     pub name: String,
-    /// Deliveries that the broker may hand out before the first of them is stored.
+    /// Maximum number of unacknowledged deliveries.
     pub prefetch: u16,
-    /// What messages are verified by.
+    /// Authenticates the messages.
     pub verifier: Shared<Verifier>,
-    /// What it tells.
+    /// Logs and counts the consumer's events.
     pub events: Arc<ConsumerEvents>,
 }
 
-/// Why consuming ended although nobody asked for it.
+/// Why consuming ended unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConsumeError {
     #[error(transparent)]
@@ -42,7 +41,7 @@ pub(super) enum ConsumeError {
     Cancelled { member: String, queue: String },
 }
 
-/// Returns when it is time to stop, or nobody could say so any more.
+/// Waits until `stop` is set or its sender is dropped.
 pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|is_set| *is_set).await;
 }

@@ -11,7 +11,7 @@ use crate::metrics::{self, metrics};
 use crate::wire::Refusal;
 
 metrics! {
-    /// What each topic has.
+    /// Per-topic consumer metrics.
     METRICS:
     DELIVERIES = Counter::new("ceilometer_ha_deliveries_total", &["topic"],
         "Messages delivered by RabbitMQ from the queue TOPIC.sample");
@@ -30,7 +30,7 @@ metrics! {
         "1 while the collector is consuming the topic from RabbitMQ");
 }
 
-/// Logs and counts what comes of one topic.
+/// Logs and counts the events of one topic's consumer.
 pub struct ConsumerEvents {
     topic: String,
     pub(super) verdicts: Verdicts,
@@ -38,7 +38,7 @@ pub struct ConsumerEvents {
 }
 
 impl ConsumerEvents {
-    /// For this topic, which isn't consumed yet.
+    /// Initializes the metrics and health state of a topic that is not being consumed yet.
     pub fn new(topic: &str, health: &Arc<ReceiverHealth>, now: Instant) -> Self {
         metrics::begin(&[METRICS], &[("topic", topic)]);
         health.expect_topic(topic, now);
@@ -51,7 +51,7 @@ impl ConsumerEvents {
         events
     }
 
-    /// The topic is being consumed from this member of the cluster.
+    /// Records that the topic is being consumed from this cluster node.
     pub fn connected(&self, member: &str) {
         CONNECTED.set(&[&self.topic], true);
         self.health.consumed(&self.topic);
@@ -62,8 +62,7 @@ impl ConsumerEvents {
         );
     }
 
-    /// It isn't any more, or could not be. That is told once, however often it is tried; `/readyz` has the
-    /// latest reason.
+    /// Records a lost connection or a failed attempt. Warns once per outage; `/readyz` shows the latest error.
     pub fn away(&self, error: &dyn Error, now: Instant) {
         let why = Chain(error).to_string();
         self.disconnected();
@@ -77,13 +76,13 @@ impl ConsumerEvents {
         }
     }
 
-    /// The connection is gone, and with it what was not acknowledged by it: it comes again.
+    /// Records that the connection is closed. RabbitMQ will redeliver its unacknowledged messages.
     pub fn disconnected(&self) {
         CONNECTED.set(&[&self.topic], false);
         UNACKNOWLEDGED.set(&[&self.topic], 0_u32);
     }
 
-    /// A delivery of so many bytes came.
+    /// Counts a delivery of this size in bytes.
     pub fn delivered(&self, bytes: usize, is_redelivered: bool) {
         DELIVERIES.inc(&[&self.topic]);
         REDELIVERED.add(&[&self.topic], is_redelivered);
@@ -91,7 +90,7 @@ impl ConsumerEvents {
         self.verdicts.received(bytes);
     }
 
-    /// So many of it were refused.
+    /// Logs and counts the refused messages of a delivery.
     pub fn refused(&self, refusal: Refusal, messages: usize, now: Instant) {
         if let Some(kept_back) = self.verdicts.refused(refusal, messages, now) {
             tracing::warn!(
@@ -104,18 +103,18 @@ impl ConsumerEvents {
         }
     }
 
-    /// A delivery was acknowledged, or rejected for good because something of it is lost.
+    /// Counts a delivery as acknowledged, or with `is_lost` as rejected because a part of it is permanently lost.
     pub fn answered(&self, is_lost: bool) {
         ACKNOWLEDGED.add(&[&self.topic], !is_lost);
         UNACKNOWLEDGED.one(&[&self.topic]).dec();
     }
 
-    /// A body is in the broker's quarantine.
+    /// Counts a message body that was copied to the quarantine queue.
     pub fn quarantined(&self, reason: Refusal) {
         QUARANTINED.inc(&[&self.topic, reason.as_str()]);
     }
 
-    /// A body isn't in quarantine, and won't be.
+    /// Logs and counts an invalid message body that was discarded because it could not be quarantined.
     pub fn lost(&self, reason: Refusal, error: &dyn Error, now: Instant) {
         LOST.inc(&[&self.topic]);
         if let Some(kept_back) = now_and_then("delivery_lost", "", now) {

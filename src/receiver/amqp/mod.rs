@@ -33,8 +33,8 @@ use crate::broker::{Backoff, Broker};
 use crate::clock;
 
 impl Consumer {
-    /// Consumes until it is told to stop: then it takes no more, and ends once all that it took is stored and
-    /// acknowledged, or given up by who stores it. A broker that is away is tried again and again.
+    /// Consumes until `stop` is set, reconnecting whenever RabbitMQ is unavailable. Returns once all received
+    /// deliveries have been stored and acknowledged, or abandoned by the writer.
     pub async fn run(self, inlet: Inlet, stop: watch::Receiver<bool>) {
         let mut quarantine = Quarantine::of(&self);
         self.consume(inlet, &mut quarantine, stop).await;

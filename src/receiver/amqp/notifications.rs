@@ -21,7 +21,7 @@ use crate::metrics::metrics;
 use crate::model::NovaNotification;
 use crate::wire::nova;
 
-/// Notifications that the broker may hand out before the first is stored: few, since each may be long.
+/// Maximum number of unacknowledged notifications. It is low because each may be large.
 const PREFETCH: u16 = 20;
 
 /// The longest pause between attempts on a virtual host that has no `nova` exchange.
@@ -31,28 +31,28 @@ const NO_EXCHANGE_PAUSE_LIMIT: Duration = Duration::from_secs(60);
 const NOT_FOUND: u16 = 404;
 
 metrics! {
-    /// What is counted of them.
+    /// Metrics of Nova notifications.
     METRICS:
     NOTIFICATIONS = Counter::new("ceilometer_ha_notifications_total", &["result"],
         "Nova notifications by result: stored, ignored as irrelevant, or refused as malformed")
         .last_label_is(|| vec!["stored", "ignored", "refused"]);
 }
 
-/// Listens to topics of Nova's.
+/// Consumes Nova's notification topics.
 pub struct NotificationListener {
-    /// The topics.
+    /// The topic names.
     pub topics: Vec<String>,
-    /// Where the broker is.
+    /// The RabbitMQ connection settings.
     pub settings: Arc<BrokerSettings>,
-    /// What the broker's operator sees as the connection's name.
+    /// The connection name shown in RabbitMQ's management tools.
     pub name: String,
 }
 
-/// Why listening ended although nobody asked for it: for the log alone.
+/// Why listening ended unexpectedly. It is only logged.
 type Interrupted = Box<dyn Error + Send + Sync>;
 
 impl NotificationListener {
-    /// Listens until it is told to stop. What can't be stored stays in the broker, and is tried again and again.
+    /// Listens until `stop` is set. Notifications stay in RabbitMQ, and are retried, until `store` succeeds.
     pub async fn run<E, F>(
         self,
         store: impl Fn(Vec<NovaNotification>) -> F,
@@ -64,7 +64,7 @@ impl NotificationListener {
         self.run_on("nova".to_owned(), store, stop).await;
     }
 
-    /// The same on another exchange than Nova's default.
+    /// Like [`Self::run`], for an exchange other than Nova's default.
     pub(crate) async fn run_on<E, F>(
         self,
         exchange: String,
@@ -144,7 +144,7 @@ impl NotificationListener {
             let first = from.next(link).await?;
             let mut last = first.delivery_tag;
             let mut kept = Vec::from_iter(read(&first));
-            // What is there already is stored together.
+            // Store the deliveries that have already arrived in one batch.
             for delivery in iter::from_fn(|| from.ready()).take(PREFETCH.into()) {
                 last = delivery.delivery_tag;
                 kept.extend(read(&delivery));
@@ -190,7 +190,7 @@ async fn store_with_retries<E, F>(
     }
 }
 
-/// What is worth keeping of a delivery.
+/// Parses a delivery. Counts it and returns `None` if it is irrelevant or malformed.
 fn read(delivery: &Delivery) -> Option<NovaNotification> {
     match nova::read(&delivery.data) {
         Ok(Some(notification)) => return Some(notification),

@@ -19,22 +19,22 @@ use crate::broker::{Backoff, Broker, BrokerError, Link, REPLY_LIMIT, in_time};
 use crate::clock;
 use crate::wire::Refusal;
 
-/// How often one is tried. Then the delivery is rejected, and counted as lost.
+/// Maximum number of attempts to quarantine a message. After that, the delivery is rejected and counted as lost.
 const TRIES_MAX: u32 = 3;
 
-/// The header that says why.
+/// The header that holds the reason for the refusal.
 const REASON: &str = "ha_reason";
-/// The header that says where it was consumed.
+/// The header that holds the topic that the message was consumed from.
 const TOPIC: &str = "ha_topic";
 
-/// Puts bodies aside.
+/// Publishes invalid message bodies to a topic's quarantine queue.
 pub(super) struct Quarantine<'a> {
     consumer: &'a Consumer,
     broker: Broker,
     connection: Option<(Link, Channel)>,
 }
 
-/// Why a body could not be put aside.
+/// Why a message could not be quarantined.
 #[derive(Debug, thiserror::Error)]
 enum QuarantineError {
     #[error(transparent)]
@@ -46,7 +46,7 @@ enum QuarantineError {
 }
 
 impl<'a> Quarantine<'a> {
-    /// That of a topic; it connects when there is something to put aside.
+    /// Creates the quarantine of a consumer's topic. It connects on first use.
     pub(super) fn of(consumer: &'a Consumer) -> Self {
         let name = format!("{} quarantine", consumer.name);
         Quarantine {
@@ -56,7 +56,7 @@ impl<'a> Quarantine<'a> {
         }
     }
 
-    /// Puts the body of a delivery aside, and settles its receipt.
+    /// Quarantines the body of a delivery, and settles its receipt.
     pub(super) async fn keep(&mut self, delivery: &Delivery, reason: Refusal, receipt: Receipt) {
         let events = &self.consumer.events;
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
@@ -78,7 +78,7 @@ impl<'a> Quarantine<'a> {
         }
     }
 
-    /// Nothing will come any more.
+    /// Closes the connection, if one is open.
     pub(super) async fn close(self) {
         if let Some((link, _)) = self.connection {
             link.close().await;

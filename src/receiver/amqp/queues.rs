@@ -10,29 +10,28 @@ use lapin::types::{AMQPValue, FieldTable};
 use crate::broker::Queue;
 use crate::config::Declared;
 
-/// How long a body may wait to be shown as the present. An older one is history alone, which comes by the
-/// other queue.
+/// The message TTL of the live queue. An older message is stored only as history, from the history queue.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(30);
-/// How long the queue of the present outlives the last collector.
+/// How long the live queue outlives the last collector.
 const LIVE_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Bodies that may wait there: a thousand hosts with one a second, for half of the time above. Beyond it the
-/// oldest go, which newer ones have overtaken.
+/// Maximum number of messages in the live queue: 1,000 hosts at one per second for about half the TTL. Beyond it
+/// RabbitMQ drops the oldest, which newer ones have superseded.
 const LIVE_LENGTH_MAX: u32 = 20_000;
-/// Their bytes. What goes beyond it is as above.
+/// Maximum size of the live queue in bytes. Beyond it RabbitMQ drops the oldest messages.
 const LIVE_BYTES_MAX: u32 = 64 << 20;
 
-/// Bodies that may be in the quarantine. Beyond it the oldest go.
+/// Maximum number of messages in the quarantine queue. Beyond it RabbitMQ drops the oldest.
 const QUARANTINE_LENGTH_MAX: u32 = 1000;
-/// Their bytes. Beyond it the oldest go.
+/// Maximum size of the quarantine queue in bytes. Beyond it RabbitMQ drops the oldest messages.
 const QUARANTINE_BYTES_MAX: u32 = 64 << 20;
 
-/// The queue of Nova's notifications. Two collectors share it, so each comes once.
+/// The queue for Nova's notifications. All collectors share it, so each notification is delivered once.
 pub(super) const NOTIFICATIONS: &str = "ceilometer_ha.notifications";
 /// How long the queue of Nova's notifications outlives the last collector.
 const NOTIFICATIONS_IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Notifications that may wait there: those of some thousand instances. Beyond it the oldest go.
+/// Maximum number of queued notifications, enough for a few thousand instances. Beyond it RabbitMQ drops the oldest.
 const NOTIFICATIONS_LENGTH_MAX: u32 = 50_000;
-/// Their bytes. Beyond it the oldest go.
+/// Maximum size of the notification queue in bytes. Beyond it RabbitMQ drops the oldest messages.
 const NOTIFICATIONS_BYTES_MAX: u32 = 256 << 20;
 
 /// The history queue and the live queue of a topic.
@@ -40,7 +39,7 @@ pub(super) fn of_topic(topic: &str) -> [Queue; 2] {
     [Queue::of_topic(topic), live(topic)]
 }
 
-/// The queue that the collectors have of what is said just now.
+/// The live queue of a topic, from which collectors update the current state.
 fn live(topic: &str) -> Queue {
     let arguments = [
         ("x-message-ttl", millis(LIVE_AGE_MAX)),
@@ -55,13 +54,12 @@ fn live(topic: &str) -> Queue {
     }
 }
 
-/// The queue for bodies with something in them that can't be read or verified. It lasts as the
-/// deployment's queues do.
+/// The queue for messages that fail decoding or authentication. Its durability follows the configuration.
 pub(super) fn quarantine(topic: &str, declared: &Declared) -> Queue {
     Queue {
         name: format!("{topic}.quarantine"),
         routing_key: None,
-        own: Some(lasting(
+        own: Some(with_configured_durability(
             declared,
             &[
                 ("x-max-length", QUARANTINE_LENGTH_MAX),
@@ -71,13 +69,13 @@ pub(super) fn quarantine(topic: &str, declared: &Declared) -> Queue {
     }
 }
 
-/// Where Nova's notifications come from, and their queue, once for each routing key that leads to it.
+/// The declaration of Nova's exchange, and one entry of the notification queue for each routing key to bind.
 pub(super) fn notifications(
     exchange: &str,
     topics: &[String],
     declared: &Declared,
 ) -> (Declared, Vec<Queue>) {
-    let own = lasting(
+    let own = with_configured_durability(
         declared,
         &[
             ("x-expires", millis(NOTIFICATIONS_IDLE_MAX)),
@@ -100,8 +98,11 @@ pub(super) fn notifications(
     (declared, keys.map(queue).collect())
 }
 
-/// How a bounded queue is declared that lasts as the deployment's do.
-fn lasting(declared: &Declared, numbers: &[(&str, u32)]) -> (QueueDeclareOptions, FieldTable) {
+/// The properties of a bounded queue with the configured durability and queue type.
+fn with_configured_durability(
+    declared: &Declared,
+    numbers: &[(&str, u32)],
+) -> (QueueDeclareOptions, FieldTable) {
     let mut arguments = bounded(numbers);
     if declared.quorum {
         let quorum = AMQPValue::LongString("quorum".into());
@@ -114,7 +115,7 @@ fn lasting(declared: &Declared, numbers: &[(&str, u32)]) -> (QueueDeclareOptions
     (options, arguments)
 }
 
-/// A queue that drops its oldest where it is full.
+/// Queue arguments with these limits, plus the policy to drop the oldest message on overflow.
 fn bounded(numbers: &[(&str, u32)]) -> FieldTable {
     let mut arguments = FieldTable::default();
     for (name, number) in numbers {

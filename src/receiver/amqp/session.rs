@@ -27,37 +27,37 @@ use crate::clock;
 use crate::model::Standing;
 use crate::wire::{self, Refusal, Via, envelope};
 
-/// Deliveries of the present that the broker may hand out before the first is acknowledged. That waits for
-/// nothing, so a few are enough to keep the connection busy.
+/// The prefetch count of the live queue. Its deliveries are acknowledged immediately, so a small value keeps the
+/// connection busy.
 const LIVE_PREFETCH: u16 = 100;
-/// Bytes of the present that are read before others get their turn. History reads one body in its own, so the present goes
-/// first where time is short.
+/// Maximum number of bytes read from the live queue before yielding. The history queue yields after each message, so
+/// current state has priority under load.
 const LIVE_TURN_BYTES_MAX: usize = 1 << 20;
-/// Messages of one body that are read before others get their turn.
+/// Maximum number of messages of one body that are processed before yielding to other tasks.
 const CHUNK_MAX: usize = 256;
-/// A quiet broker is asked so often whether it and the queue are still there: one that hangs says nothing,
-/// and heartbeats may be switched off.
-const ASK_EVERY: Duration = Duration::from_secs(15);
+/// How often an idle consumer checks that the broker and queue still exist. A hung broker sends nothing, and AMQP
+/// heartbeats may be disabled.
+const IDLE_CHECK_EVERY: Duration = Duration::from_secs(15);
 
 /// The minimum time between two checks for the shared exchange. A backlog may name an exchange that no longer exists.
 const REBIND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A connection and what consumes over it.
+/// A topic consumer and its current connection.
 pub(super) struct Session<'a> {
     pub(super) consumer: &'a Consumer,
     pub(super) link: &'a Link,
 }
 
-/// What is consumed from one queue.
+/// A subscription to one queue.
 pub(super) struct Subscription {
     queue: String,
     channel: Channel,
-    /// lapin says only once that they have ended, and [`Self::ready`] may be who hears it.
+    /// Fused, because lapin signals the end of the stream only once, and [`Self::ready`] may consume that signal.
     deliveries: Fuse<Deliveries>,
 }
 
 impl Subscription {
-    /// Begins to consume.
+    /// Starts consuming from a queue.
     pub(super) async fn begin(
         link: &Link,
         queue: &str,
@@ -66,7 +66,7 @@ impl Subscription {
         Self::begin_with(link, queue, prefetch, FieldTable::default()).await
     }
 
-    /// Begins to consume the live queue, with a priority that no other collector is likely to have.
+    /// Starts consuming from the live queue, with a priority that no other collector is likely to have.
     ///
     /// One collector then receives all hosts until it falls behind. With round-robin delivery, a hung
     /// collector could hold every message of one host while another, receiving the rest, called it silent.
@@ -93,10 +93,10 @@ impl Subscription {
         })
     }
 
-    /// The next delivery. A broker that says nothing is asked whether it is there.
+    /// Waits for the next delivery. While idle, periodically checks that the broker responds and the queue exists.
     pub(super) async fn next(&mut self, link: &Link) -> Result<Delivery, ConsumeError> {
         loop {
-            match tokio::time::timeout(ASK_EVERY, self.deliveries.next()).await {
+            match tokio::time::timeout(IDLE_CHECK_EVERY, self.deliveries.next()).await {
                 Ok(Some(Ok(delivery))) => return Ok(delivery),
                 Ok(Some(Err(source))) => {
                     let doing = format!("failed to consume from queue {}", self.queue);
@@ -111,14 +111,14 @@ impl Subscription {
         }
     }
 
-    /// The next delivery, if it is there already.
+    /// Returns the next delivery if it has already arrived.
     pub(super) fn ready(&mut self) -> Option<Delivery> {
         self.deliveries.next().now_or_never()??.ok()
     }
 
-    /// Says that this delivery and all before it are done with.
+    /// Acknowledges this delivery and all earlier ones.
     pub(super) async fn acknowledge_up_to(&self, delivery: u64) -> Result<(), BrokerError> {
-        give(&self.channel, Ack::AcknowledgeUpTo(delivery)).await
+        send_ack(&self.channel, Ack::AcknowledgeUpTo(delivery)).await
     }
 
     fn cancelled(&self, link: &Link) -> ConsumeError {
@@ -130,7 +130,8 @@ impl Subscription {
 }
 
 impl Session<'_> {
-    /// Consumes. Ok once it was told to stop, and all that was taken is acknowledged or given up.
+    /// Consumes both queues. Returns `Ok` after `stop` is set and all received deliveries are acknowledged or
+    /// abandoned.
     pub(super) async fn run(
         &self,
         inlet: &mut Option<Inlet>,
@@ -150,21 +151,21 @@ impl Session<'_> {
         };
         events.connected(self.link.member());
         backoff.worked();
-        let (tickets, told) = receipts();
-        let unanswered = Mutex::default();
+        let (tickets, settlements) = receipts();
+        let unacked = Mutex::default();
         let channel = history.channel.clone();
-        let mut acknowledging = pin!(self.acknowledge(&channel, told, &unanswered));
+        let mut acknowledging = pin!(self.acknowledge(&channel, settlements, &unacked));
         let ended = tokio::select! {
             biased;
             () = stopped(stop) => None,
             ended = &mut acknowledging => Some(ended.map_or_else(ConsumeError::from, |()| history.cancelled(self.link))),
-            ended = self.take_live(&mut live, delays, open) => Some(ended),
-            ended = self.take_history(&mut history, &tickets, &unanswered, open, quarantine) => Some(ended),
+            ended = self.consume_live(&mut live, delays, open) => Some(ended),
+            ended = self.consume_history(&mut history, &tickets, &unacked, open, quarantine) => Some(ended),
         };
         let result = match ended {
             Some(ended) => Err(ended),
             None => {
-                // Whoever stores must know that no more comes, and the other end of the tickets too.
+                // Dropping these signals to the writer and to the acknowledging task that no more messages will arrive.
                 *inlet = None;
                 drop(tickets);
                 cancel(&live).await?;
@@ -182,32 +183,33 @@ impl Session<'_> {
         } = self.consumer;
         let [history, live] = queues::of_topic(topic);
         if delays.is_empty() {
-            // Nothing tells how long these have waited, and a dead host would look alive. History has them all.
+            // Without known clock offsets, the age of queued messages is unknown, and a dead host would look alive. The
+            // history queue has copies of all of them.
             self.link.purge(&live.name).await?;
         }
-        // The present first, so that nothing comes as history alone.
+        // Subscribe to the live queue first, so that no new reading arrives only as history.
         let live = Subscription::begin_live(self.link, &live.name).await?;
         let history = Subscription::begin(self.link, &history.name, *prefetch).await?;
         Ok((history, live))
     }
 
-    async fn take_history(
+    async fn consume_history(
         &self,
         from: &mut Subscription,
         tickets: &Tickets,
-        unanswered: &Mutex<Unacked>,
+        unacked: &Mutex<Unacked>,
         inlet: &Inlet,
         quarantine: &mut Quarantine<'_>,
     ) -> ConsumeError {
         let mut rebind_from = clock::now();
         loop {
-            // Here others get their turn, and the end comes: no delivery is in hand.
+            // Yield while no delivery is in progress, so that other tasks run and shutdown can cancel this loop safely.
             tokio::task::yield_now().await;
             match from.next(self.link).await {
                 Ok(delivery) => {
-                    unanswered.lock().taken(delivery.delivery_tag);
+                    unacked.lock().taken(delivery.delivery_tag);
                     let ticket = tickets.open(delivery.delivery_tag);
-                    match self.take_in(&delivery, &ticket, inlet).await {
+                    match self.process_delivery(&delivery, &ticket, inlet).await {
                         Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
                         None => ticket.settle(),
                     }
@@ -239,8 +241,9 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Verifies what a delivery brings, and hands it over as soon as there is room. Returns why something in it is bad.
-    async fn take_in(
+    /// Verifies a delivery's messages and queues them for the writer, waiting for space. Returns the first reason for a
+    /// refusal, if any.
+    async fn process_delivery(
         &self,
         delivery: &Delivery,
         ticket: &Receipt,
@@ -260,7 +263,8 @@ impl Session<'_> {
                     for message in messages.by_ref().take(CHUNK_MAX) {
                         let accepted = message.and_then(|message| {
                             let mut message = wire::accept(message, &verifier, Via::Topic(topic))?;
-                            // Nobody knows how long it waited in the queue.
+                            // The message may have been queued for any length of time, so it must not update the
+                            // current state.
                             if message.evidence.standing == Standing::Live {
                                 message.evidence.standing = Standing::Backlog;
                             }
@@ -274,7 +278,7 @@ impl Session<'_> {
                     events.verdicts.accepted(chunk.len());
                     inlet.deliver(chunk, now).await;
                     if messages.peek().is_some() {
-                        // A long body keeps nobody else from the processor.
+                        // Yield, so that a large body doesn't starve other tasks.
                         tokio::task::yield_now().await;
                     }
                 }
@@ -288,8 +292,9 @@ impl Session<'_> {
         refusals.first().copied()
     }
 
-    /// Shows what is said just now. Nothing of it is counted but losses, because all of it comes as history.
-    async fn take_live(
+    /// Updates the current state from the live queue. Only losses are counted here, because every message is also
+    /// counted when it arrives as history.
+    async fn consume_live(
         &self,
         from: &mut Subscription,
         delays: &mut Delays,
@@ -300,13 +305,13 @@ impl Session<'_> {
                 Ok(delivery) => delivery,
                 Err(ended) => return ended,
             };
-            self.show(&delivery, delays, inlet);
+            self.queue_states(&delivery, delays, inlet);
             let mut bytes = delivery.data.len();
             while bytes < LIVE_TURN_BYTES_MAX
                 && let Some(next) = from.ready()
             {
                 delivery = next;
-                self.show(&delivery, delays, inlet);
+                self.queue_states(&delivery, delays, inlet);
                 bytes += delivery.data.len();
             }
             if let Err(error) = from.acknowledge_up_to(delivery.delivery_tag).await {
@@ -316,7 +321,7 @@ impl Session<'_> {
         }
     }
 
-    fn show(&self, delivery: &Delivery, delays: &mut Delays, inlet: &Inlet) {
+    fn queue_states(&self, delivery: &Delivery, delays: &mut Delays, inlet: &Inlet) {
         let Consumer { topic, events, .. } = self.consumer;
         let wall = clock::utc();
         let now = clock::now();
@@ -339,18 +344,18 @@ impl Session<'_> {
         DROPPED.add(&["state_lost"], inlet.show(messages, now));
     }
 
-    /// Answers what is settled, until nothing can be any more.
+    /// Acknowledges or rejects settled deliveries, until the `Tickets` and all receipts are dropped.
     async fn acknowledge(
         &self,
         channel: &Channel,
-        mut told: UnboundedReceiver<Settled>,
-        unanswered: &Mutex<Unacked>,
+        mut settlements: UnboundedReceiver<Settled>,
+        unacked: &Mutex<Unacked>,
     ) -> Result<(), BrokerError> {
         let mut settled = Vec::new();
-        while told.recv_many(&mut settled, usize::MAX).await > 0 {
-            let answers = unanswered.lock().answer(&settled);
+        while settlements.recv_many(&mut settled, usize::MAX).await > 0 {
+            let answers = unacked.lock().answer(&settled);
             for answer in answers {
-                give(channel, answer).await?;
+                send_ack(channel, answer).await?;
             }
             for one in settled.drain(..) {
                 self.consumer.events.answered(one.is_lost);
@@ -360,8 +365,8 @@ impl Session<'_> {
     }
 }
 
-/// Gives the broker an answer.
-async fn give(channel: &Channel, answer: Ack) -> Result<(), BrokerError> {
+/// Sends an acknowledgement or rejection to the broker.
+async fn send_ack(channel: &Channel, answer: Ack) -> Result<(), BrokerError> {
     let (delivery, multiple) = match answer {
         Ack::Acknowledge(delivery) => (delivery, false),
         Ack::AcknowledgeUpTo(delivery) => (delivery, true),

@@ -19,15 +19,15 @@ use crate::wire::{Frame, Measurement, entry};
 /// confirm a storage loss.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
-/// How many intervals may lie between two frames without being a gap. After a lost frame the stored
-/// state is close to expiring, so the next one must not wait.
+/// Maximum number of intervals between two frames that doesn't count as a gap. After a lost frame the stored state is
+/// close to expiring, so the next one must not wait.
 const INTERVALS_APART_MAX: f64 = 1.5;
 
-/// The most kinds of frame that are remembered, at about 150 bytes each. A host has up to ten on
-/// each path. Frames of further kinds are decoded in full.
+/// Maximum number of frame kinds remembered, at about 150 bytes each. A host has up to ten on each path. Frames of
+/// further kinds are decoded in full.
 const KINDS_MAX: usize = 262_144;
 
-/// How long a kind that no longer arrives is kept, at least.
+/// The minimum time for which a frame kind is remembered after it stops arriving.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// Identifies frames with one layout that came by one path to one address.
@@ -37,7 +37,7 @@ pub(super) struct FrameKind {
     key: u64,
 }
 
-/// What a repeat needs to know of each reading.
+/// The properties of a reading that are needed to process a repeat without decoding it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Role {
     is_state: bool,
@@ -53,13 +53,13 @@ pub(super) struct KnownFrame {
     states: u64,
     first_seq: u64,
     observed_at: UtcTime,
-    /// The configuration under which its sender's rights were checked.
+    /// The reload count of the configuration under which the sender's permissions were checked.
     pub(super) checked_in: u64,
     gap_max: Duration,
-    /// How long its readings are valid.
+    /// How long the frame's readings are valid.
     timeout_seconds: f64,
     last_at: Instant,
-    /// Since when it has repeated without a gap.
+    /// Since when the frame has repeated without a gap.
     regular_since: Instant,
 }
 

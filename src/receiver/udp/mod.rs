@@ -26,11 +26,11 @@ use crate::metrics::metrics;
 use crate::model::Shared;
 use crate::wire::Verifier;
 
-/// The transport, in labels.
+/// The value of the `transport` metric label.
 pub const TRANSPORT: &str = "udp";
 
 metrics! {
-    /// What the UDP socket has.
+    /// Metrics of the UDP socket.
     METRICS:
     DATAGRAMS = Counter::new("ceilometer_ha_datagrams_total", &["transport"], "UDP datagrams received");
     DROPPED = Counter::new("ceilometer_ha_datagrams_dropped_total", &["transport"],
@@ -41,14 +41,15 @@ metrics! {
         "Size of the UDP socket's receive buffer in bytes");
 }
 
-/// The largest datagram there is.
+/// The maximum size of a UDP datagram in bytes.
 const DATAGRAM_MAX: usize = 65_536;
-/// How long, once it is time to stop, what the kernel has taken in already is still read. The whole
-/// buffer takes half a second; more comes only from somebody who doesn't stop sending, and is lost.
+/// How long the socket buffer is still read during shutdown. A full buffer takes half a second; anything beyond that
+/// comes from senders that are still active, and is lost.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// How many datagrams are read ahead before some are verified, so that the kernel drops none where more come than can be.
+/// How many datagrams are read before some are verified, so that the kernel drops none when they arrive faster than
+/// they can be verified.
 const READ_AHEAD: usize = 256;
-/// How many are verified before more are read.
+/// How many datagrams are verified before more are read.
 const VERIFIED_AT_ONCE: usize = 16;
 
 /// The pause after reading nothing but repeated frames. Waking up for each would cost more than verifying it.
@@ -60,8 +61,8 @@ pub struct UdpReceiver {
 }
 
 impl UdpReceiver {
-    /// Receives from a bound socket, and asks for the large buffer: with CAP_NET_ADMIN the kernel grants it, without it
-    /// gives up to `net.core.rmem_max`.
+    /// Wraps a bound socket and requests a large receive buffer. Without `CAP_NET_ADMIN`, the kernel limits it to
+    /// `net.core.rmem_max`.
     pub fn new(socket: UdpSocket) -> io::Result<Self> {
         Socket::new(socket).map(|socket| UdpReceiver { socket })
     }
@@ -81,8 +82,8 @@ impl UdpReceiver {
         self.socket.log_listening();
     }
 
-    /// Receives until `stop`, and then what the kernel still holds. Blocks its thread. Each datagram is
-    /// verified with what holds when its turn comes.
+    /// Blocks the thread and receives until `stop` is set, then drains the socket buffer. Each datagram is verified
+    /// with the configuration in effect when it is processed.
     pub fn run(
         mut self,
         verifier: &Shared<Verifier>,
@@ -100,7 +101,7 @@ impl UdpReceiver {
             }
             let now = clock::now();
             let is_congested = deadline.is_none() && out.is_congested(now);
-            let takes_repeats = out.takes_repeats();
+            let accepts_repeats = out.accepts_repeats();
             let (mut read, mut repeats) = (0, 0);
             for n in 0..READ_AHEAD {
                 let has_time = pending.is_empty() || is_congested;
@@ -115,7 +116,7 @@ impl UdpReceiver {
                 // Repeats are cheap to store, but only without gaps. Under overload they therefore
                 // overtake the other datagrams, and the hosts become cheap one after another.
                 let may_pass = is_congested || !pending.holds_sender_of(&arrived);
-                match takes_repeats && may_pass && verifier.take_repeat(datagram, &arrived) {
+                match accepts_repeats && may_pass && verifier.take_repeat(datagram, &arrived) {
                     true => repeats += 1,
                     false => pending.push(datagram, arrived),
                 }
@@ -123,7 +124,7 @@ impl UdpReceiver {
             }
             if repeats > 0 && read < READ_AHEAD && pending.is_empty() && deadline.is_none() {
                 #[allow(clippy::disallowed_methods)]
-                // the kernel has timestamped what arrives meanwhile
+                // the kernel timestamps datagrams that arrive during the pause
                 std::thread::sleep(PAUSE_AFTER_REPEATS);
             }
             if read < READ_AHEAD && pending.is_empty() && deadline.is_some() {

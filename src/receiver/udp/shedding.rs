@@ -13,24 +13,25 @@ use crate::receiver::fair_queue::{FairQueue, Load, Sender};
 use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::Inlet;
 
-/// What a host says of its storage at once, if it has no more than eight gateways.
+/// The maximum size in bytes of one storage poll of a host with up to eight gateways.
 const USUAL_MAX: usize = 16_384;
-/// How long a datagram may have waited unread among those of a crowd. Then more come than can be read or stored, and others
-/// are dropped.
+/// How long a datagram may wait unverified while many senders are queued. A longer wait indicates overload, and load is
+/// shed.
 const LATE_AFTER: Duration = Duration::from_secs(1);
-/// Datagrams that may wait unverified, and their bytes: as much as the kernel's buffer holds. Who floods fills no more than a
-/// share of it; where all of it is full, whatever comes is lost.
+/// Maximum number of unverified datagrams, about as many as the kernel's buffer holds. A flooding sender can fill only
+/// its share; when the whole buffer is full, datagrams are dropped.
 const UNREAD_MAX: usize = 65_536;
-/// Their bytes; beyond it likewise.
+/// Maximum total size of the unverified datagrams in bytes.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
-/// How many of one address are verified before the next one's. What a host says in a second stays together: in several
-/// batches it would cost several times as much.
+/// How many datagrams of one address are verified in a row. This keeps one second of a host's traffic in one batch;
+/// spread over several, it would cost several times as much.
 const TURN: usize = 8;
-/// Who has more than so many datagrams unread floods: no agent says as much in several seconds. He waits for himself, and
-/// nobody is dropped for him.
+/// A sender with more queued datagrams than this is flooding: no agent sends as many in several seconds. It delays only
+/// itself, and no other sender's datagrams are dropped for it.
 const FLOOD: usize = 256;
-/// How many addresses at least a crowd has. What fewer sent and waits came all at once, and is read all the same.
-const CROWD: usize = 16;
+/// The minimum number of queued addresses for a delay to count as overload. A backlog from fewer is a burst, and is
+/// processed in full.
+const OVERLOAD_SENDERS_MIN: usize = 16;
 
 /// The datagrams that were read from the socket and are not verified yet.
 pub(super) struct LoadShedder<'a> {
@@ -60,14 +61,15 @@ impl<'a> LoadShedder<'a> {
     pub(super) fn pop(&mut self) -> Option<(DatagramInfo, Vec<u8>)> {
         let (arrived, datagram) = self.unread.pop()?;
         let now = clock::now();
-        let is_late = now > arrived.read_at + LATE_AFTER && self.unread.senders() >= CROWD;
+        let is_late =
+            now > arrived.read_at + LATE_AFTER && self.unread.senders() >= OVERLOAD_SENDERS_MIN;
         if is_late && !self.is_flooded_by(self.sender(&arrived)) {
             self.shed(now);
         }
         Some((arrived, datagram))
     }
 
-    /// Whether an earlier datagram of this sender waits.
+    /// Whether an earlier datagram of this sender is still queued.
     pub(super) fn holds_sender_of(&self, arrived: &DatagramInfo) -> bool {
         !self.is_empty() && self.unread.count_of(self.sender(arrived)) > 0
     }
@@ -76,7 +78,7 @@ impl<'a> LoadShedder<'a> {
     pub(super) fn push(&mut self, datagram: &[u8], arrived: DatagramInfo) {
         let sender = self.sender(&arrived);
         let free = self.unread.free();
-        // However small it is: where there is only room for small ones, every host loses what it says of its storage.
+        // Shed even for a small datagram: if only small ones fit, every host would lose its storage readings.
         if (free.count == 0 || free.bytes < USUAL_MAX) && !self.is_flooded_by(sender) {
             self.shed(arrived.read_at);
         }
@@ -106,14 +108,14 @@ impl<'a> LoadShedder<'a> {
         self.unread.count_of(sender) > FLOOD
     }
 
-    /// Drops all that one address has sent and nobody has read yet, that of another each time. A host that loses what it said in
-    /// a second costs nothing, and is heard again in the next one.
+    /// Drops all queued datagrams of one address, rotating through the addresses. A host that loses one second of
+    /// readings causes no load, and is seen again in the next second.
     fn shed(&mut self, now: Instant) {
         let datagrams = self.unread.drop_one();
         self.dropped(datagrams, now);
     }
 
-    /// Somebody who doesn't flood wasn't heard.
+    /// Logs and counts datagrams dropped from a sender that is not flooding.
     fn dropped(&self, datagrams: usize, now: Instant) {
         DROPPED.add(&[TRANSPORT], datagrams);
         self.health.dropped_unread(now);
@@ -127,13 +129,13 @@ impl<'a> LoadShedder<'a> {
     }
 }
 
-/// Room for datagrams that nobody has verified yet. Each address gives some in its turn.
+/// Creates the round-robin queue for unverified datagrams.
 fn unread<T>() -> FairQueue<T> {
-    let most = Load {
+    let capacity = Load {
         count: UNREAD_MAX,
         bytes: UNREAD_BYTES_MAX,
     };
-    FairQueue::new(most, TURN)
+    FairQueue::new(capacity, TURN)
 }
 
 #[cfg(test)]
@@ -143,22 +145,24 @@ mod tests {
     use super::*;
     use crate::receiver::intake::intake;
 
-    /// Some hosts have said something, the first of them long ago or very much.
+    /// Each case varies the age and number of the first host's datagrams, and the number of other hosts.
     #[test]
-    fn others_are_dropped_only_in_a_crowd_where_the_next_waited_long_and_its_sender_is_no_flood() {
+    fn load_is_shed_only_for_late_datagrams_among_many_normal_senders() {
         let (inlet, _outlet) = intake();
         let now = clock::now();
         let long_ago = now.checked_sub(LATE_AFTER * 2).unwrap();
-        for (read_at, said, others, is_deaf) in [
-            (now, 1, CROWD, false),
-            (long_ago, 1, CROWD, true),
-            (long_ago, 1, CROWD - 1, false),
-            (long_ago, 10 * FLOOD, CROWD, false),
+        for (read_at, datagrams, others, expects_loss) in [
+            (now, 1, OVERLOAD_SENDERS_MIN, false),
+            (long_ago, 1, OVERLOAD_SENDERS_MIN, true),
+            (long_ago, 1, OVERLOAD_SENDERS_MIN - 1, false),
+            (long_ago, 10 * FLOOD, OVERLOAD_SENDERS_MIN, false),
         ] {
             let health = ReceiverHealth::default();
             let mut pending = LoadShedder::new(&inlet, &health);
             let others = (1..=others).map(|_| (now, 1));
-            for (host, (read_at, said)) in (1..).zip([(read_at, said)].into_iter().chain(others)) {
+            for (host, (read_at, datagrams)) in
+                (1..).zip([(read_at, datagrams)].into_iter().chain(others))
+            {
                 let from = (Ipv4Addr::new(192, 0, 2, host), 1).into();
                 let arrived = DatagramInfo {
                     length: 1,
@@ -168,18 +172,18 @@ mod tests {
                     at: None,
                     read_at,
                 };
-                (0..said).for_each(|_| pending.push(&[0], arrived));
+                (0..datagrams).for_each(|_| pending.push(&[0], arrived));
             }
             for _ in 0..super::super::VERIFIED_AT_ONCE {
                 pending.pop();
             }
-            assert_eq!(health.lost().is_some(), is_deaf, "{said}");
+            assert_eq!(health.lost().is_some(), expects_loss, "{datagrams}");
         }
     }
 
-    /// Each second a hundred hosts speak, always in the same order, and there is room for ninety.
+    /// In each second 100 hosts send in the same order, and there is capacity for 90.
     #[test]
-    fn everybody_is_dropped_as_often_as_others() {
+    fn shedding_drops_all_senders_equally_often() {
         let mut unread = unread();
         let mut dropped = [0; 100];
         for _ in 0..100 {
@@ -199,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn who_floods_waits_in_his_own_line_and_leaves_room_for_everybody() {
+    fn flooding_sender_is_limited_to_its_share_and_turn() {
         let mut unread = unread();
         let kept = (0..2 * UNREAD_MAX).filter(|_| unread.push(1, 100, 1).is_ok());
         assert_eq!(kept.count(), UNREAD_MAX * 4 / 5 + 1);

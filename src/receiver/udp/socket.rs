@@ -18,7 +18,7 @@ use crate::log::now_and_then;
 use crate::model::UtcTime;
 use crate::receiver::health::ReceiverHealth;
 
-/// How long a stop may go unnoticed on a quiet socket.
+/// The read timeout, which bounds how late a stop request is noticed on an idle socket.
 const STOP_CHECK: Duration = Duration::from_millis(100);
 
 /// An open socket.
@@ -38,9 +38,9 @@ impl Socket {
             setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
         }
         setsockopt(&socket, sockopt::RxqOvfl, &1)?;
-        // What waits in the buffer while we are stopped is as old as it is.
+        // Kernel timestamps keep the true age of datagrams that wait in the buffer while this process is stalled.
         setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
-        // A socket that takes what comes to any address learns of each datagram to which it came.
+        // A socket bound to a wildcard address needs this to learn each datagram's destination address.
         match local.ip() {
             IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
             IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
@@ -89,7 +89,7 @@ impl Socket {
         }
     }
 
-    /// The next datagram; None if there is none now.
+    /// Reads the next datagram into `buffer`. Returns `None` if none is available or reading fails.
     pub(super) fn next(
         &mut self,
         buffer: &mut [u8],
@@ -161,18 +161,18 @@ impl Socket {
     }
 }
 
-/// A datagram in the buffer.
+/// The metadata of a received datagram.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DatagramInfo {
     pub(super) length: usize,
     pub(super) from: Option<SocketAddr>,
-    /// Whether it was sent by this process.
+    /// Whether this process sent the datagram.
     pub(super) is_own: bool,
-    /// The address of ours that it was sent to.
+    /// The local address that the datagram was sent to.
     pub(super) to: SocketAddr,
-    /// When the kernel got it, by our wall clock.
+    /// The kernel's receive timestamp, in wall-clock time.
     pub(super) at: Option<UtcTime>,
-    /// When it was taken from the kernel.
+    /// When the datagram was read from the socket.
     pub(super) read_at: Instant,
 }
 

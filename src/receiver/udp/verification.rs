@@ -17,7 +17,7 @@ use crate::wire::{self, Frame, Refusal, RepeatedFrame, Verifier, Via};
 /// Verifies the datagrams of one socket.
 pub(super) struct DatagramVerifier<'a> {
     configured: &'a Shared<Verifier>,
-    /// The one in force, and how often it was replaced.
+    /// The verifier in effect; `reloads` counts how often it was replaced.
     verifier: Arc<Verifier>,
     reloads: u64,
     out: &'a Inlet,
@@ -47,15 +47,17 @@ impl<'a> DatagramVerifier<'a> {
         }
     }
 
-    /// Verifies and reads one datagram and hands its messages over, or counts why not. Never waits.
+    /// Verifies and decodes one datagram, then queues its messages or counts their refusals. Never blocks.
     pub(super) fn verify(&mut self, datagram: &[u8], arrived: &DatagramInfo) {
         if self.take_repeat(datagram, arrived) {
             return;
         }
         if arrived.is_own {
             let (messages, _) = wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
-            let signs = messages.iter().filter_map(|sign| sign.identity.as_ref());
-            return signs.for_each(|sign| self.out.sign(sign.seq));
+            let heartbeats = messages
+                .iter()
+                .filter_map(|message| message.identity.as_ref());
+            return heartbeats.for_each(|heartbeat| self.out.sign(heartbeat.seq));
         }
         self.count(datagram);
         let messages = self.decode(datagram, arrived);
@@ -110,7 +112,8 @@ impl<'a> DatagramVerifier<'a> {
             let (_, refusals) = frame.receive(&self.verifier, Via::Udp(arrived.to));
             known.checked_in = refusals.is_empty().then_some(self.reloads)?;
         }
-        // In this order: whatever stops us in between makes a reading older, and no clock wrong.
+        // Read the wall clock first: a stall between the two reads then only ages a reading, and doesn't distort a
+        // clock offset.
         let wall = clock::utc();
         let now = clock::now();
         let mut times = measurements.iter().map(|it| it.observed_at);
@@ -152,7 +155,7 @@ impl<'a> DatagramVerifier<'a> {
     fn decode(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
         let verifier = &*self.verifier;
         let (messages, mut refusals) = wire::receive(datagram, verifier, Via::Udp(arrived.to));
-        // In this order, as above.
+        // Read the wall clock first, for the same reason as in `as_repeat`.
         let wall = clock::utc();
         let now = clock::now();
         let mut dated = Vec::with_capacity(messages.len());
@@ -170,8 +173,8 @@ impl<'a> DatagramVerifier<'a> {
         }
         let frame = Frame::open(datagram).ok();
         if let Some(frame) = frame.as_ref().filter(|_| !dated.is_empty()) {
-            // Its host's earlier frames are stored first.
-            self.out.hurry(frame.observer, now);
+            // The host's earlier frames must be stored first.
+            self.out.mark_urgent(frame.observer, now);
             let is_live = |it: &Received| it.evidence.standing == Standing::Live;
             if refusals.is_empty() && dated.iter().all(is_live) {
                 let kind = self.known.kind_of(frame, arrived.to);

@@ -22,16 +22,16 @@ fn copy_of(release: &str) -> TempDir {
     copy
 }
 
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(folder).unwrap().map(|it| it.unwrap().path());
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
     paths
         .map(|path| (path.clone(), fs::read(path).unwrap()))
         .collect()
 }
 
 /// Opens a spool and reads all of it, at a time when nothing has expired.
-fn open(folder: &TempDir) -> (Store<DiskFolder>, Vec<Stored>) {
-    let mut store = Store::open(DiskFolder::open(folder.path()).unwrap(), 64 << 20).unwrap();
+fn open(dir: &TempDir) -> (Store<DiskFolder>, Vec<Stored>) {
+    let mut store = Store::open(DiskFolder::open(dir.path()).unwrap(), 64 << 20).unwrap();
     let records = store
         .read(usize::MAX, UtcTime::from_unix_micros(0))
         .unwrap();
@@ -83,7 +83,7 @@ fn a_released_spool_gets_a_version_and_resumes_after_a_restart() {
 fn format_1_progress_is_honoured() {
     let spool = copy_of("3bc7489");
     let (_, all) = open(&spool);
-    // Written by 3bc7489: segment 1, offset 209.
+    // Written by release 0.1: segment 1, offset 209.
     let progress = b"HAPROGR\x01\x01\0\0\0\0\0\0\0\xd1\0\0\0\0\0\0\0\xb5\x0f\xf5\x69";
     assert!(all[0].end.offset >= 209);
     fs::write(spool.path().join("progress"), progress).unwrap();
@@ -96,7 +96,7 @@ fn a_corrupt_format_1_record_loses_no_other_record() {
     let (_, all) = open(&spool);
     let path = spool.path().join(FIRST_SEGMENT);
     let intact = fs::read(&path).unwrap();
-    // Each field of the header, and the body.
+    // Corrupt each field of the header in turn, then the body.
     for offset in [0, 4, 7, 8, 12, 20, 24, 28, 36, all[0].end.offset - 1] {
         let mut bytes = intact.clone();
         bytes[offset] ^= 1;

@@ -1,8 +1,7 @@
-//! Agent, collector, broker and database killed at random moments while readings travel over all of
-//! them: whatever was accepted is in the database once, and the present is never late by more than
-//! the outage.
+//! Kills the agent, collector, broker and database at random moments. Every accepted reading must be stored exactly
+//! once, and the current state must recover soon after each outage.
 //!
-//! `CHAOS_KILLS` says how many times something is killed, `CHAOS_SEED` repeats a run.
+//! `CHAOS_KILLS` sets the number of kills, and `CHAOS_SEED` reproduces a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -16,13 +15,13 @@ use crate::support::site::{HOST, Site};
 use crate::support::{mariadb, program, rabbitmq, run, wait_until};
 use ceilometer_ha::clock;
 
-/// How many times something is killed where nobody asks for more.
+/// The default number of kills.
 const KILLS: u64 = 12;
-/// By how much the present may be late once everything runs again: reconnecting takes turns of some
-/// seconds, on a machine that may be busy.
+/// How long the current state may take to recover after a restart. Reconnecting takes several seconds, and the machine
+/// may be busy.
 const MARGIN: Duration = Duration::from_secs(15);
 
-/// Who is killed.
+/// The component to kill.
 #[derive(Debug, Clone, Copy)]
 enum Victim {
     Agent,
@@ -31,8 +30,8 @@ enum Victim {
     Database,
 }
 
-/// Every part that a reading passes.
-struct Plant {
+/// All components that a reading passes through.
+struct Deployment {
     site: Site,
     broker: rabbitmq::Server,
     database: mariadb::Server,
@@ -40,23 +39,23 @@ struct Plant {
     collector: Option<Process>,
 }
 
-impl Plant {
+impl Deployment {
     fn start() -> Self {
-        let mut plant = Plant {
+        let mut deployment = Deployment {
             site: Site::new(),
             broker: rabbitmq::Server::start(),
             database: mariadb::Server::start(),
             agent: None,
             collector: None,
         };
-        plant.write_files();
+        deployment.write_files();
         let mut dbsync = Command::new(program("ceilometer-collector-ha"));
         run(dbsync
             .args(["dbsync", "--config-file"])
-            .arg(plant.site.path("collector.conf")));
-        plant.start_again(Victim::Collector);
-        plant.start_again(Victim::Agent);
-        plant
+            .arg(deployment.site.path("collector.conf")));
+        deployment.start_again(Victim::Collector);
+        deployment.start_again(Victim::Agent);
+        deployment
     }
 
     fn write_files(&self) {
@@ -116,7 +115,7 @@ impl Plant {
         self.accepted().values().map(BTreeSet::len).sum()
     }
 
-    /// Waits until so many more were accepted, which is a moment that nobody foresees.
+    /// Waits until `more` further readings have been accepted, which randomizes the moment of the next kill.
     fn wait_for_accepted(&self, more: usize) {
         let enough = self.count_accepted() + more;
         wait_until("readings to be accepted", || match self.count_accepted() {
@@ -131,7 +130,7 @@ impl Plant {
         lines.join("\n")
     }
 
-    /// What is in the history, by epoch and number, and how many times.
+    /// How often each reading is stored in history, by epoch and sequence number.
     fn stored(&self) -> BTreeMap<(u64, u64), u64> {
         let rows = self.database.sql(
             "SELECT m.value, CAST(s.volume AS UNSIGNED), count(*) FROM sample s \
@@ -147,14 +146,14 @@ impl Plant {
             .collect()
     }
 
-    /// Waits until the state is of a reading that was made after this moment; by the clock of this
-    /// machine, which is everybody's.
-    fn wait_for_present(&self, after: i64) {
+    /// Waits until the current state comes from a reading taken after this time. All components share this machine's
+    /// clock.
+    fn wait_for_current_state(&self, after: i64) {
         let sql = format!(
             "SELECT count(*) FROM ha_present WHERE observer = '{HOST}' AND meter = 'compute.heartbeat' \
              AND observed_at > {after}"
         );
-        wait_until("the present to be shown", || {
+        wait_until("the current state to be updated", || {
             match self.database.number(&sql) {
                 1 => Ok(()),
                 _ => Err(self.tail()),
@@ -163,10 +162,10 @@ impl Plant {
     }
 }
 
-/// Numbers that look random and can be had again.
-struct Dice(u64);
+/// A seeded xorshift random number generator.
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, most: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -189,32 +188,34 @@ fn number_from(variable: &str) -> Option<u64> {
 }
 
 #[test]
-fn whoever_is_killed_nothing_accepted_is_missing_and_nothing_is_twice() {
+fn random_kills_lose_and_duplicate_no_readings() {
     let seed = number_from("CHAOS_SEED").unwrap_or_else(|| clock::utc().unix_millis() | 1);
     let kills = number_from("CHAOS_KILLS").unwrap_or(KILLS);
     println!("CHAOS_SEED={seed} CHAOS_KILLS={kills}");
-    let mut dice = Dice(seed);
-    let mut plant = Plant::start();
+    let mut rng = Rng(seed);
+    let mut deployment = Deployment::start();
     for round in 0..kills {
-        plant.wait_for_accepted(1 + usize::try_from(dice.below(25)).unwrap());
-        // Each once before chance decides.
+        deployment.wait_for_accepted(1 + usize::try_from(rng.below(25)).unwrap());
+        // Kill the broker and the database once each, then choose at random.
         let victim = match round {
             0 => Victim::Broker,
             1 => Victim::Database,
-            _ => dice.victim(),
+            _ => rng.victim(),
         };
-        plant.kill(victim);
+        deployment.kill(victim);
         let killed = clock::now();
-        plant.start_again(victim);
+        deployment.start_again(victim);
         let (outage, back) = (killed.elapsed(), clock::utc().unix_micros());
-        plant.wait_for_present(back);
+        deployment.wait_for_current_state(back);
         let late = killed.elapsed();
-        println!("{round}: {victim:?} was away for {outage:?}, the present for {late:?}");
+        println!(
+            "{round}: {victim:?} was down for {outage:?}, the current state was stale for {late:?}"
+        );
         assert!(late <= outage + MARGIN, "{victim:?}: {late:?}");
     }
-    let agent = plant.agent.take().unwrap();
+    let agent = deployment.agent.take().unwrap();
     assert!(agent.terminate().success());
-    let accepted = plant.accepted();
+    let accepted = deployment.accepted();
     let made: u64 = accepted.values().filter_map(|numbers| numbers.last()).sum();
     let count: usize = accepted.values().map(BTreeSet::len).sum();
     println!("{count} of {made} readings were accepted");
@@ -223,7 +224,7 @@ fn whoever_is_killed_nothing_accepted_is_missing_and_nothing_is_twice() {
         "{count} of {made}"
     );
     wait_until("everything accepted to be stored", || {
-        let stored = plant.stored();
+        let stored = deployment.stored();
         let missing: Vec<_> = accepted
             .iter()
             .flat_map(|(epoch, numbers)| numbers.iter().map(move |number| (*epoch, *number)))
@@ -234,8 +235,12 @@ fn whoever_is_killed_nothing_accepted_is_missing_and_nothing_is_twice() {
             missing => Err(format!("{} are missing: {missing:?}", missing.len())),
         }
     });
-    let twice: Vec<_> = plant.stored().into_iter().filter(|(_, n)| *n > 1).collect();
+    let twice: Vec<_> = deployment
+        .stored()
+        .into_iter()
+        .filter(|(_, n)| *n > 1)
+        .collect();
     assert!(twice.is_empty(), "stored twice: {twice:?}");
-    // What was sent but not heard to be accepted may be there as well, once.
-    assert!(plant.collector.take().unwrap().terminate().success());
+    // Readings that were sent but not logged as accepted may also be stored, but only once.
+    assert!(deployment.collector.take().unwrap().terminate().success());
 }

@@ -1,4 +1,4 @@
-//! A cluster of three brokers with quorum queues, as OpenStack's controllers have it.
+//! A three-node RabbitMQ cluster with quorum queues, as on typical OpenStack controllers.
 
 use ceilometer_ha::pipeline::Policy;
 
@@ -10,7 +10,7 @@ use crate::support::wait_until;
 const QUORUM: &str = "rabbit_quorum_queue = true";
 
 #[test]
-fn a_member_that_dies_costs_no_reading() {
+fn killing_a_cluster_node_loses_no_readings() {
     let mut members = Server::start_cluster();
     let running = members[0].eval("length(rabbit_nodes:all_running())");
     assert_eq!(running, "3");
@@ -25,14 +25,19 @@ fn a_member_that_dies_costs_no_reading() {
     });
     let mut publishing = Publishing::start(&url, QUORUM, Policy::Queue(1024));
     publishing.push(50);
-    let told = publishing.wait("all to be confirmed", |told| told.confirmed == 50);
+    let events = publishing.wait("all to be confirmed", |events| events.confirmed == 50);
 
-    let connected = told.members.last().expect("a member");
-    let is_it = |member: &Server| connected.ends_with(&format!(":{}", member.port()));
-    let dying = members.iter().position(is_it).expect("one of the three");
+    let connected = events.members.last().expect("a member");
+    let is_connected = |member: &Server| connected.ends_with(&format!(":{}", member.port()));
+    let dying = members
+        .iter()
+        .position(is_connected)
+        .expect("one of the three");
     members.remove(dying).kill();
     publishing.push(50);
-    publishing.wait("all to be confirmed again", |told| told.confirmed == 100);
+    publishing.wait("all to be confirmed again", |events| {
+        events.confirmed == 100
+    });
     wait_until("all to be stored", || {
         let stored = site.number("SELECT count(*) FROM sample");
         (stored == 100).then_some(()).ok_or(stored.to_string())

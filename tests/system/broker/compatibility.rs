@@ -57,9 +57,9 @@ fn has_state(site: &Site, host: &str) -> bool {
 
 fn publish_one(url: &str, options: &str) -> Publishing {
     let mut publishing = Publishing::start(url, options, Policy::Queue(16));
-    publishing.wait("a connection", |told| !told.members.is_empty());
+    publishing.wait("a connection", |events| !events.members.is_empty());
     publishing.push(1);
-    publishing.wait("a confirmation", |told| told.confirmed == 1);
+    publishing.wait("a confirmation", |events| events.confirmed == 1);
     publishing
 }
 
@@ -77,21 +77,21 @@ fn ceilometer_publishes_with_any_queue_type_after_we_declared_first() {
     // oslo.messaging cannot parse a password that contains a slash.
     let server = Server::start_with(&[("default_pass", "plain")]);
     let url = format!("rabbit://{USER}:plain@127.0.0.1:{}/{VHOST}", server.port());
-    for (ours, theirs) in [
+    for (our_options, ceilometer_query) in [
         (QUORUM, ""),
         (QUORUM, "?rabbit_quorum_queue=true"),
         (DURABLE, ""),
     ] {
         let site = Site::new();
-        let collector = collector(&site, &url, ours);
+        let collector = collector(&site, &url, our_options);
         let sent = run_script(
             "notify.py",
-            &[&format!("{url}{theirs}"), "notifications"],
+            &[&format!("{url}{ceilometer_query}"), "notifications"],
             "",
         );
-        assert_eq!(sent, Ok(true.into()), "{ours} {theirs}");
+        assert_eq!(sent, Ok(true.into()), "{our_options} {ceilometer_query}");
         // This agent finds Ceilometer's exchange, which the collector didn't.
-        publish_one(&url, ours).end();
+        publish_one(&url, our_options).end();
         wait_for("the current state", || has_state(&site, "n").then_some(()));
         assert!(collector.terminate().success());
         reset(&server);
@@ -121,7 +121,7 @@ fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
     server.delete_queue(QUEUE);
     client.declare(durable());
     early.push(1);
-    early.wait("a confirmation", |told| told.confirmed == 2);
+    early.wait("a confirmation", |events| events.confirmed == 2);
     assert_eq!(server.queue_length(QUEUE), Some(1));
 
     // A user who may not declare the fallback keeps working.
@@ -137,7 +137,7 @@ fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
     }
 }
 
-/// A listener for Nova's notifications whose first attempts to store fail. Dropping it cuts its connection.
+/// A listener for Nova's notifications whose first attempts to store fail. Dropping it aborts its connection.
 struct Listener {
     attempts: Arc<AtomicUsize>,
     _runtime: Runtime,
@@ -294,7 +294,7 @@ mod long {
     }
 
     #[test]
-    fn f54a2a6_and_this_build_share_a_broker_whichever_declares_first() {
+    fn release_0_2_and_this_build_share_a_broker_in_either_start_order() {
         let server = Server::start_version_4(&[]);
         let client = Client::of(&server);
         client.declare_at("nova", "notifications.info", durable());

@@ -1,4 +1,4 @@
-//! Connections to a message broker and declarations there, against a RabbitMQ of each test's own.
+//! Connections and declarations, tested against a private RabbitMQ for each test.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::support::process::Process;
-use crate::support::rabbitmq::{PASSWORD, PROVE_CLIENTS, Server};
+use crate::support::rabbitmq::{PASSWORD, REQUIRE_CLIENT_CERTIFICATE, Server};
 use crate::support::{run, wait_for};
 use ceilometer_ha::broker::{Broker, BrokerError, CONNECT_LIMIT, Queue};
 use ceilometer_ha::clock;
@@ -18,7 +18,7 @@ use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::{BasicProperties, Confirmation};
 use nix::sys::signal::Signal;
 
-/// What a busy machine may add to a limit.
+/// The extra time allowed beyond a timeout on a busy machine.
 const SLACK: Duration = Duration::from_secs(10);
 
 fn settings(url: &str, section: &str) -> BrokerSettings {
@@ -45,23 +45,26 @@ fn runtime() -> tokio::runtime::Runtime {
         .unwrap()
 }
 
-/// Why it isn't let in, with all causes; never with the password.
+/// Expects connecting to fail, and returns the error and its full message. Asserts that neither contains the password.
 async fn refusal(broker: &Broker) -> (BrokerError, String) {
-    let error = broker.connect().await.expect_err("nobody is let in");
-    let words = format!("{}", Chain(&error));
-    assert!(!format!("{words} {error:?}").contains(PASSWORD), "{words}");
-    (error, words)
+    let error = broker.connect().await.expect_err("connecting must fail");
+    let message = format!("{}", Chain(&error));
+    assert!(
+        !format!("{message} {error:?}").contains(PASSWORD),
+        "{message}"
+    );
+    (error, message)
 }
 
-/// A place where connections are taken and nothing is ever said.
-fn silence() -> (TcpListener, u16) {
+/// A listener that accepts TCP connections and never responds.
+fn silent_listener() -> (TcpListener, u16) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     (listener, port)
 }
 
 #[test]
-fn who_is_not_let_in_learns_what_is_wrong() {
+fn connection_errors_name_their_cause() {
     let server = Server::start();
     let url = server.url();
     runtime().block_on(async {
@@ -71,41 +74,41 @@ fn who_is_not_let_in_learns_what_is_wrong() {
         link.close().await;
 
         let wrong_password = url.replace("p%40ss", "another");
-        let (error, words) = refusal(&broker(&wrong_password, "")).await;
+        let (error, message) = refusal(&broker(&wrong_password, "")).await;
         assert!(matches!(error, BrokerError::Login { .. }), "{error:?}");
         assert!(
-            words.contains("wrong password or unknown user ceilometer"),
-            "{words}"
+            message.contains("wrong password or unknown user ceilometer"),
+            "{message}"
         );
 
-        let (error, words) = refusal(&broker(&url.replace("/ha", "/nowhere"), "")).await;
+        let (error, message) = refusal(&broker(&url.replace("/ha", "/nowhere"), "")).await;
         assert!(
             matches!(error, BrokerError::VirtualHost { .. }),
             "{error:?}"
         );
         assert!(
-            words.contains("virtual host \"nowhere\" does not exist"),
-            "{words}"
+            message.contains("virtual host \"nowhere\" does not exist"),
+            "{message}"
         );
 
-        let (closed, port) = silence();
+        let (closed, port) = silent_listener();
         drop(closed);
-        let (error, words) = refusal(&broker(&format!("rabbit://127.0.0.1:{port}"), "")).await;
+        let (error, message) = refusal(&broker(&format!("rabbit://127.0.0.1:{port}"), "")).await;
         assert!(
             matches!(error, BrokerError::Unreachable { .. }),
             "{error:?}"
         );
-        assert!(words.contains("refused"), "{words}");
-        let (_, words) = refusal(&broker("rabbit://no-such-host.invalid/", "")).await;
-        assert!(words.contains("no-such-host.invalid"), "{words}");
+        assert!(message.contains("refused"), "{message}");
+        let (_, message) = refusal(&broker("rabbit://no-such-host.invalid/", "")).await;
+        assert!(message.contains("no-such-host.invalid"), "{message}");
     });
 }
 
 #[test]
-fn a_member_that_is_dead_or_hangs_costs_its_limit_and_the_next_one_serves() {
+fn connect_fails_over_from_dead_and_hung_nodes() {
     let server = Server::start();
-    let (_open, hung) = silence();
-    let (closed, dead) = silence();
+    let (_open, hung) = silent_listener();
+    let (closed, dead) = silent_listener();
     drop(closed);
     let rest = server.url().replace("rabbit://", "");
     let login = rest.split('@').next().unwrap();
@@ -118,18 +121,18 @@ fn a_member_that_is_dead_or_hangs_costs_its_limit_and_the_next_one_serves() {
             "{error:?}"
         );
         let begun = clock::now();
-        let (error, words) = refusal(&members).await;
-        took_its_limit(begun, &words);
-        assert!(words.contains("failed to log in"), "{words}");
+        let (error, message) = refusal(&members).await;
+        assert_timed_out(begun, &message);
+        assert!(message.contains("failed to log in"), "{message}");
         assert!(matches!(error, BrokerError::TooLate { .. }), "{error:?}");
         let link = members.connect().await.unwrap();
         assert_eq!(link.member(), format!("127.0.0.1:{}", server.port()));
 
-        // The one that serves is asked again first, and hangs now.
+        // The working node is tried first next time, so make it hang.
         server.signal(Signal::SIGSTOP);
         let begun = clock::now();
-        let (_, words) = refusal(&members).await;
-        took_its_limit(begun, &words);
+        let (_, message) = refusal(&members).await;
+        assert_timed_out(begun, &message);
         wait_for("a missed heartbeat", || {
             (!link.connection().status().connected()).then_some(())
         });
@@ -140,15 +143,15 @@ fn a_member_that_is_dead_or_hangs_costs_its_limit_and_the_next_one_serves() {
     });
 }
 
-fn took_its_limit(begun: Instant, words: &str) {
+fn assert_timed_out(begun: Instant, message: &str) {
     let took = clock::now() - begun;
     let tolerated = CONNECT_LIMIT - Duration::from_millis(100)..CONNECT_LIMIT + SLACK;
-    assert!(tolerated.contains(&took), "{took:?}: {words}");
+    assert!(tolerated.contains(&took), "{took:?}: {message}");
 }
 
 #[test]
-fn tls_trusts_whom_it_is_told_to_and_nobody_else() {
-    let server = Server::start_tls_with(&PROVE_CLIENTS);
+fn tls_accepts_only_certificates_of_the_configured_ca() {
+    let server = Server::start_tls_with(&REQUIRE_CLIENT_CERTIFICATE);
     let tls = server.tls();
     let url = server.tls_url();
     let section = |ca: &Path, identity: Option<(&Path, &Path)>| {
@@ -175,7 +178,7 @@ fn tls_trusts_whom_it_is_told_to_and_nobody_else() {
         let mapped = url.replace("127.0.0.1", "[::ffff:127.0.0.1]");
         let other = (tls.other_certificate.as_path(), tls.other_key.as_path());
         let mixed = (tls.client_certificate.as_path(), tls.other_key.as_path());
-        for (url, section, words) in [
+        for (url, section, message) in [
             (
                 &url,
                 section(&tls.other_ca, Some(own)),
@@ -218,31 +221,31 @@ fn tls_trusts_whom_it_is_told_to_and_nobody_else() {
             ),
             (&server.url(), good.clone(), "does not use TLS on this port"),
         ] {
-            let (error, said) = refusal(&broker(url, &section)).await;
-            assert!(said.contains(words), "{words}: {said}");
+            let (error, actual) = refusal(&broker(url, &section)).await;
+            assert!(actual.contains(message), "{message}: {actual}");
             assert!(
                 matches!(error, BrokerError::Tls { .. } | BrokerError::File { .. }),
                 "{error:?}"
             );
         }
-        // A renewed file counts from the next connection on.
-        let folder = tempfile::tempdir().unwrap();
-        let renewed = folder.path().join("ca.pem");
+        // A renewed certificate file applies from the next connection.
+        let dir = tempfile::tempdir().unwrap();
+        let renewed = dir.path().join("ca.pem");
         fs::copy(&tls.other_ca, &renewed).unwrap();
-        let patient = broker(&url, &section(&renewed, Some(own)));
-        refusal(&patient).await;
+        let reconnecting = broker(&url, &section(&renewed, Some(own)));
+        refusal(&reconnecting).await;
         fs::copy(&tls.ca, &renewed).unwrap();
-        patient.connect().await.unwrap().close().await;
+        reconnecting.connect().await.unwrap().close().await;
     });
 }
 
 #[test]
-fn an_expired_certificate_is_called_so() {
-    let folder = tempfile::tempdir().unwrap();
+fn expired_server_certificate_is_reported_as_expired() {
+    let dir = tempfile::tempdir().unwrap();
     let openssl = |arguments: &str| {
         let arguments = arguments.split_whitespace();
         run(Command::new("openssl")
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .args(arguments));
     };
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";
@@ -252,32 +255,35 @@ fn an_expired_certificate_is_called_so() {
     openssl(&format!(
         "req {key} -keyout old.key -out old.csr -subj /CN=old"
     ));
-    fs::write(folder.path().join("names"), "subjectAltName=IP:127.0.0.1\n").unwrap();
+    fs::write(dir.path().join("names"), "subjectAltName=IP:127.0.0.1\n").unwrap();
     openssl("x509 -req -in old.csr -CA ca.pem -CAkey ca.key -days -1 -extfile names -out old.pem");
-    let (listener, port) = silence();
+    let (listener, port) = silent_listener();
     drop(listener);
     let mut command = Command::new("openssl");
-    command.current_dir(folder.path()).stdin(Stdio::null());
+    command.current_dir(dir.path()).stdin(Stdio::null());
     command.args([
         "s_server", "-quiet", "-cert", "old.pem", "-key", "old.key", "-accept",
     ]);
     command.arg(format!("127.0.0.1:{port}"));
-    let _server = Process::start(&mut command, &folder.path().join("log"));
+    let _server = Process::start(&mut command, &dir.path().join("log"));
     let section = format!(
         "ssl = true\nssl_ca_file = {}\n",
-        folder.path().join("ca.pem").display()
+        dir.path().join("ca.pem").display()
     );
     let broker = broker(&format!("rabbit://127.0.0.1:{port}/"), &section);
-    wait_for("somebody to listen", || {
+    wait_for("the TLS server to listen", || {
         TcpStream::connect(("127.0.0.1", port)).ok()
     });
-    let (_, words) = runtime().block_on(refusal(&broker));
-    assert!(words.contains("server certificate has expired"), "{words}");
+    let (_, message) = runtime().block_on(refusal(&broker));
+    assert!(
+        message.contains("server certificate has expired"),
+        "{message}"
+    );
 }
 
-/// What is there already is used as it is, and named; and it works.
+/// Existing queues and exchanges with other properties are reported and used unchanged, and publishing works.
 #[test]
-fn declarations_that_clash_take_what_is_there() {
+fn conflicting_declarations_use_the_existing_queue_and_exchange() {
     let server = Server::start();
     let url = server.url();
     let deployments = [
@@ -288,35 +294,37 @@ fn declarations_that_clash_take_what_is_there() {
         ("mirrored", "rabbit_ha_queues = true\n"),
     ];
     runtime().block_on(async {
-        for (there, theirs) in deployments {
-            for (here, ours) in deployments {
-                let topic = format!("{there}_{here}");
+        for (existing_kind, existing) in deployments {
+            for (new_kind, configured) in deployments {
+                let topic = format!("{existing_kind}_{new_kind}");
                 let exchange = format!("control_exchange = {topic}\n");
                 let with_exchange = |section: &str| {
                     let mut settings = settings(&url, section);
                     settings.declared.exchange = topic.clone();
                     settings
                 };
-                let (theirs, ours) = (with_exchange(theirs), with_exchange(ours));
+                let (existing, configured) = (with_exchange(existing), with_exchange(configured));
                 let queues = [Queue::of_topic(&topic)];
                 let link = broker(&url, "").connect().await.unwrap();
                 assert_eq!(
-                    link.declare(&theirs.declared, &queues).await.unwrap(),
+                    link.declare(&existing.declared, &queues).await.unwrap(),
                     [""; 0],
                     "{topic} {exchange}"
                 );
-                let differing = link.declare(&ours.declared, &queues).await.unwrap();
+                let differing = link.declare(&configured.declared, &queues).await.unwrap();
                 let is_durable = |name: &str| matches!(name, "durable" | "quorum");
                 let mut expected = Vec::new();
-                if is_durable(there) != is_durable(here) || (there == "gone") != (here == "gone") {
+                if is_durable(existing_kind) != is_durable(new_kind)
+                    || (existing_kind == "gone") != (new_kind == "gone")
+                {
                     expected.push(topic.clone());
                 }
                 let kind = |name: &str| match name {
-                    // RabbitMQ since 3.0 knows nothing of this argument.
+                    // RabbitMQ ignores this argument since version 3.0.
                     "mirrored" => "plain".to_owned(),
                     other => other.to_owned(),
                 };
-                if kind(there) != kind(here) {
+                if kind(existing_kind) != kind(new_kind) {
                     expected.push(format!("{topic}.sample"));
                 }
                 assert_eq!(differing, expected, "{topic}");

@@ -1,7 +1,6 @@
-//! A collector that consumes from a message broker: what it stores and acknowledges, what it puts aside, and
-//! what becomes of both when broker, database or collector fail.
+//! A collector that consumes from RabbitMQ: storing, acknowledging and quarantining, including failures of the broker,
+//! database and collector.
 
-// Of its scripts only one is run here.
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -14,7 +13,7 @@ use ceilometer_ha::model::Reading;
 use lapin::options::QueueDeclareOptions;
 use nix::sys::signal::Signal;
 
-/// A site whose collector consumes from this broker.
+/// Starts a collector that consumes from this broker.
 fn collector(site: &Site, server: &Server, lines: &str) -> Process {
     let url = server.url();
     site.collector_with(&format!("{lines}\n[DEFAULT]\ntransport_url = {url}"))
@@ -55,8 +54,8 @@ fn wait_until_stored(site: &Site, count: u64) {
     });
 }
 
-/// A collector counts an answer after the broker has it.
-fn wait_until_answered(site: &Site) {
+/// Waits for the collector's metrics, which count an acknowledgement only after it was sent.
+fn wait_until_acks_counted(site: &Site) {
     wait_for("all answers to be counted", || {
         (of_topic(site, "deliveries_unacknowledged") == 0).then_some(())
     });
@@ -71,21 +70,21 @@ fn wait_until_acknowledged(server: &Server) {
     });
 }
 
-/// Readings with numbers from 1, in bodies of so many.
+/// Encodes `count` readings, numbered from 1, in bodies of `size` readings.
 fn bodies(observer: &str, count: u64, size: usize) -> Vec<Vec<u8>> {
     let readings: Vec<Reading> = (1..=count).map(|seq| reading(observer, seq)).collect();
     readings.chunks(size).map(body).collect()
 }
 
-/// Bodies of old Ceilometer that the site's collector can verify, with the names of those in which a message
-/// is refused all the same.
+/// The recorded bodies of old Ceilometer versions, and the names of those that contain a message that the collector
+/// refuses.
 fn goldens() -> (Vec<Vec<u8>>, BTreeSet<String>) {
     let (mut all, mut bad) = (Vec::new(), BTreeSet::new());
     for line in include_str!("../../fixtures/amqp.jsonl").lines() {
         let case: serde_json::Value = serde_json::from_str(line).unwrap();
         let name = case["name"].as_str().unwrap();
-        let is_ours = case["secret"] == SECRET;
-        if !is_ours || matches!(name, "timestamp_empty" | "timestamp_bad") {
+        let has_our_secret = case["secret"] == SECRET;
+        if !has_our_secret || matches!(name, "timestamp_empty" | "timestamp_bad") {
             bad.insert(name.to_owned());
         }
         all.push(case["body"].as_str().unwrap().as_bytes().to_vec());
@@ -94,7 +93,7 @@ fn goldens() -> (Vec<Vec<u8>>, BTreeSet<String>) {
 }
 
 #[test]
-fn what_real_senders_published_is_stored_and_what_is_bad_is_put_aside() {
+fn recorded_ceilometer_messages_are_stored_or_quarantined() {
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
     let _collector = collector(&site, &server, "");
@@ -112,13 +111,13 @@ fn what_real_senders_published_is_stored_and_what_is_bad_is_put_aside() {
         ),
         good
     );
-    wait_until("all to be stored, or counted as fit for no table", || {
+    wait_until("all readings to be stored or refused", || {
         let count = samples(&site) + site.readings("refused");
         (count == good).then_some(()).ok_or(count.to_string())
     });
     assert_eq!(server.queue_length(&quarantine()), Some(bad_count));
     site.assert_nothing_twice();
-    // Ceilometer publishes everything twice where it has a topic for each meter as well.
+    // Ceilometer publishes every sample twice if per-meter topics are enabled.
     let stored = samples(&site);
     client.publish(&golden);
     wait_until_acknowledged(&server);
@@ -127,16 +126,16 @@ fn what_real_senders_published_is_stored_and_what_is_bad_is_put_aside() {
     client.publish(&bodies("ours", 40, 20));
     wait_until_acknowledged(&server);
     site.wait_for_samples("ours", 40);
-    wait_until_answered(&site);
-    // Whichever came first, its history or its live copy.
+    wait_until_acks_counted(&site);
+    // The state is reached whether the history copy or the live copy arrives first.
     let state = "SELECT coalesce(max(seq), 0) FROM ha_observer WHERE observer = 'ours'";
     wait_for("the state", || (site.number(state) == 40).then_some(()));
 }
 
-/// Over both ways at once: today's Ceilometer is a sender like any other, of history.
+/// Samples from current Ceilometer are stored as history only, over both UDP and RabbitMQ.
 #[test]
-fn what_current_ceilometer_publishes_is_stored() {
-    // oslo.messaging has no way to write a password with a slash.
+fn current_ceilometer_samples_are_stored_as_history() {
+    // oslo.messaging cannot parse a password that contains a slash.
     let server = Server::start_with(&[("default_pass", "plain-password")]);
     let url = format!(
         "rabbit://{USER}:plain-password@127.0.0.1:{}/{VHOST}",
@@ -168,7 +167,7 @@ fn what_current_ceilometer_publishes_is_stored() {
 }
 
 #[test]
-fn nothing_is_acknowledged_before_it_is_stored_nor_more_taken_than_agreed() {
+fn acks_wait_for_the_commit_and_prefetch_is_respected() {
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
     let _collector = collector(&site, &server, "prefetch = 5");
@@ -181,12 +180,12 @@ fn nothing_is_acknowledged_before_it_is_stored_nor_more_taken_than_agreed() {
     assert_eq!(
         server.queue_length(&history()),
         Some(20),
-        "unacknowledged ones with them"
+        "including unacknowledged messages"
     );
     assert_eq!(of_topic(&site, "deliveries_total"), 5);
     assert_eq!(of_topic(&site, "deliveries_unacknowledged"), 5);
     assert_eq!(of_topic(&site, "deliveries_acknowledged_total"), 0);
-    // What comes by UDP isn't held up by it.
+    // The RabbitMQ backlog doesn't block UDP.
     site.send(&signed(&reading("node-2", 1)));
     wait_for("the datagram to be taken", || {
         (site.messages("accepted") == 1).then_some(())
@@ -199,7 +198,7 @@ fn nothing_is_acknowledged_before_it_is_stored_nor_more_taken_than_agreed() {
 }
 
 #[test]
-fn a_bad_body_goes_into_quarantine_once_and_what_is_good_in_it_is_stored() {
+fn invalid_body_is_quarantined_once_and_its_valid_messages_are_stored() {
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
     let running = collector(&site, &server, "");
@@ -232,7 +231,7 @@ fn a_bad_body_goes_into_quarantine_once_and_what_is_good_in_it_is_stored() {
     };
     assert_eq!(series("bad_signature"), 2);
     assert_eq!(series("not_json"), 1);
-    // Nothing of it comes again, to this collector or to the next one.
+    // No message is redelivered, even after a restart.
     assert!(running.terminate().success());
     let _again = collector(&site, &server, "");
     wait_until_consuming(&site);
@@ -253,7 +252,10 @@ fn a_collector_that_is_killed_loses_nothing_and_stores_nothing_twice() {
     wait_for("some to be stored", || (samples(&site) > 100).then_some(()));
     running.kill();
     let stored = samples(&site);
-    assert!(stored < COUNT, "it was killed too late to show anything");
+    assert!(
+        stored < COUNT,
+        "the collector was killed too late for this test"
+    );
     wait_for("the broker to take back what was not acknowledged", || {
         let left = server.queue_length(&history())?;
         (left * 10 + stored >= COUNT).then_some(())
@@ -284,15 +286,15 @@ fn two_collectors_share_the_work_and_store_everything_once() {
     wait_until_acknowledged(&server);
     wait_until_stored(&site, COUNT);
     site.assert_nothing_twice();
-    wait_until_answered(&site);
-    wait_until_answered(&other);
+    wait_until_acks_counted(&site);
+    wait_until_acks_counted(&other);
     let [one, two] = [&site, &other].map(|site| of_topic(site, "deliveries_acknowledged_total"));
     assert_eq!(one + two, COUNT / 5);
     assert!(one > 0 && two > 0, "{one} and {two}");
 }
 
 #[test]
-fn at_its_end_it_acknowledges_what_it_stored_and_gives_the_rest_back() {
+fn shutdown_acknowledges_stored_deliveries_and_requeues_the_rest() {
     const COUNT: u64 = 4000;
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
@@ -302,7 +304,7 @@ fn at_its_end_it_acknowledges_what_it_stored_and_gives_the_rest_back() {
     wait_for("some to be stored", || (samples(&site) > 100).then_some(()));
     assert!(running.terminate().success());
     let left = server.queue_length(&history()).unwrap();
-    assert!(left > 0, "it was ended too late to show anything");
+    assert!(left > 0, "the collector was stopped too late for this test");
     assert_eq!(
         samples(&site) + left * 10,
         COUNT,
@@ -312,7 +314,7 @@ fn at_its_end_it_acknowledges_what_it_stored_and_gives_the_rest_back() {
         (server.connections() == 1).then_some(())
     });
 
-    // The same with a database that takes nothing: then all of it is given back.
+    // If the database is locked at shutdown, all deliveries return to the queue.
     let running = collector(&site, &server, "");
     wait_until_acknowledged(&server);
     wait_until_stored(&site, COUNT);
@@ -330,21 +332,21 @@ fn at_its_end_it_acknowledges_what_it_stored_and_gives_the_rest_back() {
     site.assert_nothing_twice();
 }
 
-/// Whether `/readyz` says this about the topic.
-fn is_unready(site: &Site, words: &str) -> bool {
+/// Whether `/readyz` reports the topic as not consumed, with this text.
+fn is_unready(site: &Site, expected: &str) -> bool {
     let (code, text) = site.get(Daemon::Collector, "/readyz").expect("an answer");
     code == 503
         && text.contains(&format!("topic {TOPIC} has not been consumed"))
-        && text.contains(words)
+        && text.contains(expected)
 }
 
-/// Stores a reading that comes by UDP, as if there was no broker.
+/// Sends a reading over UDP, bypassing the broker, and waits until it is stored.
 fn store_by_udp(site: &Site, seq: u64) {
     site.store_one(&reading("node-udp", seq));
 }
 
 #[test]
-fn a_broker_that_is_away_or_goes_away_keeps_nothing_else_from_its_work() {
+fn broker_outages_do_not_affect_udp_and_the_consumer_reconnects() {
     let (mut server, site) = (Server::start(), Site::new());
     server.stop();
     let running = collector(&site, &server, "");
@@ -353,16 +355,20 @@ fn a_broker_that_is_away_or_goes_away_keeps_nothing_else_from_its_work() {
         "failed to connect to RabbitMQ at 127.0.0.1:{}",
         server.port()
     );
-    wait_for("the broker to be missed", || {
+    wait_for("the outage to be reported", || {
         is_unready(&site, &name).then_some(())
     });
-    let told = "cannot consume from RabbitMQ";
-    running.wait_for_log(told);
-    assert_eq!(running.log().matches(told).count(), 1, "it is told once");
+    let warning = "cannot consume from RabbitMQ";
+    running.wait_for_log(warning);
+    assert_eq!(
+        running.log().matches(warning).count(),
+        1,
+        "the outage is logged once"
+    );
 
     let mut udp = 1;
     let mut published = 0;
-    let mut comes_back = |server: &Server| {
+    let mut assert_recovers = |server: &Server| {
         wait_until_consuming(&site);
         let client = Client::of(server);
         published += 1;
@@ -372,19 +378,19 @@ fn a_broker_that_is_away_or_goes_away_keeps_nothing_else_from_its_work() {
         store_by_udp(&site, udp);
     };
     server.start_again();
-    comes_back(&server);
+    assert_recovers(&server);
     server.kill();
     wait_until_not_consuming(&site);
     server.start_again();
-    comes_back(&server);
+    assert_recovers(&server);
     server.stop_app();
     wait_until_not_consuming(&site);
     server.start_app();
-    comes_back(&server);
+    assert_recovers(&server);
     server.close_connections();
-    comes_back(&server);
+    assert_recovers(&server);
     assert!(
-        running.log().matches(told).count() <= 4,
+        running.log().matches(warning).count() <= 4,
         "{}",
         running.log()
     );
@@ -392,7 +398,7 @@ fn a_broker_that_is_away_or_goes_away_keeps_nothing_else_from_its_work() {
 }
 
 #[test]
-fn a_broker_that_hangs_is_noticed_and_holds_up_neither_udp_nor_the_end() {
+fn hung_broker_is_detected_and_blocks_neither_udp_nor_shutdown() {
     let (server, site) = (Server::start(), Site::new());
     let running = collector(&site, &server, "");
     wait_until_consuming(&site);
@@ -415,7 +421,7 @@ fn a_queue_that_was_deleted_is_declared_again() {
     wait_until_consuming(&site);
     for (seq, queue) in (1..).zip([history(), format!("{TOPIC}.live")]) {
         assert!(server.delete_queue(&queue));
-        wait_for("the end to be told", || {
+        wait_for("the cancellation to be logged", || {
             running
                 .log()
                 .contains(&format!("cancelled the consumer of queue {queue}"))
@@ -428,7 +434,7 @@ fn a_queue_that_was_deleted_is_declared_again() {
 }
 
 #[test]
-fn a_queue_that_somebody_declared_otherwise_is_used_as_it_is() {
+fn existing_queue_with_other_properties_is_used_unchanged() {
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
     client.declare(QueueDeclareOptions {
@@ -445,12 +451,12 @@ fn a_queue_that_somebody_declared_otherwise_is_used_as_it_is() {
     client.publish(&[body(&[reading("node-1", 11)])]);
     wait_until_stored(&site, 11);
     running.wait_for_log("different properties");
-    let told = running.log().matches("different properties").count();
-    assert_eq!(told, 1, "{}", running.log());
+    let warnings = running.log().matches("different properties").count();
+    assert_eq!(warnings, 1, "{}", running.log());
 }
 
 #[test]
-fn a_backlog_does_not_stand_before_the_present() {
+fn history_backlog_does_not_delay_the_current_state() {
     const BACKLOG: u64 = 12_000;
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
@@ -462,7 +468,7 @@ fn a_backlog_does_not_stand_before_the_present() {
     lock.release();
     let both =
         "SELECT (SELECT count(*) FROM sample) AS samples FROM ha_state WHERE observer = 'node-now'";
-    let stored = wait_for("the present", || {
+    let stored = wait_for("the current state", || {
         query(&site.database(), both).first()?["samples"].as_u64()
     });
     assert!(stored < BACKLOG, "the backlog was done before");
@@ -472,7 +478,7 @@ fn a_backlog_does_not_stand_before_the_present() {
 }
 
 #[test]
-fn what_waited_for_a_collector_to_start_is_history_and_not_the_present() {
+fn messages_queued_before_startup_do_not_update_the_current_state() {
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
     let first = collector(&site, &server, "");
@@ -488,13 +494,15 @@ fn what_waited_for_a_collector_to_start_is_history_and_not_the_present() {
             "SELECT count(*) FROM ha_present WHERE host = '{host}'"
         ))
     };
-    wait_for("the present", || (states("node-alive") == 1).then_some(()));
-    assert_eq!(states("node-dead"), 0, "nobody knows how old that is");
+    wait_for("the current state", || {
+        (states("node-alive") == 1).then_some(())
+    });
+    assert_eq!(states("node-dead"), 0, "the reading's age is unknown");
 }
 
-/// What Nova published while an instance lived on three hosts, as src/wire/nova.rs says.
+/// Replays the notifications that Nova published while an instance moved across three hosts; see src/wire/nova.rs.
 #[test]
-fn what_nova_tells_is_shown_among_events_and_other_listeners_miss_nothing() {
+fn nova_notifications_become_events_and_still_reach_other_listeners() {
     let (server, site) = (Server::start(), Site::new());
     let client = Client::of(&server);
     let ceilometers = "notifications.info";
@@ -509,7 +517,7 @@ fn what_nova_tells_is_shown_among_events_and_other_listeners_miss_nothing() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
         let [key, body] = ["key", "body"].map(|name| line[name].as_str().unwrap());
         info += u64::from(key == ceilometers);
-        // One that comes twice is told once.
+        // Publish each notification twice; it must be reported once.
         client.publish_at("nova", key, &vec![body.as_bytes().to_vec(); 2]);
     }
     wait_until("all to be stored", || {
@@ -534,13 +542,15 @@ fn what_nova_tells_is_shown_among_events_and_other_listeners_miss_nothing() {
     ]);
     let events = run(command.arg(site.path("collector.conf")));
     let events: Vec<serde_json::Value> = serde_json::from_str(&events).unwrap();
-    let told = events
+    let descriptions = events
         .iter()
         .filter(|event| event["kind"] == "notification");
-    let mut told: Vec<&str> = told.map(|event| event["words"].as_str().unwrap()).collect();
-    told.sort_unstable();
+    let mut descriptions: Vec<&str> = descriptions
+        .map(|event| event["words"].as_str().unwrap())
+        .collect();
+    descriptions.sort_unstable();
     assert_eq!(
-        told,
+        descriptions,
         [
             "cmp2 was disabled: maintenance",
             "cmp2 was enabled",

@@ -1,5 +1,5 @@
-//! What connections to a message broker leave behind that came to nothing: no thread, no descriptor and no
-//! task. The only test in its process, because it counts what the process has.
+//! Failed broker connections must leak no threads, file descriptors or tasks. The test needs a process of its own,
+//! because it counts the process's resources.
 
 use std::fs;
 use std::io::Read;
@@ -12,9 +12,9 @@ use ceilometer_ha::clock;
 use ceilometer_ha::config::{ConfigText, Purpose, load};
 use futures_util::future::join_all;
 
-/// So many attempts of each kind.
+/// The number of connection attempts for each kind of failure.
 const ATTEMPTS: usize = 200;
-/// The longest that a test waits for what ends by itself.
+/// Timeout for resources to be released.
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn broker(port: u16) -> Arc<Broker> {
@@ -26,9 +26,9 @@ fn broker(port: u16) -> Arc<Broker> {
     Arc::new(Broker::new(Arc::new(loaded.settings.broker), "test"))
 }
 
-/// Threads, descriptors and tasks.
-fn held(runtime: &tokio::runtime::Runtime) -> [usize; 3] {
-    let count = |folder: &str| fs::read_dir(folder).unwrap().count();
+/// The number of threads, file descriptors and tokio tasks.
+fn resource_counts(runtime: &tokio::runtime::Runtime) -> [usize; 3] {
+    let count = |dir: &str| fs::read_dir(dir).unwrap().count();
     let tasks = runtime.metrics().num_alive_tasks();
     [count("/proc/self/task"), count("/proc/self/fd"), tasks]
 }
@@ -40,7 +40,7 @@ fn fail_all(runtime: &tokio::runtime::Runtime, broker: &Arc<Broker>) {
 }
 
 #[test]
-fn what_fails_leaves_nothing_behind() {
+fn failed_connections_leak_no_threads_descriptors_or_tasks() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -49,22 +49,22 @@ fn what_fails_leaves_nothing_behind() {
     let closed = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let dead = closed.local_addr().unwrap().port();
     drop(closed);
-    // Takes connections and says nothing; each is closed when the other side closed it.
+    // This server accepts connections, never responds, and closes each when the client does.
     let hung = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let hung_port = hung.local_addr().unwrap().port();
-    // Closes at once, whatever it is told.
-    let rude = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-    let rude_port = rude.local_addr().unwrap().port();
-    std::thread::spawn(move || hung.incoming().flatten().for_each(until_it_ends));
-    std::thread::spawn(move || rude.incoming().flatten().for_each(drop));
-    // The first of each starts what the runtime keeps.
-    for port in [dead, rude_port] {
+    // This server closes each connection immediately.
+    let closing = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let closing_port = closing.local_addr().unwrap().port();
+    std::thread::spawn(move || hung.incoming().flatten().for_each(drain_until_closed));
+    std::thread::spawn(move || closing.incoming().flatten().for_each(drop));
+    // Warm up, so that the runtime's permanent resources are part of the baseline.
+    for port in [dead, closing_port] {
         fail_all(&runtime, &broker(port));
     }
     let settled = |what: &str, before: [usize; 3]| {
         let deadline = clock::now() + LIMIT;
         loop {
-            let now = held(&runtime);
+            let now = resource_counts(&runtime);
             if now.iter().zip(before).all(|(now, before)| *now <= before) {
                 return;
             }
@@ -72,8 +72,12 @@ fn what_fails_leaves_nothing_behind() {
             runtime.block_on(async { tokio::time::sleep(Duration::from_millis(20)).await });
         }
     };
-    let before = held(&runtime);
-    for (what, port) in [("dead", dead), ("rude", rude_port), ("hung", hung_port)] {
+    let before = resource_counts(&runtime);
+    for (what, port) in [
+        ("dead", dead),
+        ("closing", closing_port),
+        ("hung", hung_port),
+    ] {
         let begun = clock::now();
         fail_all(&runtime, &broker(port));
         assert!(clock::now() - begun < CONNECT_LIMIT + LIMIT, "{what}");
@@ -81,8 +85,8 @@ fn what_fails_leaves_nothing_behind() {
     }
 }
 
-/// Reads in a thread of its own until the other side is gone.
-fn until_it_ends(mut client: TcpStream) {
+/// Discards input on a new thread until the client disconnects.
+fn drain_until_closed(mut client: TcpStream) {
     std::thread::spawn(move || {
         let mut buffer = [0; 64];
         while client.read(&mut buffer).is_ok_and(|length| length > 0) {}

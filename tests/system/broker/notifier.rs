@@ -1,5 +1,5 @@
-//! notifier:// publishers and a real message broker: what goes over the wire, in which order, and what
-//! becomes of readings when the broker is away, hangs, refuses, or has lost its queue.
+//! `notifier://` publishers against a real RabbitMQ: the wire format, the order of readings, and their delivery when
+//! the broker is unavailable, hangs, rejects messages or has lost its queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -25,17 +25,17 @@ use crate::support::{wait_until, wait_within};
 
 const DURABLE: &str = "amqp_durable_queues = true";
 
-/// A message as a consumer gets it.
+/// A message consumed from the queue.
 #[derive(Debug, Clone)]
-struct Got {
-    /// Sent to whoever waits for news, and not to the queue alone.
+struct Consumed {
+    /// Whether it was published to the exchange as current state, rather than directly to the history queue.
     is_live: bool,
     body: Json,
     seqs: Vec<u64>,
 }
 
-/// Takes all that is in the queue.
-fn consume(url: &str) -> Vec<Got> {
+/// Consumes all messages in the queue.
+fn consume(url: &str) -> Vec<Consumed> {
     with_channel(url, async |channel| {
         let mut all = Vec::new();
         let options = BasicGetOptions { no_ack: true };
@@ -49,7 +49,7 @@ fn consume(url: &str) -> Vec<Got> {
                 "{exchange}"
             );
             assert_eq!(message.delivery.routing_key.as_str(), QUEUE);
-            all.push(Got {
+            all.push(Consumed {
                 is_live: !exchange.is_empty(),
                 seqs: seqs.map(|it| it["ha_seq"].as_u64().unwrap()).collect(),
                 body,
@@ -72,37 +72,40 @@ fn with_channel<T>(url: &str, work: impl AsyncFnOnce(lapin::Channel) -> T) -> T 
             .unwrap();
         let channel = connection.create_channel().await.unwrap();
         let done = work(channel).await;
-        // The channel is closing already, which lapin may call an error.
+        // The channel is already closing, which lapin may report as an error.
         let _ = connection.close(200, "bye".into()).await;
         done
     })
 }
 
-fn seqs(all: &[Got], is_live: bool) -> Vec<u64> {
-    let of_kind = all.iter().filter(|got| got.is_live == is_live);
-    of_kind.flat_map(|got| got.seqs.clone()).collect()
+fn seqs(all: &[Consumed], is_live: bool) -> Vec<u64> {
+    let of_kind = all.iter().filter(|message| message.is_live == is_live);
+    of_kind.flat_map(|message| message.seqs.clone()).collect()
 }
 
 fn is_sorted(seqs: &[u64]) -> bool {
     seqs.windows(2).all(|two| two[0] < two[1])
 }
 
-/// Every number up to the last came, in whatever order, and how many came twice.
+/// Asserts that every sequence number up to `last` arrived, in any order. Returns the number of duplicates.
 #[track_caller]
-fn assert_complete(all: &[Got], last: u64) -> usize {
-    let came: Vec<u64> = all.iter().flat_map(|got| got.seqs.clone()).collect();
-    let once: BTreeSet<u64> = came.iter().copied().collect();
+fn assert_complete(all: &[Consumed], last: u64) -> usize {
+    let received: Vec<u64> = all
+        .iter()
+        .flat_map(|message| message.seqs.clone())
+        .collect();
+    let once: BTreeSet<u64> = received.iter().copied().collect();
     let missing: Vec<u64> = (1..=last).filter(|seq| !once.contains(seq)).collect();
     assert!(
         missing.is_empty(),
         "{missing:?} of {last} are missing: {all:?}"
     );
-    came.len() - once.len()
+    received.len() - once.len()
 }
 
-// --- what goes over the wire
+// --- wire format
 
-/// A way to a server on which every byte of the client is kept.
+/// A TCP proxy to a server that records all bytes that the client sends.
 struct Tap {
     url: String,
     bytes: Arc<Mutex<Vec<u8>>>,
@@ -133,7 +136,7 @@ impl Tap {
         Tap { url, bytes }
     }
 
-    /// The frames: kind and payload as hex.
+    /// The recorded AMQP frames: their type, and their payload in hex.
     fn frames(&self) -> Vec<(u8, String)> {
         let bytes = self.bytes.lock().unwrap().clone();
         let mut rest = &bytes[8..];
@@ -156,7 +159,7 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The frames of current Ceilometer's session that we send as well, of our topic.
+/// The frames recorded from current Ceilometer by method, adapted to our topic, and its message body.
 fn golden_frames() -> (BTreeMap<String, String>, Json) {
     let (mut frames, mut body) = (BTreeMap::new(), Json::Null);
     for line in include_str!("../../fixtures/amqp-frames-current.jsonl").lines() {
@@ -172,7 +175,7 @@ fn golden_frames() -> (BTreeMap<String, String>, Json) {
     (frames, body)
 }
 
-/// A frame with our topic's queue in place of Ceilometer's: short texts, each behind its length.
+/// Replaces Ceilometer's queue name in a hex frame with ours. AMQP short strings are length-prefixed.
 fn renamed(raw: &str) -> String {
     let short = |text: &str| format!("{:02x}{}", text.len(), hex(text.as_bytes()));
     raw.replace(&short("metering.sample"), &short(QUEUE))
@@ -183,19 +186,19 @@ fn keys(map: &Json) -> BTreeSet<String> {
 }
 
 #[test]
-fn exchange_key_declarations_properties_and_envelope_are_ceilometers() {
+fn declarations_properties_and_envelope_match_ceilometer() {
     let server = Server::start();
     let tap = Tap::on(&server);
     let mut publishing = Publishing::start(&tap.url, "", Policy::Drop);
     publishing.push(1);
-    publishing.wait("a confirmed reading", |told| told.confirmed == 1);
+    publishing.wait("a confirmed reading", |events| events.confirmed == 1);
     publishing.end();
     let (golden, golden_body) = golden_frames();
     let frames = tap.frames();
     let one = |kind: u8, start: &str| {
         let of = frames
             .iter()
-            .find(|(its, hex)| *its == kind && hex.starts_with(start));
+            .find(|(frame_kind, hex)| *frame_kind == kind && hex.starts_with(start));
         of.unwrap_or_else(|| panic!("no {start} in {frames:?}"))
             .1
             .clone()
@@ -203,39 +206,42 @@ fn exchange_key_declarations_properties_and_envelope_are_ceilometers() {
     assert_eq!(one(1, "0028000a"), golden["exchange.declare"]);
     assert_eq!(one(1, "0032000a"), golden["queue.declare"]);
     assert_eq!(one(1, "00320014"), golden["queue.bind"]);
-    // What no queue takes must come back to us: that is the one difference, the flag at the end.
+    // The only difference is the `mandatory` flag at the end, which makes RabbitMQ return unroutable messages.
     let publish = golden["basic.publish"].strip_suffix("00").unwrap();
     assert_eq!(one(1, "003c0028"), format!("{publish}01"));
-    // Class and weight, the size of the body, the properties.
-    let (ours, theirs) = (one(2, "003c"), &golden["header"]);
-    assert_eq!((&ours[..8], &ours[24..]), (&theirs[..8], &theirs[24..]));
+    // The header holds the class and weight, the body size (not compared), and the properties.
+    let (actual, expected) = (one(2, "003c"), &golden["header"]);
+    assert_eq!(
+        (&actual[..8], &actual[24..]),
+        (&expected[..8], &expected[24..])
+    );
     let body = consume(&server.url()).remove(0);
     assert!(body.is_live);
     let inner = |body: &Json| -> Json {
         serde_json::from_str(body["oslo.message"].as_str().unwrap()).unwrap()
     };
-    let theirs = inner(&golden_body);
-    assert_eq!(keys(&body.body), keys(&theirs));
+    let expected = inner(&golden_body);
+    assert_eq!(keys(&body.body), keys(&expected));
     for (key, value) in body.body.as_object().unwrap() {
-        let (ours, theirs) = (value.as_str(), theirs[key].as_str());
+        let (actual, expected) = (value.as_str(), expected[key].as_str());
         match &**key {
-            "priority" => assert_eq!(ours, theirs),
-            "event_type" => assert_eq!(ours, Some(TOPIC)),
-            "publisher_id" => assert_eq!(ours, Some("telemetry.publisher.node-1")),
+            "priority" => assert_eq!(actual, expected),
+            "event_type" => assert_eq!(actual, Some(TOPIC)),
+            "publisher_id" => assert_eq!(actual, Some("telemetry.publisher.node-1")),
             "payload" => {}
-            // The same letters and digits in other places.
+            // These values vary, so compare only their format.
             key => {
                 let shape = |text: Option<&str>| -> String {
                     let text = text.unwrap().chars();
                     text.map(|c| if c.is_ascii_hexdigit() { '0' } else { c })
                         .collect()
                 };
-                assert_eq!(shape(ours), shape(theirs), "{key}");
+                assert_eq!(shape(actual), shape(expected), "{key}");
             }
         }
     }
-    let theirs = keys(&theirs["payload"][0]);
-    let left: BTreeSet<_> = theirs
+    let expected = keys(&expected["payload"][0]);
+    let left: BTreeSet<_> = expected
         .difference(&keys(&body.body["payload"][0]))
         .cloned()
         .collect();
@@ -243,33 +249,35 @@ fn exchange_key_declarations_properties_and_envelope_are_ceilometers() {
     assert_eq!(left, of_newer.into());
 }
 
-// --- what becomes of readings
+// --- delivery during broker failures
 
 #[test]
-fn a_broker_that_is_away_at_the_start_gets_the_present_first_and_then_what_waited_in_order() {
+fn fresh_readings_precede_the_ordered_backlog_after_a_late_connect() {
     let mut server = Server::start();
     server.stop();
     let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
     let old = publishing.push(5);
-    publishing.wait("rounds that are no news any more", |told| told.backlog == 5);
-    // Whenever it connects, something is live: also while the broker still says that it starts.
+    publishing.wait("stale rounds to reach the backlog", |events| {
+        events.backlog == 5
+    });
+    // Keep pushing while the broker starts, so that a fresh round is queued whenever the publisher connects.
     let last = std::thread::scope(|scope| {
         scope.spawn(|| server.start_again());
         wait_within(START_LIMIT, "a connection", || {
             let last = publishing.push(1);
-            let told = publishing.told();
-            match told.confirmed {
-                0 => Err(format!("{told:?}")),
+            let events = publishing.told();
+            match events.confirmed {
+                0 => Err(format!("{events:?}")),
                 _ => Ok(last),
             }
         })
     });
-    publishing.wait("all to be sent", |told| {
-        told.backlog == 0 && told.confirmed >= 6
+    publishing.wait("all to be sent", |events| {
+        events.backlog == 0 && events.confirmed >= 6
     });
-    let (told, _) = publishing.end();
+    let (events, _) = publishing.end();
     let all = consume(&server.url());
-    assert_eq!(assert_complete(&all, last), 0, "{told:?}");
+    assert_eq!(assert_complete(&all, last), 0, "{events:?}");
     let (live, backlog) = (seqs(&all, true), seqs(&all, false));
     assert!(
         all[0].is_live && is_sorted(&live) && is_sorted(&backlog),
@@ -279,72 +287,76 @@ fn a_broker_that_is_away_at_the_start_gets_the_present_first_and_then_what_waite
         backlog.starts_with(&(1..=old).collect::<Vec<_>>()),
         "{backlog:?}"
     );
-    assert_eq!((told.lost, told.members.len()), (0, 1));
-    assert!(!told.disconnected.is_empty());
+    assert_eq!((events.lost, events.members.len()), (0, 1));
+    assert!(!events.disconnected.is_empty());
 }
 
 #[test]
-fn no_confirmed_reading_is_lost_and_every_other_one_is_sent_again_when_a_broker_is_killed() {
+fn killing_the_broker_loses_no_readings() {
     let mut server = Server::start();
     let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
     publishing.push(20);
-    publishing.wait("a connection", |told| told.confirmed >= 20);
-    // In the middle of a stream, so that some are on their way.
+    publishing.wait("a connection", |events| events.confirmed >= 20);
+    // Kill the broker in the middle of a burst, so that some messages are in flight.
     publishing.push(300);
     server.kill();
     publishing.push(20);
-    publishing.wait("to be noticed", |told| !told.disconnected.is_empty());
+    publishing.wait("the disconnection to be reported", |events| {
+        !events.disconnected.is_empty()
+    });
     server.start_again();
     let last = publishing.push(20);
-    publishing.wait("all to be sent", |told| {
-        told.backlog == 0 && told.confirmed >= usize::try_from(last).unwrap()
+    publishing.wait("all to be sent", |events| {
+        events.backlog == 0 && events.confirmed >= usize::try_from(last).unwrap()
     });
     server.stop_app();
     let disconnected = publishing.told().disconnected.len();
-    publishing.wait("to be noticed", |told| {
-        told.disconnected.len() > disconnected
+    publishing.wait("the disconnection to be reported", |events| {
+        events.disconnected.len() > disconnected
     });
     let last = publishing.push(5).max(last);
     server.start_app();
-    publishing.wait("all to be sent", |told| {
-        told.backlog == 0 && told.confirmed >= usize::try_from(last).unwrap()
+    publishing.wait("all to be sent", |events| {
+        events.backlog == 0 && events.confirmed >= usize::try_from(last).unwrap()
     });
-    let (told, _) = publishing.end();
+    let (events, _) = publishing.end();
     assert_complete(&consume(&server.url()), last);
-    assert_eq!(told.lost, 0, "{told:?}");
+    assert_eq!(events.lost, 0, "{events:?}");
 }
 
 #[test]
-fn a_broker_that_hangs_is_given_up_and_gets_all_when_it_goes_on() {
+fn hung_broker_times_out_and_receives_all_readings_on_recovery() {
     let server = Server::start();
     let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
     publishing.push(1);
-    publishing.wait("a connection", |told| told.confirmed == 1);
+    publishing.wait("a connection", |events| events.confirmed == 1);
     let threads = threads();
     server.signal(Signal::SIGSTOP);
     publishing.push(3);
-    let told = publishing.wait("to be noticed", |told| !told.disconnected.is_empty());
+    let events = publishing.wait("the disconnection to be reported", |events| {
+        !events.disconnected.is_empty()
+    });
     assert!(
-        told.disconnected[0].contains("sent no publisher confirm for 5 s"),
-        "{told:?}"
+        events.disconnected[0].contains("sent no publisher confirm for 5 s"),
+        "{events:?}"
     );
-    assert_eq!(told.undelivered[&Undeliverable::Late], 3);
-    // Its kernel still takes connections, and nobody answers on them.
-    publishing.wait("three attempts", |told| told.disconnected.len() >= 3);
+    assert_eq!(events.undelivered[&Undeliverable::Late], 3);
+    // The stopped broker's kernel still accepts TCP connections, but they get no reply.
+    publishing.wait("three attempts", |events| events.disconnected.len() >= 3);
     let left = threads_left(threads);
     let last = publishing.push(2);
     server.signal(Signal::SIGCONT);
-    publishing.wait("all to be sent", |told| {
-        told.backlog == 0 && told.confirmed >= 6
+    publishing.wait("all to be sent", |events| {
+        events.backlog == 0 && events.confirmed >= 6
     });
-    let (told, _) = publishing.end();
+    let (events, _) = publishing.end();
     assert_complete(&consume(&server.url()), last);
-    assert_eq!(told.lost, 0, "{told:?}");
-    // One may be at the next attempt.
+    assert_eq!(events.lost, 0, "{events:?}");
+    // One extra thread may belong to the current connection attempt.
     assert!(left <= 1, "{left} threads more than with a connection");
 }
 
-/// The threads of this process, the tests beside this one with them where they share it.
+/// The number of threads in this process, including those of any other tests that share it.
 fn threads() -> usize {
     fs::read_dir("/proc/self/task").unwrap().count()
 }
@@ -354,28 +366,30 @@ fn threads_left(before: usize) -> usize {
 }
 
 #[test]
-fn a_broker_that_blocks_is_sent_nothing_and_gets_all_when_it_takes_again() {
+fn blocked_publisher_pauses_and_delivers_all_once_unblocked() {
     let server = Server::start();
     let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
     publishing.push(1);
-    publishing.wait("a connection", |told| told.confirmed == 1);
+    publishing.wait("a connection", |events| events.confirmed == 1);
     server.memory_alarm(true);
     publishing.push(1);
-    publishing.wait("to be told", |told| told.is_blocked);
+    publishing.wait("the blocked state to change", |events| events.is_blocked);
     publishing.push(4);
-    let told = publishing.wait("rounds that are no news any more", |told| told.backlog == 4);
+    let events = publishing.wait("stale rounds to reach the backlog", |events| {
+        events.backlog == 4
+    });
     assert_eq!(
-        (told.confirmed, told.disconnected.len()),
+        (events.confirmed, events.disconnected.len()),
         (1, 0),
-        "{told:?}"
+        "{events:?}"
     );
     server.memory_alarm(false);
-    publishing.wait("to be told", |told| !told.is_blocked);
+    publishing.wait("the blocked state to change", |events| !events.is_blocked);
     let last = publishing.push(1);
-    let told = publishing.wait("all to be sent", |told| {
-        told.confirmed == 7 && told.backlog == 0
+    let events = publishing.wait("all to be sent", |events| {
+        events.confirmed == 7 && events.backlog == 0
     });
-    assert_eq!(told.disconnected.len(), 0, "{told:?}");
+    assert_eq!(events.disconnected.len(), 0, "{events:?}");
     publishing.end();
     let all = consume(&server.url());
     assert_eq!(assert_complete(&all, last), 0);
@@ -383,16 +397,16 @@ fn a_broker_that_blocks_is_sent_nothing_and_gets_all_when_it_takes_again() {
 }
 
 #[test]
-fn a_queue_that_was_deleted_is_declared_again_and_loses_nothing_that_comes_after() {
+fn deleted_queue_is_redeclared_without_losing_later_readings() {
     let server = Server::start();
     let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
     publishing.push(3);
-    publishing.wait("a connection", |told| told.confirmed == 3);
+    publishing.wait("a connection", |events| events.confirmed == 3);
     assert!(server.delete_queue(QUEUE));
     let last = publishing.push(200);
-    let told = publishing.wait("all to be sent", |told| told.confirmed == 203);
+    let events = publishing.wait("all to be sent", |events| events.confirmed == 203);
     let mut all = consume(&server.url());
-    all.extend([1, 2, 3].map(|seq| Got {
+    all.extend([1, 2, 3].map(|seq| Consumed {
         is_live: true,
         body: Json::Null,
         seqs: vec![seq],
@@ -400,22 +414,22 @@ fn a_queue_that_was_deleted_is_declared_again_and_loses_nothing_that_comes_after
     assert_eq!(
         assert_complete(&all, last),
         0,
-        "confirmed is what a queue has"
+        "only routed messages count as confirmed"
     );
     assert_eq!(
-        (told.lost, told.members.len()),
+        (events.lost, events.members.len()),
         (0, 1),
         "over one connection"
     );
     assert!(
-        !told.undelivered.contains_key(&Undeliverable::NoRoute),
-        "{told:?}"
+        !events.undelivered.contains_key(&Undeliverable::NoRoute),
+        "{events:?}"
     );
     publishing.end();
 }
 
 #[test]
-fn a_queue_with_other_properties_is_used_and_what_it_refuses_is_the_policys() {
+fn rejections_by_a_full_existing_queue_follow_the_policy() {
     let server = Server::start();
     let full = [
         ("x-max-length", AMQPValue::LongLongInt(2)),
@@ -438,21 +452,21 @@ fn a_queue_with_other_properties_is_used_and_what_it_refuses_is_the_policys() {
     let mut keeping = Publishing::start(&server.url(), "", Policy::Queue(1024));
     let mut dropping = Publishing::start(&server.url(), "", Policy::Drop);
     keeping.push(2);
-    keeping.wait("a full queue", |told| told.confirmed == 2);
+    keeping.wait("a full queue", |events| events.confirmed == 2);
     dropping.push(4);
-    let told = dropping.wait("refusals", |told| told.lost == 4);
-    assert_eq!(told.undelivered[&Undeliverable::Refused], 4, "{told:?}");
+    let events = dropping.wait("refusals", |events| events.lost == 4);
+    assert_eq!(events.undelivered[&Undeliverable::Refused], 4, "{events:?}");
     keeping.push(2);
-    keeping.wait("refusals", |told| {
-        told.undelivered.contains_key(&Undeliverable::Refused)
+    keeping.wait("refusals", |events| {
+        events.undelivered.contains_key(&Undeliverable::Refused)
     });
     let mut all = Vec::new();
     wait_until("the rest to be sent", || {
         all.extend(consume(&server.url()));
-        let told = keeping.told();
-        (told.confirmed == 4 && told.backlog == 0)
+        let events = keeping.told();
+        (events.confirmed == 4 && events.backlog == 0)
             .then_some(())
-            .ok_or(format!("{told:?}"))
+            .ok_or(format!("{events:?}"))
     });
     all.extend(consume(&server.url()));
     assert_eq!(assert_complete(&all, 4), 0);
@@ -460,7 +474,7 @@ fn a_queue_with_other_properties_is_used_and_what_it_refuses_is_the_policys() {
 }
 
 #[test]
-fn each_policy_keeps_what_it_says_while_a_broker_is_away() {
+fn drop_retry_and_queue_policies_apply_during_a_broker_outage() {
     let mut server = Server::start();
     server.stop();
     let url = server.url();
@@ -471,23 +485,26 @@ fn each_policy_keeps_what_it_says_while_a_broker_is_away() {
     for publishing in [&mut dropping, &mut retrying, &mut queueing] {
         publishing.push(5);
     }
-    let told = dropping.wait("all to be lost", |told| told.lost == 5);
-    assert_eq!(told.undelivered, BTreeMap::from([(Undeliverable::Late, 5)]));
-    let told = queueing.wait("the oldest to make room", |told| told.lost == 2);
-    assert_eq!(told.backlog, 3);
-    let waited = retrying.wait("rounds that wait", |told| {
-        told.backlog == 5 || told.lost == 5
+    let events = dropping.wait("all to be lost", |events| events.lost == 5);
+    assert_eq!(
+        events.undelivered,
+        BTreeMap::from([(Undeliverable::Late, 5)])
+    );
+    let events = queueing.wait("the oldest to make room", |events| events.lost == 2);
+    assert_eq!(events.backlog, 3);
+    let waited = retrying.wait("rounds that wait", |events| {
+        events.backlog == 5 || events.lost == 5
     });
-    let told = retrying.wait("three attempts more", |told| {
-        told.lost == 5 && told.backlog == 0
+    let events = retrying.wait("three attempts more", |events| {
+        events.lost == 5 && events.backlog == 0
     });
     assert_eq!(waited.lost, 0);
     assert!(
-        told.disconnected.len() >= waited.disconnected.len() + 2,
-        "{waited:?} {told:?}"
+        events.disconnected.len() >= waited.disconnected.len() + 2,
+        "{waited:?} {events:?}"
     );
     server.start_again();
-    queueing.wait("the rest to be sent", |told| told.confirmed == 3);
+    queueing.wait("the rest to be sent", |events| events.confirmed == 3);
     let all = consume(&url);
     assert_eq!(
         (seqs(&all, false), seqs(&all, true)),
@@ -499,38 +516,40 @@ fn each_policy_keeps_what_it_says_while_a_broker_is_away() {
 }
 
 #[test]
-fn whoever_is_told_to_end_sends_what_waits_and_waits_for_nobody_for_long() {
+fn shutdown_drains_the_queue_within_the_drain_limit() {
     let mut server = Server::start();
     let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
     publishing.push(1);
-    publishing.wait("a connection", |told| told.confirmed == 1);
+    publishing.wait("a connection", |events| events.confirmed == 1);
     let last = publishing.push(499);
-    let (told, _) = publishing.end();
-    assert_eq!((told.confirmed, told.lost), (500, 0), "{told:?}");
+    let (events, _) = publishing.end();
+    assert_eq!((events.confirmed, events.lost), (500, 0), "{events:?}");
     assert_eq!(assert_complete(&consume(&server.url()), last), 0);
-    // One that hangs.
+    // Shut down while the broker hangs.
     let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
     publishing.push(1);
-    publishing.wait("a connection", |told| told.confirmed == 1);
+    publishing.wait("a connection", |events| events.confirmed == 1);
     server.signal(Signal::SIGSTOP);
     publishing.push(7);
-    let (told, took) = publishing.end();
+    let (events, took) = publishing.end();
     server.signal(Signal::SIGCONT);
-    assert_eq!((told.confirmed, told.lost), (1, 7), "{told:?}");
+    assert_eq!((events.confirmed, events.lost), (1, 7), "{events:?}");
     assert!(took < DRAIN_LIMIT + Duration::from_secs(1), "{took:?}");
-    // One that is away.
+    // Shut down while the broker is down.
     server.stop();
     let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
-    publishing.wait("to be noticed", |told| !told.disconnected.is_empty());
+    publishing.wait("the disconnection to be reported", |events| {
+        !events.disconnected.is_empty()
+    });
     publishing.push(3);
-    let (told, took) = publishing.end();
-    assert_eq!(told.lost, 3, "{told:?}");
+    let (events, took) = publishing.end();
+    assert_eq!(events.lost, 3, "{events:?}");
     assert!(took < DRAIN_LIMIT, "{took:?}");
 }
 
 // --- in the agent
 
-/// An agent that publishes over UDP and to the broker.
+/// Configures an agent with this broker and these publishers, and returns the configuration's path.
 fn agent_files(site: &Site, server: &Server, publishers: &[&str]) -> std::path::PathBuf {
     let config = site.agent_config();
     let mut text = fs::read_to_string(&config).unwrap();
@@ -564,24 +583,26 @@ fn heartbeats(site: &Site) -> u64 {
 }
 
 #[test]
-fn a_broker_that_hangs_delays_no_round_no_udp_and_no_end_and_is_told() {
+fn hung_broker_is_logged_and_delays_no_polls_udp_or_shutdown() {
     let (site, server) = (Site::new(), Server::start());
     let _collector = site.collector();
     let config = agent_files(&site, &server, &[&site.url(), "notifier://?policy=queue"]);
     let agent = start_agent(&site, &config);
-    wait_until("both ways", || match server.queue_length(QUEUE) {
-        Some(1..) if heartbeats(&site) > 0 => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait_until("readings over both transports", || {
+        match server.queue_length(QUEUE) {
+            Some(1..) if heartbeats(&site) > 0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
     server.signal(Signal::SIGSTOP);
     let (before, since) = (heartbeats(&site), clock::now());
     site.wait_for_unready(Daemon::Agent, "has no connection to the message broker");
     let rounds = u64::try_from(since.elapsed().as_millis() / 500).unwrap();
     wait_until("UDP to go on", || {
-        let came = heartbeats(&site) - before;
-        (came + 2 >= rounds)
+        let received = heartbeats(&site) - before;
+        (received + 2 >= rounds)
             .then_some(())
-            .ok_or(format!("{came} of {rounds}"))
+            .ok_or(format!("{received} of {rounds}"))
     });
     for pollster in ["storage_connectivity", "heartbeat"] {
         let series = format!("rounds_missed_total{{pollster=\"{pollster}\",source=\"ha_source\"}}");
@@ -592,11 +613,11 @@ fn a_broker_that_hangs_delays_no_round_no_udp_and_no_end_and_is_told() {
     assert_eq!(of_path("publisher_connected"), 0);
     assert!(of_path("publisher_backlog_rounds") > 0);
     agent.wait_for_log("lost the connection to RabbitMQ");
-    let told = agent
+    let warnings = agent
         .log()
         .matches("lost the connection to RabbitMQ")
         .count();
-    assert_eq!(told, 1, "{}", agent.log());
+    assert_eq!(warnings, 1, "{}", agent.log());
     let begin = since.elapsed();
     assert!(agent.terminate().success());
     let took = since.elapsed() - begin;
@@ -605,7 +626,7 @@ fn a_broker_that_hangs_delays_no_round_no_udp_and_no_end_and_is_told() {
 }
 
 #[test]
-fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
+fn reload_adds_changes_and_removes_a_notifier_publisher() {
     let (site, mut server) = (Site::new(), Server::start());
     let _collector = site.collector();
     let config = agent_files(&site, &server, &[&site.url()]);
@@ -645,11 +666,11 @@ fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
     more(sent + 4);
     let sequence: Vec<u64> = consume(&server.url())
         .iter()
-        .flat_map(|got| got.seqs.clone())
+        .flat_map(|message| message.seqs.clone())
         .collect();
     let all: BTreeSet<u64> = sequence.iter().copied().collect();
     assert_eq!(all.len(), sequence.len(), "nothing twice");
-    // Each of the two pollsters changes between two of its own rounds: so much may be one's alone.
+    // The two pollsters switch publishers at different moments, so ignore the first and last few numbers.
     let (first, last) = (all.first().unwrap() + 4, all.last().unwrap() - 4);
     let missing: Vec<u64> = (first..=last).filter(|seq| !all.contains(seq)).collect();
     assert!(missing.is_empty(), "{missing:?} are missing in {all:?}");
@@ -664,11 +685,11 @@ fn a_notifier_comes_goes_and_changes_its_policy_with_a_reload() {
     server.start_app();
     assert!(
         !agent.log().contains("publisher stopped"),
-        "the path goes on"
+        "the publisher keeps running"
     );
     write_pipeline(&site, &[&site.url()]);
     agent.signal(Signal::SIGHUP);
-    wait_until("its end", || {
+    wait_until("the publisher's removal", || {
         let text = site.scrape(Daemon::Agent);
         (!text.contains("notifier://")).then_some(()).ok_or(text)
     });

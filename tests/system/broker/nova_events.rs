@@ -74,8 +74,13 @@ fn events_describe_reverts_retries_and_service_changes() {
     });
     client.publish_at("east", "notifications.info", &Vec::from_iter(bodies));
 
-    let expected = sequence.iter().rev().map(|(_, words)| (*words).to_owned());
-    let expected: Vec<String> = expected.filter(|words| !words.is_empty()).collect();
+    let expected = sequence
+        .iter()
+        .rev()
+        .map(|(_, description)| (*description).to_owned());
+    let expected: Vec<String> = expected
+        .filter(|description| !description.is_empty())
+        .collect();
     wait_for_value("the events", &expected, || {
         let mut command = Command::new(program("compute-ha"));
         command.args(["events", "--format", "json", "--config-file"]);

@@ -68,7 +68,7 @@ fn a_hung_broker_or_consumer_makes_no_host_silent() {
     wait_for(&site, ["up"; 2], 4);
 
     for collector in &collectors {
-        // It must not be stopped while it holds the database's lock.
+        // Hold the database lock, so that the collector is not stopped while holding it.
         let lock = Lock::hold(&site.database());
         collector.signal(Signal::SIGSTOP);
         lock.release();

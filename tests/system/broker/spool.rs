@@ -1,5 +1,4 @@
-//! The agent's spool, with a real broker that is away, an agent that is killed, and disks that are full,
-//! frozen or read-only.
+//! The agent's spool with a real broker: broker outages, a killed agent, and full, frozen or read-only disks.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -23,16 +22,16 @@ use serde_json::Value as Json;
 const QUEUE: &str = "metering_ha.sample";
 const PATH: &str = "notifier://?topic=metering_ha";
 
-/// Epoch and number of a reading.
-type Name = (u64, u64);
+/// A reading's epoch and sequence number.
+type ReadingId = (u64, u64);
 
-/// A message of the queue.
-struct Got {
+/// A message consumed from the queue.
+struct Consumed {
     is_live: bool,
-    names: Vec<Name>,
+    ids: Vec<ReadingId>,
 }
 
-/// An agent whose readings go over UDP and to the broker, kept in a spool of so many MiB.
+/// Configures an agent that publishes over UDP and to RabbitMQ, with a disk spool.
 fn configure(site: &Site, server: &Server) -> PathBuf {
     let config = site.agent_config();
     let mut text = fs::read_to_string(&config).unwrap();
@@ -70,37 +69,37 @@ fn lost(site: &Site, reason: &str) -> u64 {
     site.metric(Daemon::Agent, &series)
 }
 
-/// Waits until the agent's metric is so.
-fn wait_for_metric(site: &Site, name: &str, is: impl Fn(u64) -> bool) -> u64 {
+/// Waits until a metric of the agent's RabbitMQ publisher satisfies `condition`.
+fn wait_for_metric(site: &Site, name: &str, condition: impl Fn(u64) -> bool) -> u64 {
     wait_until(name, || match of_path(site, name) {
-        value if is(value) => Ok(value),
+        value if condition(value) => Ok(value),
         value => Err(format!("{value}")),
     })
 }
 
-/// What is in the spool of an agent that is dead, read from a copy of it.
-fn spooled(site: &Site) -> Vec<Name> {
-    let folder = folder_of(&site.path("agent"), PATH);
+/// The readings in a stopped agent's spool, read from a copy.
+fn spooled(site: &Site) -> Vec<ReadingId> {
+    let dir = folder_of(&site.path("agent"), PATH);
     let copy = tempfile::tempdir().unwrap();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
         fs::copy(entry.path(), copy.path().join(entry.file_name())).unwrap();
     }
-    let folder = DiskFolder::open(copy.path()).unwrap();
-    let mut store = Store::open(folder, 64 << 20).unwrap();
-    let mut names = Vec::new();
+    let dir = DiskFolder::open(copy.path()).unwrap();
+    let mut store = Store::open(dir, 64 << 20).unwrap();
+    let mut ids = Vec::new();
     while store.has_unread() {
         for stored in store.read(10, clock::utc()).unwrap() {
             let identities = stored.readings.iter().map(|reading| &reading.identity);
-            names.extend(identities.map(|identity| (identity.epoch, identity.seq)));
+            ids.extend(identities.map(|identity| (identity.epoch, identity.seq)));
         }
     }
     assert_eq!(store.losses().damaged, 0);
-    names
+    ids
 }
 
-/// Takes all that is in the queue, which an agent declares when it has connected.
-fn consume(server: &Server) -> Vec<Got> {
+/// Consumes all messages in the queue, which exists only after an agent has connected.
+fn consume(server: &Server) -> Vec<Consumed> {
     if server.queue_length(QUEUE).is_none() {
         return Vec::new();
     }
@@ -127,9 +126,9 @@ fn consume(server: &Server) -> Vec<Got> {
                     it["ha_seq"].as_u64().unwrap(),
                 )
             };
-            all.push(Got {
+            all.push(Consumed {
                 is_live: message.delivery.exchange.as_str() == "ceilometer_ha",
-                names: payload.map(name).collect(),
+                ids: payload.map(name).collect(),
             });
         }
         connection.close(200, "bye".into()).await.unwrap();
@@ -141,18 +140,21 @@ fn heartbeats(site: &Site) -> u64 {
     site.number("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat'")
 }
 
-/// So many heartbeats more come over UDP.
+/// Waits until four more heartbeats have arrived over UDP.
 fn wait_for_udp(site: &Site) {
     let before = heartbeats(site);
     wait_until("readings over UDP", || match heartbeats(site) - before {
         4.. => Ok(()),
-        came => Err(format!("{came}")),
+        received => Err(format!("{received}")),
     });
 }
 
 fn wait_for_live(server: &Server) {
     wait_until("live readings in the queue", || {
-        let live = consume(server).iter().filter(|got| got.is_live).count();
+        let live = consume(server)
+            .iter()
+            .filter(|message| message.is_live)
+            .count();
         if live > 0 {
             Ok(())
         } else {
@@ -162,16 +164,16 @@ fn wait_for_live(server: &Server) {
 }
 
 #[test]
-fn what_was_accepted_arrives_once_however_often_the_agent_is_killed_and_after_what_is_live() {
+fn spooled_readings_survive_kills_and_arrive_once_in_order() {
     let (site, mut server) = (Site::new(), Server::start());
     let _collector = site.collector();
     let config = configure(&site, &server);
     server.stop();
-    let mut accepted: Vec<Name> = Vec::new();
-    for life in 0..3 {
+    let mut accepted: Vec<ReadingId> = Vec::new();
+    for attempt in 0..3 {
         let agent = start(&site, &config);
-        // Some moment or other between two writes, or in one.
-        let enough = 3 + RandomState::new().hash_one(life) % 9;
+        // Kill the agent at a random moment, between or during writes.
+        let enough = 3 + RandomState::new().hash_one(attempt) % 9;
         let written = wait_for_metric(&site, "publisher_spool_written_readings_total", |written| {
             written >= enough
         });
@@ -182,7 +184,7 @@ fn what_was_accepted_arrives_once_however_often_the_agent_is_killed_and_after_wh
         assert!(more as u64 >= written, "{written} written, {more} there");
     }
     assert!(accepted.is_sorted(), "{accepted:?}");
-    // Nothing is missing within a life: what isn't there yet was made in its last seconds.
+    // There are no gaps within an epoch: only the readings of its last seconds may be missing.
     for two in accepted.windows(2).filter(|two| two[0].0 == two[1].0) {
         assert_eq!(two[0].1 + 1, two[1].1);
     }
@@ -198,13 +200,13 @@ fn what_was_accepted_arrives_once_however_often_the_agent_is_killed_and_after_wh
     });
     assert!(agent.terminate().success());
     all.extend(consume(&server));
-    let names: Vec<Name> = all.iter().flat_map(|got| got.names.clone()).collect();
-    let once: BTreeSet<Name> = names.iter().copied().collect();
-    assert_eq!(once.len(), names.len(), "something came twice");
-    let late: Vec<Name> = all
+    let ids: Vec<ReadingId> = all.iter().flat_map(|message| message.ids.clone()).collect();
+    let once: BTreeSet<ReadingId> = ids.iter().copied().collect();
+    assert_eq!(once.len(), ids.len(), "something came twice");
+    let late: Vec<ReadingId> = all
         .iter()
-        .filter(|got| !got.is_live)
-        .flat_map(|got| got.names.clone())
+        .filter(|message| !message.is_live)
+        .flat_map(|message| message.ids.clone())
         .collect();
     assert_eq!(
         late[..accepted.len()],
@@ -215,7 +217,7 @@ fn what_was_accepted_arrives_once_however_often_the_agent_is_killed_and_after_wh
 }
 
 #[test]
-fn what_waits_outlives_an_end_in_good_order_which_waits_for_no_broker() {
+fn shutdown_spools_pending_readings_without_waiting_for_the_broker() {
     let (site, mut server) = (Site::new(), Server::start());
     let config = configure(&site, &server);
     server.stop();
@@ -224,7 +226,7 @@ fn what_waits_outlives_an_end_in_good_order_which_waits_for_no_broker() {
     let since = clock::now();
     assert!(agent.terminate().success());
     let took = since.elapsed();
-    // Well below what a publisher leaves itself for sending.
+    // This is well below the publisher's `DRAIN_LIMIT`.
     assert!(took.as_secs_f64() < 3.0, "{took:?}");
     let accepted = spooled(&site);
     let last = accepted.last().unwrap().1;
@@ -233,7 +235,7 @@ fn what_waits_outlives_an_end_in_good_order_which_waits_for_no_broker() {
 }
 
 #[test]
-fn a_disk_that_is_frozen_or_full_delays_nothing_live_and_is_used_again() {
+fn frozen_or_full_disk_delays_no_live_readings_and_recovers() {
     let (site, mut server) = (Site::new(), Server::start());
     let mut disk = Disk::of(16 << 20, &site.path("agent"));
     let _collector = site.collector();
@@ -244,33 +246,33 @@ fn a_disk_that_is_frozen_or_full_delays_nothing_live_and_is_used_again() {
     wait_for_live(&server);
     server.stop();
     wait_for_metric(&site, "publisher_backlog_rounds", |rounds| rounds > 3);
-    wait_until("the hung disk to be told", || {
+    wait_until("the hung disk to be logged", || {
         let log = agent.log();
-        let told =
+        let is_logged =
             log.contains("the disk spool is unavailable") && log.contains("has been blocked");
-        told.then_some(()).ok_or(log)
+        is_logged.then_some(()).ok_or(log)
     });
     assert_eq!(of_path(&site, "publisher_spool_usable"), 0);
     wait_for_udp(&site);
     let (code, _) = site.get(Daemon::Agent, "/healthz").unwrap();
-    assert_eq!(code, 200, "a spool is nothing that an agent dies of");
-    // The broker is back and the disk isn't: the present flows, and what waits in memory behind it.
+    assert_eq!(code, 200, "a spool failure must not fail liveness");
+    // The broker is back while the disk is still frozen: live readings flow, followed by the backlog in memory.
     server.start_again();
     wait_for_live(&server);
     disk.thaw();
     wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
     wait_for_metric(&site, "publisher_spool_readings", |left| left == 0);
 
-    // Full, by somebody else's file.
+    // Fill the disk with an unrelated file.
     let big = site.path("agent/big");
     let mut file = fs::File::create(&big).unwrap();
     while file.write_all(&[0; 4096]).is_ok() {}
     drop(file);
     server.stop();
-    wait_until("the full disk to be told", || {
+    wait_until("the full disk to be logged", || {
         let log = agent.log();
-        let told = log.matches("the disk spool is unavailable").count() >= 2;
-        told.then_some(()).ok_or(log)
+        let is_logged = log.matches("the disk spool is unavailable").count() >= 2;
+        is_logged.then_some(()).ok_or(log)
     });
     wait_for_udp(&site);
     server.start_again();
@@ -280,20 +282,20 @@ fn a_disk_that_is_frozen_or_full_delays_nothing_live_and_is_used_again() {
     wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
     wait_for_metric(&site, "publisher_spool_readings", |readings| readings > 0);
     assert_eq!(lost(&site, "disk"), 0);
-    wait_until("each trouble and its end to be told once", || {
+    wait_until("each failure and recovery to be logged once", || {
         let log = agent.log();
-        let told = [
+        let counts = [
             "the disk spool is unavailable",
             "the disk spool is available again",
         ]
-        .map(|words| log.matches(words).count());
-        (told == [2, 2]).then_some(()).ok_or(log)
+        .map(|line| log.matches(line).count());
+        (counts == [2, 2]).then_some(()).ok_or(log)
     });
     assert!(agent.terminate().success());
 }
 
 #[test]
-fn a_disk_that_is_read_only_from_the_start_delays_nothing_live_and_is_told() {
+fn read_only_disk_is_logged_and_delays_no_live_readings() {
     let (site, server) = (Site::new(), Server::start());
     let disk = Disk::at(&site.path("agent"));
     let _collector = site.collector();

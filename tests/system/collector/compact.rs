@@ -55,7 +55,7 @@ fn an_unchanged_host_stays_current_across_a_collector_restart_until_it_is_silent
     let collector = site.collector();
     let agent = agent(&site, &site.url());
     site.wait_for_agent(0);
-    // By then its frames wait for the collector's heartbeat.
+    // After twelve polls the host is no longer urgent, so its frames wait for the collector heartbeat.
     wait_for("twelve polls", || (rounds(&site) >= 12).then_some(()));
     let gaps = "SELECT count(*) FROM ha_change WHERE meter = 'storage_connectivity' AND before_volume IS NOT NULL";
     assert_eq!(site.number(gaps), 0);

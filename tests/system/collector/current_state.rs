@@ -1,5 +1,5 @@
-//! What an operator does about the present: sees two agents that use one name, forgets hosts that are
-//! no more, and looks into what could not be stored. Whole programs on loopback.
+//! End-to-end tests of the current state on loopback: duplicate host names, delayed readings, forgetting hosts, and the
+//! quarantine.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -21,7 +21,7 @@ fn compute_ha(site: &Site, arguments: &[&str]) -> Output {
 }
 
 /// Exit code, stdout and stderr.
-fn said(output: &Output) -> (i32, String, String) {
+fn outcome(output: &Output) -> (i32, String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     (
         output.status.code().unwrap(),
@@ -30,8 +30,8 @@ fn said(output: &Output) -> (i32, String, String) {
     )
 }
 
-/// Lets time pass for the database.
-fn change(site: &Site, sql: &str) {
+/// Runs SQL on the collector's database, usually to simulate the passing of time.
+fn execute(site: &Site, sql: &str) {
     run(sqlite3(&site.database()).arg(sql));
 }
 
@@ -41,7 +41,7 @@ const BEAT: &str = "    - name: beat
       sinks: [ha_sink]";
 
 #[test]
-fn two_agents_of_one_name_are_unknown_until_one_has_another() {
+fn duplicate_host_name_makes_the_state_unknown_until_it_is_resolved() {
     let site = Site::new();
     let collector = site.collector();
     let first = site.agent();
@@ -68,28 +68,28 @@ fn two_agents_of_one_name_are_unknown_until_one_has_another() {
         1,
         "{log}"
     );
-    let (code, table, _) = said(&compute_ha(&site, &["status"]));
+    let (code, table, _) = outcome(&compute_ha(&site, &["status"]));
     assert_eq!(code, 0);
-    let words: String = table.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text: String = table.split_whitespace().collect::<Vec<_>>().join(" ");
     for expected in [
         "two agents use this name",
         &epochs[0].to_string(),
         &epochs[1].to_string(),
         "[DEFAULT] host",
     ] {
-        assert!(words.contains(expected), "{table}");
+        assert!(text.contains(expected), "{table}");
     }
 
-    // The twin ends, and the first one starts anew, so that its life is the newest. Nothing is left
-    // of the conflict a minute after its last sign.
+    // Stop the twin and restart the first agent, so that its epoch is the newest. The conflict expires a minute after
+    // it was last observed.
     drop(twin);
     drop(first);
     let _first = site.agent();
-    site.wait_for_host(HOST, "the newest life", |host| {
+    site.wait_for_host(HOST, "the newest epoch", |host| {
         host["heartbeat"]["epoch"].as_u64() > Some(epochs[0])
             && host["storage"]["reason"] == "identity_conflict"
     });
-    change(
+    execute(
         &site,
         "UPDATE ha_observer SET rival_at = rival_at - 60000000",
     );
@@ -98,7 +98,8 @@ fn two_agents_of_one_name_are_unknown_until_one_has_another() {
     });
     assert_eq!(host["conflict"], Json::Null);
 
-    // One word of a life whose clock is ahead mutes nobody in silence.
+    // A single reading from an epoch whose clock is ahead raises a conflict, instead of silently masking the real
+    // agent.
     let mut ahead = reading(HOST, 1);
     ahead.identity.epoch = host["heartbeat"]["epoch"].as_u64().unwrap() + 100_000;
     ahead.sample.timestamp = later(ahead.sample.timestamp, 100.0);
@@ -110,25 +111,25 @@ fn two_agents_of_one_name_are_unknown_until_one_has_another() {
 }
 
 fn later(at: UtcTime, seconds: f64) -> UtcTime {
-    #[allow(clippy::cast_possible_truncation)] // seconds of a test
+    #[allow(clippy::cast_possible_truncation)] // test durations are small
     let micros = (seconds * 1e6) as i64;
     UtcTime::from_unix_micros(at.unix_micros() + micros)
 }
 
-/// What a decider reads of the storage of a host, by the documented query.
+/// A host's storage state as a decider reads it, using the documented query.
 fn read(site: &Site, host: &str) -> Json {
     let rows = query(&site.database(), block("present").unwrap());
     let row = rows.into_iter().find(|row| row["host"] == host);
     row.unwrap_or_default()
 }
 
-/// Lets time pass that nothing else can be waited for.
-fn pass(seconds: f64) {
+/// Waits for a fixed time, where there is no condition to wait for.
+fn wait_seconds(seconds: f64) {
     let until = clock::now() + Duration::from_secs_f64(seconds);
     wait_for("time to pass", || (clock::now() >= until).then_some(()));
 }
 
-/// A reading of the storage that comes each second.
+/// A storage reading that declares a one-second interval.
 fn each_second(host: &str, seq: u64, volume: i64) -> Reading {
     let mut reading = reading(host, seq);
     reading.sample.volume = Volume::Int(volume);
@@ -137,10 +138,10 @@ fn each_second(host: &str, seq: u64, volume: i64) -> Reading {
     reading
 }
 
-/// Waits until the documented query says this of a host; looks at something else meanwhile.
-fn wait_for_verdict(site: &Site, host: &str, verdict: &str, mut look: impl FnMut()) {
+/// Waits until the documented query returns this verdict for a host, calling `on_poll` before each attempt.
+fn wait_for_verdict(site: &Site, host: &str, verdict: &str, mut on_poll: impl FnMut()) {
     wait_until("a verdict", || {
-        look();
+        on_poll();
         match read(site, host) {
             row if row["verdict"] == verdict => Ok(()),
             row => Err(row.to_string()),
@@ -148,42 +149,54 @@ fn wait_for_verdict(site: &Site, host: &str, verdict: &str, mut look: impl FnMut
     });
 }
 
-/// Sends readings of the storage of a host, each a new one, until they are believed; returns the last one.
-fn believed(site: &Site, host: &str, from: u64, volume: i64, look: impl Fn()) -> Reading {
+/// Sends new storage readings for a host until its verdict matches them. Returns the last reading.
+fn report_until_verdict(
+    site: &Site,
+    host: &str,
+    from: u64,
+    volume: i64,
+    on_poll: impl Fn(),
+) -> Reading {
     let mut last = each_second(host, from, volume);
     let verdict = if volume == 1 { "up" } else { "down" };
     wait_for_verdict(site, host, verdict, || {
         last = each_second(host, last.identity.seq + 1, volume);
         site.store_one(&last);
-        look();
+        on_poll();
     });
     last
 }
 
-/// An agent dies while the collector can't store what it said last; `hold` sees to that and returns what ends it.
-fn a_death_meanwhile(hold: impl for<'a> FnOnce(&'a Site, &'a Process) -> Box<dyn FnOnce() + 'a>) {
+/// Kills an agent while the collector can't store its last readings. `hold` stalls the collector and returns a function
+/// that resumes it.
+fn kill_agent_during_stall(
+    hold: impl for<'a> FnOnce(&'a Site, &'a Process) -> Box<dyn FnOnce() + 'a>,
+) {
     const DEAD_SECONDS: f64 = 4.0;
     let site = Site::new();
     let collector = site.collector();
     let agent = site.agent();
     site.wait_for_agent(0);
     wait_for_verdict(&site, HOST, "up", || {});
-    let go_on = hold(&site, &collector);
-    // Its last words, which wait.
-    pass(1.2);
+    let resume = hold(&site, &collector);
+    // Let the agent send its last readings, which stay queued.
+    wait_seconds(1.2);
     agent.kill();
-    pass(DEAD_SECONDS);
-    go_on();
+    wait_seconds(DEAD_SECONDS);
+    resume();
     let is_unknown = || {
         let row = read(&site, HOST);
         assert_eq!(row["verdict"], "unknown");
         assert!(row["age"].as_f64() >= Some(DEAD_SECONDS), "{row}");
     };
-    // An honest loss is told all the while.
-    believed(&site, "node-2", 1, 0, is_unknown);
+    // Another host's real storage loss is still reported.
+    report_until_verdict(&site, "node-2", 1, 0, is_unknown);
     let stored = "SELECT count(*) FROM sample WHERE recorded_at > datetime('now', '-3 seconds')";
-    assert!(site.number(stored) > 3, "its last words came late");
-    // The collector has to listen for a while again before it may say so.
+    assert!(
+        site.number(stored) > 3,
+        "the agent's last readings were stored late"
+    );
+    // The collector must receive for a while again before it may report the host as silent.
     wait_until("a silent host", || {
         is_unknown();
         let row = read(&site, HOST);
@@ -197,36 +210,36 @@ fn a_death_meanwhile(hold: impl for<'a> FnOnce(&'a Site, &'a Process) -> Box<dyn
 }
 
 #[test]
-fn who_died_while_the_collector_was_stopped_is_dead() {
-    a_death_meanwhile(|_, collector| {
+fn agent_killed_while_the_collector_is_paused_is_not_shown_as_up() {
+    kill_agent_during_stall(|_, collector| {
         collector.signal(Signal::SIGSTOP);
         Box::new(|| collector.signal(Signal::SIGCONT))
     });
 }
 
 #[test]
-fn who_died_while_the_database_was_locked_is_dead() {
-    a_death_meanwhile(|site, _| {
+fn agent_killed_while_the_database_is_locked_is_not_shown_as_up() {
+    kill_agent_during_stall(|site, _| {
         let lock = Lock::hold(&site.database());
         Box::new(|| lock.release())
     });
 }
 
 #[test]
-fn what_is_held_back_on_its_way_is_as_old_as_it_is() {
+fn delayed_readings_are_aged_by_their_transit_time() {
     let site = Site::new();
     let _collector = site.collector();
-    let last = believed(&site, "node-1", 1, 1, || {});
+    let last = report_until_verdict(&site, "node-1", 1, 1, || {});
     let Identity { seq, .. } = last.identity;
-    // Until then the collector may be to blame.
+    // Before that, a missing reading could be the collector's fault.
     let until = later(last.sample.timestamp, 5.0).unix_micros();
     let listened = format!("SELECT count(*) FROM ha_collector WHERE listened_until > {until}");
-    wait_for("the collector to have listened for 5 s", || {
+    wait_for("the collector to have been receiving for 5 s", || {
         (site.number(&listened) == 1).then_some(())
     });
-    for held_back in 1..=3_u32 {
-        let mut held = each_second("node-1", seq + u64::from(held_back), 1);
-        held.sample.timestamp = later(last.sample.timestamp, f64::from(held_back) / 4.0);
+    for index in 1..=3_u32 {
+        let mut held = each_second("node-1", seq + u64::from(index), 1);
+        held.sample.timestamp = later(last.sample.timestamp, f64::from(index) / 4.0);
         site.store_one(&held);
         let row = read(&site, "node-1");
         assert_eq!(row["verdict"], "unknown");
@@ -238,13 +251,13 @@ fn what_is_held_back_on_its_way_is_as_old_as_it_is() {
             (site.number(delayed) == 1).then_some(())
         });
     }
-    let last = believed(&site, "node-1", seq + 9, 1, || {});
-    believed(&site, "node-1", last.identity.seq, 0, || {});
+    let last = report_until_verdict(&site, "node-1", seq + 9, 1, || {});
+    report_until_verdict(&site, "node-1", last.identity.seq, 0, || {});
 }
 
-/// Each change of the tables lets time pass.
+/// The test simulates the passing of time by editing timestamps in the tables.
 #[test]
-fn a_declared_interval_is_believed_up_to_a_minute() {
+fn declared_interval_is_capped_at_one_minute() {
     let site = Site::new();
     let _collector = site.collector();
     let mut daily = reading("node-1", 1);
@@ -253,20 +266,20 @@ fn a_declared_interval_is_believed_up_to_a_minute() {
     site.store_one(&daily);
     for (seconds, verdict) in [(170, "up"), (11, "unknown")] {
         let micros = seconds * 1_000_000;
-        change(
+        execute(
             &site,
             &format!("UPDATE ha_state SET received_at = received_at - {micros}"),
         );
         assert_eq!(read(&site, "node-1")["verdict"], verdict);
     }
     site.wait_for_host("node-1", "a reading that is too old", |host| {
-        change(&site, "UPDATE ha_collector SET listened_since = 0");
+        execute(&site, "UPDATE ha_collector SET listened_since = 0");
         host["storage"]["reason"] == "stale"
     });
 }
 
 #[test]
-fn a_database_whose_clock_is_set_back_revives_nobody_and_loses_nobody() {
+fn database_clock_step_back_keeps_dead_hosts_unknown_and_live_ones_up() {
     let site = Site::new();
     let _collector = site.collector();
     let _agent = site.agent();
@@ -280,13 +293,13 @@ fn a_database_whose_clock_is_set_back_revives_nobody_and_loses_nobody() {
         .as_str()
         .unwrap()
         .replace(" AS now", " - 3600000000 AS now");
-    change(&site, &format!("DROP VIEW ha_clock; {hour_ago}"));
+    execute(&site, &format!("DROP VIEW ha_clock; {hour_ago}"));
     let row = read(&site, "dead");
     assert_eq!(
         (&row["verdict"], &row["reason"]),
         (&"unknown".into(), &"clock_went_back".into())
     );
-    wait_until("who lives to be up again", || match read(&site, HOST) {
+    wait_until("the live host to be up again", || match read(&site, HOST) {
         row if row["verdict"] == "up" => Ok(()),
         row => Err(row.to_string()),
     });
@@ -294,14 +307,14 @@ fn a_database_whose_clock_is_set_back_revives_nobody_and_loses_nobody() {
         site.host("dead").unwrap()["storage"]["reason"],
         "clock_went_back"
     );
-    believed(&site, "node-2", 1, 0, || {});
+    report_until_verdict(&site, "node-2", 1, 0, || {});
 }
 
 #[test]
-fn an_instance_that_two_hosts_run_is_a_conflict_and_one_that_migrates_is_none() {
+fn instance_on_two_hosts_is_a_conflict_unless_it_is_migrating() {
     let site = Site::new();
     let _collector = site.collector();
-    let says = |host: &str, first: u64, state: i64, reason: &str| {
+    let report = |host: &str, first: u64, state: i64, reason: &str| {
         for (seq, meter, about, volume) in [
             (first, meters::INSTANCE_STATE, "uuid-1", state),
             (first + 1, meters::INSTANCE_ROUND, host, 1),
@@ -318,32 +331,32 @@ fn an_instance_that_two_hosts_run_is_a_conflict_and_one_that_migrates_is_none() 
     let two_hosts = || {
         let fleet = site.fleet().unwrap();
         let instances = fleet["instances"].as_array().unwrap().iter();
-        let told: Vec<bool> = instances
+        let flags: Vec<bool> = instances
             .map(|instance| instance["two_hosts"].as_bool().unwrap())
             .collect();
-        told
+        flags
     };
-    says("node-1", 1, 1, "booted");
-    says("node-2", 1, 1, "migrated");
+    report("node-1", 1, 1, "booted");
+    report("node-2", 1, 1, "migrated");
     assert_eq!(two_hosts(), [false, false], "it has just arrived");
     let a_minute_later = "UPDATE ha_state SET since = since - 60000000";
-    change(&site, a_minute_later);
-    says("node-1", 3, 1, "booted");
+    execute(&site, a_minute_later);
+    report("node-1", 3, 1, "booted");
     assert_eq!(two_hosts(), [true, true]);
-    let (_, table, _) = said(&compute_ha(&site, &["status"]));
+    let (_, table, _) = outcome(&compute_ha(&site, &["status"]));
     assert_eq!(
         table.matches("also active on another host").count(),
         2,
         "{table}"
     );
-    says("node-2", 3, 3, "migration");
-    change(&site, a_minute_later);
-    says("node-1", 5, 1, "booted");
+    report("node-2", 3, 3, "migration");
+    execute(&site, a_minute_later);
+    report("node-1", 5, 1, "booted");
     assert_eq!(two_hosts(), [false, false]);
 }
 
 #[test]
-fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
+fn forget_removes_a_silent_host_until_it_reports_again() {
     let site = Site::new();
     let _collector = site.collector();
     for (host, seq) in [("node-7", 1), ("node-8", 1)] {
@@ -355,24 +368,24 @@ fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
     let line = format!("[DEFAULT]\nlog_file = {}\n", log.display());
     fs::write(&config, text.replacen("[DEFAULT]\n", &line, 1)).unwrap();
 
-    let (code, _, errors) = said(&compute_ha(&site, &["forget", "node-7"]));
+    let (code, _, errors) = outcome(&compute_ha(&site, &["forget", "node-7"]));
     assert_eq!(code, 1);
     assert!(
         errors.contains("it was last seen") && errors.contains("--force"),
         "{errors}"
     );
-    let (code, _, errors) = said(&compute_ha(&site, &["forget", "nod-8"]));
+    let (code, _, errors) = outcome(&compute_ha(&site, &["forget", "nod-8"]));
     assert_eq!(code, 1);
     assert!(errors.contains("did you mean node-8?"), "{errors}");
     assert!(site.host("node-7").is_some());
 
-    change(
+    execute(
         &site,
         "UPDATE ha_state SET received_at = received_at - 61000000;
          UPDATE ha_path SET received_at = received_at - 61000000;
          UPDATE ha_observer SET received_at = received_at - 61000000",
     );
-    let (code, out, _) = said(&compute_ha(&site, &["forget", "node-7", "--dry-run"]));
+    let (code, out, _) = outcome(&compute_ha(&site, &["forget", "node-7", "--dry-run"]));
     assert_eq!(code, 0);
     assert!(
         out.starts_with("would remove node-7: 1 states reported by it"),
@@ -381,7 +394,7 @@ fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
     assert!(site.host("node-7").is_some());
     assert!(!log.exists(), "nothing was done");
 
-    let (code, out, errors) = said(&compute_ha(&site, &["forget", "node-7"]));
+    let (code, out, errors) = outcome(&compute_ha(&site, &["forget", "node-7"]));
     assert_eq!((code, errors.as_str()), (0, ""));
     assert!(
         out.starts_with("removed node-7: 1 states reported by it"),
@@ -395,7 +408,7 @@ fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
     assert!(site.host("node-7").is_none() && site.host("node-8").is_some());
     assert_eq!(site.samples_of("node-7"), 1, "history stays");
 
-    // A copy of what it said is nothing new; a further reading is.
+    // A duplicate of an old reading doesn't bring the host back, but a new reading does.
     site.send(&signed(&reading("node-7", 1)));
     wait_for("a duplicate", || {
         (site.readings("duplicate") == 1).then_some(())
@@ -407,19 +420,18 @@ fn a_host_is_forgotten_once_it_is_silent_and_back_when_it_reports() {
     assert_eq!(host["paths"][0]["path"], "udp://test");
 }
 
-/// A reading with a number of its own, of a resource whose name clears a terminal, and that no table
-/// holds.
+/// A reading that can't be stored, with terminal escape sequences in its resource ID and metadata.
 fn evil(seq: u64) -> Reading {
     let mut evil = reading("node-1", seq);
     evil.sample.volume = Volume::Float(f64::INFINITY);
     evil.sample.resource_id = "evil\u{1b}[2J\u{9b}2J".to_owned();
-    let words = Value::from("\u{1b}]0;pwned\u{7}\u{202e}");
-    evil.sample.metadata.insert("words".to_owned(), words);
+    let text = Value::from("\u{1b}]0;pwned\u{7}\u{202e}");
+    evil.sample.metadata.insert("words".to_owned(), text);
     evil
 }
 
 fn quarantined(site: &Site) -> Vec<Json> {
-    let (code, out, _) = said(&compute_ha(
+    let (code, out, _) = outcome(&compute_ha(
         site,
         &["quarantine", "list", "--format", "json"],
     ));
@@ -428,10 +440,10 @@ fn quarantined(site: &Site) -> Vec<Json> {
 }
 
 #[test]
-fn what_could_not_be_stored_is_listed_shown_and_purged_and_steers_no_terminal() {
+fn quarantine_commands_list_show_purge_and_escape_control_characters() {
     let site = Site::new();
     let _collector = site.collector();
-    let (code, out, _) = said(&compute_ha(&site, &["quarantine", "list"]));
+    let (code, out, _) = outcome(&compute_ha(&site, &["quarantine", "list"]));
     assert_eq!((code, out.as_str()), (0, "The quarantine is empty.\n"));
 
     for seq in [1, 2, 2] {
@@ -446,7 +458,7 @@ fn what_could_not_be_stored_is_listed_shown_and_purged_and_steers_no_terminal() 
     assert_eq!(rows[0]["resource_id"], "evil\u{1b}[2J\u{9b}2J");
     assert_eq!(rows[0]["observer"], "node-1");
     let of = |series: &str| site.metric(Daemon::Collector, series);
-    wait_for("all three to be told", || {
+    wait_for("all three to be counted", || {
         (of("readings_refused_total{reason=\"volume_not_finite\"}") == 3).then_some(())
     });
     assert_eq!(of("quarantined_messages"), 2);
@@ -458,13 +470,13 @@ fn what_could_not_be_stored_is_listed_shown_and_purged_and_steers_no_terminal() 
         vec!["quarantine", "show", &id],
         vec!["quarantine", "show", &id, "--format", "json"],
     ] {
-        let (code, out, _) = said(&compute_ha(&site, &arguments));
+        let (code, out, _) = outcome(&compute_ha(&site, &arguments));
         assert_eq!(code, 0);
-        let obeyed = |c: char| c != '\n' && (c.is_control() || c == '\u{202e}');
-        assert!(!out.contains(obeyed), "{arguments:?}: {out:?}");
+        let is_unsafe = |c: char| c != '\n' && (c.is_control() || c == '\u{202e}');
+        assert!(!out.contains(is_unsafe), "{arguments:?}: {out:?}");
         assert!(out.contains("volume_not_finite"), "{out}");
     }
-    let (_, out, _) = said(&compute_ha(
+    let (_, out, _) = outcome(&compute_ha(
         &site,
         &["quarantine", "show", &id, "--format", "json"],
     ));
@@ -476,7 +488,7 @@ fn what_could_not_be_stored_is_listed_shown_and_purged_and_steers_no_terminal() 
         "\u{1b}]0;pwned\u{7}\u{202e}"
     );
 
-    for (arguments, code, words) in [
+    for (arguments, code, text) in [
         (
             vec!["quarantine", "show", "999"],
             1,
@@ -495,12 +507,16 @@ fn what_could_not_be_stored_is_listed_shown_and_purged_and_steers_no_terminal() 
         ),
         (vec!["quarantine"], 2, "Usage"),
     ] {
-        let (found, _, errors) = said(&compute_ha(&site, &arguments));
+        let (found, _, errors) = outcome(&compute_ha(&site, &arguments));
         assert_eq!(found, code, "{arguments:?}: {errors}");
-        assert!(errors.contains(words), "{arguments:?}: {errors}");
+        assert!(errors.contains(text), "{arguments:?}: {errors}");
     }
-    assert_eq!(quarantined(&site).len(), 1, "what there was is purged");
-    let (code, out, _) = said(&compute_ha(&site, &["quarantine", "purge", "--all"]));
+    assert_eq!(
+        quarantined(&site).len(),
+        1,
+        "the existing message was purged"
+    );
+    let (code, out, _) = outcome(&compute_ha(&site, &["quarantine", "purge", "--all"]));
     assert_eq!((code, out.as_str()), (0, "purged 1 message\n"));
     assert_eq!(quarantined(&site), [] as [Json; 0]);
     site.store_one(&reading("node-1", 4));

@@ -1,8 +1,8 @@
-//! Whole programs on loopback, from the datagram to the operator's screen: what a collector takes
-//! and what it refuses, restarts and kills, a database in trouble, the demo, and the command lines.
+//! End-to-end tests of the programs on loopback: accepted and refused input, restarts and kills, database failures,
+//! standalone mode, and the command lines.
 
 mod intake {
-    //! What comes in over UDP: authentic readings and everything else.
+    //! UDP intake of authentic and invalid messages.
 
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +21,9 @@ mod intake {
     };
     use crate::support::{query, wait_for, wait_for_value, wait_until};
 
-    /// Golden messages whose time has no meaning: refused before storing.
+    /// Golden messages with invalid timestamps, which are refused before storage.
     const BAD_TIMES: &[&str] = &["timestamp_bad", "timestamp_empty"];
-    /// Golden messages with an integer that no column holds: the original lost them too.
+    /// Golden messages with an integer too large for any column. Ceilometer could not store them either.
     const UNSTORABLE: &[&str] = &["md_ints", "md_list_long"];
 
     #[test]
@@ -33,7 +33,7 @@ mod intake {
         let goldens = goldens();
         let mut expected = BTreeSet::new();
         for golden in &goldens {
-            // Twice, as two networks would bring it.
+            // Send it twice, as if over two networks.
             site.send(&golden.datagram);
             site.send(&golden.datagram);
             let name = golden.name.as_str();
@@ -43,7 +43,7 @@ mod intake {
             }
         }
         assert_eq!((goldens.len(), expected.len()), (57, 50));
-        wait_for("everything to be judged", || {
+        wait_for("all messages to be processed", || {
             let done =
                 site.readings("stored") + site.readings("duplicate") + site.readings("refused");
             (done == 104).then_some(())
@@ -61,10 +61,10 @@ mod intake {
             ["accepted", "bad_field", "bad_signature", "no_signature"]
                 .map(|verdict| site.messages(verdict))
         });
-        assert_eq!(site.refused_messages(), 10, "and for no other reason");
+        assert_eq!(site.refused_messages(), 10, "no other refusals");
     }
 
-    /// Entries as one message, signed or not.
+    /// Encodes these entries as one msgpack message, without signing it.
     fn message(entries: &[(&str, Value)]) -> Vec<u8> {
         let mut out = rmp::encode::ByteBuf::new();
         msgpack::write_map(&mut out, entries);
@@ -77,7 +77,7 @@ mod intake {
         datagram
     }
 
-    /// An authentic message in which somebody has turned the 1 into a 0.
+    /// A signed message whose volume was then changed from 1 to 0.
     fn forged(observer: &str, seq: u64) -> Vec<u8> {
         let mut datagram = signed(&reading(observer, seq));
         let name = b"counter_volume";
@@ -90,7 +90,7 @@ mod intake {
         datagram
     }
 
-    /// Numbers without a pattern, the same in every run.
+    /// Deterministic pseudo-random bytes.
     fn noise(length: usize) -> Vec<u8> {
         let mut state: u32 = 2_463_534_242;
         let mut next = || {
@@ -103,8 +103,7 @@ mod intake {
         (0..length).map(|_| next()).collect()
     }
 
-    /// Datagrams that must not leave a trace in a table, with the verdicts that they earn. Whatever of
-    /// them speaks of a host speaks of `evil`.
+    /// Datagrams that must not reach any table, with their expected verdicts. Those that name a host use `evil`.
     fn refused() -> Vec<(&'static str, Vec<u8>)> {
         let evil = reading("evil", 1);
         let authentic = signed(&evil);
@@ -154,10 +153,9 @@ mod intake {
         cases
     }
 
-    /// Invariant 4: an unsigned or wrongly signed message never reaches a table, and costs the good
-    /// ones nothing.
+    /// Invariant 4: an unsigned or wrongly signed message never reaches a table, and doesn't affect valid ones.
     #[test]
-    fn nothing_but_authentic_messages_reaches_a_table() {
+    fn only_authentic_messages_are_stored() {
         let site = Site::new();
         let _collector = site.collector();
         let mut good = 0;
@@ -176,7 +174,7 @@ mod intake {
                 assert_eq!(site.messages(verdict), *count, "{verdict} after {verdicts}");
             }
         }
-        // One bad message costs itself alone.
+        // An invalid message doesn't affect the others in its datagram.
         let (first, second) = (next_good(), next_good());
         site.send(&list(&[
             &signed(&first),
@@ -189,7 +187,7 @@ mod intake {
         let before = site.refused_messages();
         assert_eq!(before, expected.values().sum::<u64>() + 1);
 
-        // No byte of an authentic message can be changed unnoticed.
+        // Changing any byte of an authentic message is detected.
         let authentic = signed(&reading("evil", 3));
         for at in 0..authentic.len() {
             let mut changed = authentic.clone();
@@ -222,7 +220,7 @@ mod intake {
         }
     }
 
-    /// Sends datagrams in portions that the receive buffer holds, each waited for.
+    /// Sends datagrams in chunks that fit the receive buffer, waiting for each chunk to be read.
     fn send_all<'a>(site: &Site, datagrams: impl IntoIterator<Item = &'a Vec<u8>>) {
         let (received, dropped) = site.datagrams();
         let mut sent = received + dropped;
@@ -236,8 +234,8 @@ mod intake {
         site.wait_for_datagrams(sent);
     }
 
-    /// The counts of events that each line about forged messages speaks for.
-    fn spoken_for(collector: &Process) -> Vec<u64> {
+    /// For each log line about forged messages, the number of events that it covers, including suppressed ones.
+    fn logged_counts(collector: &Process) -> Vec<u64> {
         let lines = collector.log();
         let lines = lines
             .lines()
@@ -248,14 +246,20 @@ mod intake {
                     line.contains("message refused") && line.contains("127."),
                     "{line}"
                 );
-                let kept_back = line.split("kept_back=").nth(1).unwrap();
-                kept_back.split(' ').next().unwrap().parse::<u64>().unwrap() + 1
+                let suppressed = line.split("kept_back=").nth(1).unwrap();
+                suppressed
+                    .split(' ')
+                    .next()
+                    .unwrap()
+                    .parse::<u64>()
+                    .unwrap()
+                    + 1
             })
             .collect()
     }
 
     #[test]
-    fn thousands_of_forged_datagrams_are_a_handful_of_log_lines() {
+    fn logging_of_forged_datagrams_is_rate_limited() {
         const FORGED: u64 = 5000;
         let site = Site::new();
         let collector = site.collector();
@@ -264,12 +268,12 @@ mod intake {
         send_all(&site, &datagrams);
         wait_for_value("refusals", &FORGED, || site.messages("bad_signature"));
         site.store_one(&reading("good", 1));
-        // One more now and then, until a line speaks for those kept back.
+        // Keep sending until a log line reports the suppressed events.
         let mut sent = FORGED;
-        let spoken_for = wait_until("a line that counts those kept back", || {
+        let logged_counts = wait_until("a line that counts the suppressed events", || {
             site.send(&datagrams[0]);
             sent += 1;
-            let counts = spoken_for(&collector);
+            let counts = logged_counts(&collector);
             if counts.len() > 1 && counts.iter().sum::<u64>() > FORGED {
                 Ok(counts)
             } else {
@@ -278,8 +282,11 @@ mod intake {
         });
         let seconds = clock::now().duration_since(began).as_secs();
         let most = usize::try_from(seconds / 10 + 2).unwrap();
-        assert!(spoken_for.len() <= most, "{spoken_for:?} in {seconds} s");
-        assert!(spoken_for.iter().sum::<u64>() <= sent);
+        assert!(
+            logged_counts.len() <= most,
+            "{logged_counts:?} in {seconds} s"
+        );
+        assert!(logged_counts.iter().sum::<u64>() <= sent);
         let lines = collector.log().lines().count();
         assert!(lines < 20, "{lines} lines");
     }
@@ -302,7 +309,7 @@ mod intake {
         }
     }
 
-    /// What may become of a datagram on its way, or be made of it by somebody who means harm.
+    /// A mutation of a datagram, from corruption in transit or from an attacker.
     #[derive(Debug, Clone)]
     enum Damage {
         Flip(Index, u8),
@@ -354,16 +361,16 @@ mod intake {
                 datagram = list(&copies);
             }
         }
-        // The most that one datagram can hold over IPv4.
+        // The maximum UDP payload over IPv4.
         datagram.truncate(65_507);
         datagram
     }
 
     #[test]
-    fn no_damaged_datagram_hurts_a_live_collector() {
+    fn fuzzed_datagrams_are_refused_with_bounded_memory() {
         const DATAGRAMS: u64 = 4000;
-        /// What a datagram costs is bounded by its size, and what waits by a number of messages, of
-        /// which few are authentic here; so little is added to what the program has anyway.
+        /// Memory per datagram is bounded by its size, and few messages here are authentic and get queued, so the
+        /// collector should grow only slightly.
         const GROWTH_MAX_KB: u64 = 8 * 1024;
         let site = Site::new();
         let collector = site.collector();
@@ -414,12 +421,12 @@ mod intake {
     }
 
     #[test]
-    fn a_flood_is_stored_exactly_once_and_counted_to_the_last_message() {
+    fn flood_is_stored_exactly_once_and_fully_counted() {
         const OBSERVERS: u64 = 100;
         const EACH: u64 = 100;
         let site = Site::new();
         let _collector = site.collector();
-        // Each by two paths, in an order in which all observers take turns: 20,000 datagrams.
+        // Send each reading over two paths, interleaving the observers: 20,000 datagrams.
         let mut sent = 0;
         for seq in 1..=EACH {
             for observer in 1..=OBSERVERS {
@@ -430,7 +437,7 @@ mod intake {
                 }
             }
         }
-        // The kernel tells what it dropped with the next datagram that it takes.
+        // The kernel reports its drop count with the next datagram that it delivers.
         site.store_one(&reading("last", 1));
         site.wait_for_datagrams(sent + 1);
         let accepted = site.messages("accepted");
@@ -458,7 +465,7 @@ mod intake {
     }
 
     #[test]
-    fn what_the_kernel_drops_is_counted() {
+    fn kernel_drops_are_counted() {
         let site = Site::new();
         let collector = site.collector();
         let buffer = site.metric(Daemon::Collector, "receive_buffer_bytes");
@@ -469,7 +476,7 @@ mod intake {
             site.send(&datagram);
         }
         collector.signal(Signal::SIGCONT);
-        // What the kernel dropped comes to light with the next datagram, a sign of the collector's own.
+        // The kernel reports its drops with the next datagram, which is a collector heartbeat.
         site.wait_for_datagrams(sent);
         site.store_one(&reading("good", 1));
         site.wait_for_datagrams(sent + 1);
@@ -483,7 +490,7 @@ mod intake {
 }
 
 mod lifecycle {
-    //! Starts, ends and kills of agent and collector, and a database that somebody else has locked.
+    //! Starting, stopping and killing the agent and collector, and a database locked by another client.
 
     use std::time::Duration;
 
@@ -495,26 +502,26 @@ mod lifecycle {
     use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed, signed_with};
     use crate::support::{wait_for, wait_for_value, wait_until};
 
-    /// What ending may take beyond the drain on a busy machine.
+    /// The extra time allowed for shutdown beyond the drain limit on a busy machine.
     const SLACK: Duration = Duration::from_secs(2);
 
-    /// SIGTERM: it ends with 0, in time.
+    /// Asserts that the daemon exits with 0 within the drain limit after SIGTERM.
     fn assert_ends_in_time(daemon: Process) {
-        let told_at = clock::now();
+        let signalled_at = clock::now();
         assert_eq!(daemon.terminate().code(), Some(0));
-        let took = clock::now().duration_since(told_at);
+        let took = clock::now().duration_since(signalled_at);
         assert!(took < DRAIN_LIMIT + SLACK, "{took:?}");
     }
 
-    /// The agent's readings are numbered without a hole, and so they are stored.
-    fn assert_no_hole(site: &Site) {
-        let holes = format!(
+    /// Asserts that the agent's readings are stored without a gap in their sequence numbers.
+    fn assert_no_gap(site: &Site) {
+        let gaps = format!(
             "SELECT (SELECT max(seq) FROM ha_observer WHERE observer = '{HOST}') - (SELECT count(*) FROM sample s JOIN resource r ON r.internal_id = s.resource_id WHERE r.resource_id LIKE '{HOST}%')"
         );
-        assert_eq!(site.number(&holes), 0);
+        assert_eq!(site.number(&gaps), 0);
     }
 
-    /// Waits for so many rounds of the agent that have ended since it started.
+    /// Waits until the agent has completed `count` polling rounds since it started.
     fn wait_for_rounds(site: &Site, count: u64) {
         let rounds = "rounds_total{pollster=\"storage_connectivity\",source=\"ha_source\"}";
         wait_for("rounds", || {
@@ -523,7 +530,7 @@ mod lifecycle {
     }
 
     #[test]
-    fn an_agent_that_was_killed_goes_on_in_a_new_epoch() {
+    fn killed_agent_restarts_in_a_new_epoch() {
         let site = Site::new();
         let _collector = site.collector();
         let mut epoch = 0;
@@ -540,10 +547,10 @@ mod lifecycle {
     }
 
     #[test]
-    fn a_collector_that_was_killed_while_storing_goes_on_with_a_whole_database() {
+    fn killing_the_collector_while_storing_leaves_the_database_intact() {
         const READINGS: u64 = 10_000;
         let site = Site::new();
-        // Small batches, so that there is much to be interrupted.
+        // Use small batches, so that the kill interrupts the writing.
         let collector = site.collector_with("batch_size = 20");
         let _agent = site.agent();
         let epoch = site.wait_for_agent(0);
@@ -569,7 +576,7 @@ mod lifecycle {
         }
         site.wait_for_samples("flood", READINGS);
         wait_for_value("duplicates", &stored, || site.readings("duplicate"));
-        // The agent noticed nothing but that its datagrams were refused for a while.
+        // The agent keeps running in the same epoch; only its datagrams were refused for a while.
         let beat = |host: &serde_json::Value| host["heartbeat"]["seq"].as_u64();
         let before = site.host(HOST).as_ref().and_then(beat);
         site.wait_for_host(HOST, "a further heartbeat", |host| {
@@ -582,7 +589,7 @@ mod lifecycle {
     }
 
     #[test]
-    fn sigterm_ends_the_agent_after_sending_what_it_has() {
+    fn agent_sends_pending_readings_on_sigterm() {
         let site = Site::new();
         let _collector = site.collector();
         let agent = site.agent();
@@ -590,7 +597,7 @@ mod lifecycle {
         wait_for_rounds(&site, 2);
         assert_ends_in_time(agent);
         site.store_one(&reading("afterwards", 1));
-        assert_no_hole(&site);
+        assert_no_gap(&site);
         let log = std::fs::read_to_string(site.path("agent.log")).unwrap();
         assert!(
             log.contains("SIGTERM: draining") && log.contains("agent stopped"),
@@ -599,7 +606,7 @@ mod lifecycle {
     }
 
     #[test]
-    fn sigterm_ends_the_collector_after_storing_what_it_has() {
+    fn collector_stores_pending_readings_on_sigterm() {
         const QUEUED: u64 = 3000;
         const IN_THE_SOCKET: u64 = 1000;
         let site = Site::new();
@@ -612,14 +619,14 @@ mod lifecycle {
         wait_for("all to be received", || {
             (site.messages("accepted") == QUEUED).then_some(())
         });
-        // What the kernel has taken for it counts as received too.
+        // Datagrams in the socket buffer must be stored too.
         collector.signal(Signal::SIGSTOP);
         for seq in 1..=IN_THE_SOCKET {
             site.send(&signed(&reading("in the socket", seq)));
         }
         collector.signal(Signal::SIGTERM);
         collector.signal(Signal::SIGCONT);
-        wait_for("the signal to be heard", || {
+        wait_for("the signal to be handled", || {
             collector.log().contains("draining").then_some(())
         });
         assert_eq!(site.samples_of("queued"), 1, "the database is still locked");
@@ -632,7 +639,7 @@ mod lifecycle {
     }
 
     #[test]
-    fn sigterm_ends_the_collector_although_the_database_stays_locked() {
+    fn collector_exits_on_sigterm_despite_a_locked_database() {
         let site = Site::new();
         let collector = site.collector();
         let _lock = Lock::hold(&site.database());
@@ -666,7 +673,7 @@ mod lifecycle {
         assert_eq!(
             complaints.count(),
             1,
-            "said, and not with every round: {log}"
+            "logged once, not for every round: {log}"
         );
         site.wait_for_health(Daemon::Agent);
         let _collector = site.collector();
@@ -705,17 +712,20 @@ mod lifecycle {
         assert_eq!(
             site.number("SELECT count(*) FROM sample"),
             before,
-            "storing can't"
+            "nothing is stored while the database is locked"
         );
-        let words = wait_until("the trouble to be told", || {
+        let text = wait_until("the failure to be reported", || {
             match site.get(Daemon::Collector, "/readyz") {
-                Some((503, words)) => Ok(words),
+                Some((503, text)) => Ok(text),
                 other => Err(format!("{other:?}")),
             }
         });
-        let told_after = clock::now().duration_since(locked_at).as_secs_f64();
-        assert!(told_after >= 1.0, "reported after only {told_after} s");
-        assert!(words.contains("database writes failing for"), "{words}");
+        let reported_after = clock::now().duration_since(locked_at).as_secs_f64();
+        assert!(
+            reported_after >= 1.0,
+            "reported after only {reported_after} s"
+        );
+        assert!(text.contains("database writes failing for"), "{text}");
         let health = site.get(Daemon::Collector, "/healthz").unwrap();
         assert_eq!(health.0, 200, "a restart would lose what waits: {health:?}");
 
@@ -730,12 +740,12 @@ mod lifecycle {
         site.wait_for_health(Daemon::Collector);
         site.wait_for_agent(0);
         site.assert_nothing_twice();
-        assert_no_hole(&site);
+        assert_no_gap(&site);
     }
 }
 
 mod standalone {
-    //! The demo: the shipped files, one process, and a table on the screen.
+    //! Standalone mode: the shipped configuration, one process, and a status table on the screen.
 
     use std::fs;
     use std::path::{Path, PathBuf};
@@ -752,8 +762,7 @@ mod standalone {
         Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
     }
 
-    /// What the shipped configuration needs to run beside other tests: a folder and ports of its
-    /// own.
+    /// Overrides that let the shipped configuration run beside other tests: a private directory and ports.
     fn environment(site: &Site) -> Vec<(&'static str, String)> {
         let mut environment = site.environment();
         let state = site.path("collector").display().to_string();
@@ -772,7 +781,7 @@ mod standalone {
         command
     }
 
-    /// Whether a text shows a table in which both gateways answer.
+    /// Whether the text contains a status table in which both gateways answer.
     fn has_table(text: &str) -> bool {
         ["127.0.0.1", "127.0.0.2"].iter().all(|gateway| {
             text.lines()
@@ -803,7 +812,7 @@ mod standalone {
     }
 
     #[test]
-    fn on_a_terminal_the_screen_belongs_to_the_table() {
+    fn terminal_shows_only_the_table_and_the_log_goes_to_a_file() {
         let site = Site::new();
         let (screen, pid_file) = (site.path("screen"), site.path("pid"));
         let line = format!(
@@ -828,7 +837,7 @@ mod standalone {
         });
         assert!(
             shown.contains("\x1b[H\x1b[2J"),
-            "each table in the place of the last"
+            "each table replaces the previous one"
         );
         assert!(!shown.contains("agent started"), "{shown}");
         let log = fs::read_to_string(site.path("collector/standalone.log")).unwrap();
@@ -850,9 +859,9 @@ mod standalone {
         );
     }
 
-    /// Watching is worth more than being watched.
+    /// Monitoring must continue when the status display fails.
     #[test]
-    fn it_goes_on_when_nobody_reads_its_table() {
+    fn standalone_keeps_running_when_stdout_is_closed() {
         let site = Site::new();
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -874,7 +883,7 @@ mod standalone {
 }
 
 mod command_line {
-    //! What the programs say and return to whoever calls them.
+    //! The programs' output and exit codes.
 
     use std::fs;
     use std::path::{Path, PathBuf};
@@ -903,20 +912,20 @@ mod command_line {
         String::from_utf8(output.stdout.clone()).unwrap()
     }
 
-    /// The agent's file with the collector's own section.
+    /// The agent's configuration file with the collector's section appended.
     fn config_of_both(site: &Site) -> PathBuf {
         let [agent, collector] = [site.agent_config(), site.collector_config("")]
             .map(|path| fs::read_to_string(path).unwrap());
         let (_, section) = collector.split_once("[collector]").unwrap();
         let both = site.path("both.conf");
-        // With a secret that nobody warns about.
+        // Use a secret that is strong enough to cause no warning.
         let text = format!("{agent}[collector]{section}")
             .replace(crate::support::site::SECRET, "b6f2a87f5e9c41d6ac0b3d27");
         fs::write(&both, text).unwrap();
         both
     }
 
-    /// Every program with arguments that make it read its configuration.
+    /// Each program, with arguments that make it read its configuration.
     fn calls() -> Vec<(&'static str, Vec<&'static str>)> {
         let mut calls: Vec<(&str, Vec<&str>)> = DAEMONS.map(|name| (name, vec![])).into();
         calls.extend(DAEMONS.map(|name| (name, vec!["--check-config"])));
@@ -935,7 +944,7 @@ mod command_line {
     }
 
     #[test]
-    fn help_and_version_end_with_0() {
+    fn help_and_version_exit_with_0() {
         for name in DAEMONS.into_iter().chain(["compute-ha"]) {
             let help = run(Command::new(program(name)).arg("--help"));
             assert!(
@@ -950,7 +959,7 @@ mod command_line {
     }
 
     #[test]
-    fn wrong_use_ends_with_2() {
+    fn unknown_option_exits_with_2() {
         for name in DAEMONS.into_iter().chain(["compute-ha"]) {
             let output = run_unchecked(Command::new(program(name)).arg("--no-such-option"));
             assert_eq!(output.status.code(), Some(2), "{name}");
@@ -959,14 +968,14 @@ mod command_line {
     }
 
     #[test]
-    fn a_missing_file_ends_with_2_and_is_named() {
+    fn missing_configuration_file_exits_with_2_and_is_named() {
         for (name, args) in calls() {
             let output = call(name, &args, "/nowhere/ceilometer_ha.conf".as_ref());
             assert_eq!(output.status.code(), Some(2), "{name} {args:?}");
-            let words = stderr(&output);
+            let text = stderr(&output);
             assert!(
-                words.starts_with("error: ") && words.contains("/nowhere/ceilometer_ha.conf"),
-                "{words}"
+                text.starts_with("error: ") && text.contains("/nowhere/ceilometer_ha.conf"),
+                "{text}"
             );
         }
         let site = Site::new();
@@ -978,24 +987,24 @@ mod command_line {
     }
 
     #[test]
-    fn every_wrong_value_is_named_with_its_line() {
+    fn invalid_options_are_reported_with_their_line_numbers() {
         let site = Site::new();
         let config = site.path("wrong.conf");
         fs::write(&config, "[DEFAULT]\nverbose = perhaps\n[compute]\nping_count = four\n[collector]\nudp_port = 70000\n[database]\nconnection = sqlite:////x\n").unwrap();
         for arguments in [vec![], vec!["--check-config"]] {
             let output = call("ceilometer-ha-standalone", &arguments, &config);
             assert_eq!(output.status.code(), Some(2));
-            let words = stderr(&output);
+            let text = stderr(&output);
             for (line, option) in [
                 (2, "[DEFAULT] verbose"),
                 (4, "[compute] ping_count"),
                 (6, "[collector] udp_port"),
             ] {
                 let expected = format!("{}:{line}: {option}: ", config.display());
-                assert!(words.contains(&expected), "{expected} is not in {words}");
+                assert!(text.contains(&expected), "{expected} is not in {text}");
             }
         }
-        // And each program by what it needs alone.
+        // Every program also fails on the options that it uses itself.
         for (name, args) in calls() {
             let output = call(name, &args, &config);
             assert_eq!(output.status.code(), Some(2), "{name} {args:?}");
@@ -1003,7 +1012,7 @@ mod command_line {
     }
 
     #[test]
-    fn a_missing_database_ends_with_1_and_says_what_to_do() {
+    fn missing_database_exits_with_1_and_suggests_dbsync() {
         let site = Site::new();
         let config = site.collector_config("");
         let status = || call("compute-ha", &["status"], &config);
@@ -1012,23 +1021,23 @@ mod command_line {
             (output.status.code(), stdout(&output)),
             (Some(1), String::new())
         );
-        let words = stderr(&output);
+        let text = stderr(&output);
         assert!(
-            words.contains(&site.database().display().to_string()),
-            "{words}"
+            text.contains(&site.database().display().to_string()),
+            "{text}"
         );
         assert!(
-            words.contains("run ceilometer-collector-ha dbsync"),
-            "{words}"
+            text.contains("run ceilometer-collector-ha dbsync"),
+            "{text}"
         );
-        // As it says.
+        // Follow the error message's advice.
         let dbsync = call("ceilometer-collector-ha", &["dbsync"], &config);
         assert_eq!(dbsync.status.code(), Some(0));
         assert_eq!(status().status.code(), Some(0));
     }
 
     #[test]
-    fn check_config_ends_with_0_and_changes_nothing() {
+    fn check_config_exits_with_0_and_changes_nothing() {
         let site = Site::new();
         let both = config_of_both(&site);
         let of_daemons = DAEMONS.map(|name| (name, vec!["--check-config"]));
@@ -1043,15 +1052,18 @@ mod command_line {
             assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
             assert!(
                 !stdout(&output).is_empty(),
-                "{name} says what would be in force"
+                "{name} prints the effective configuration"
             );
             assert!(!stdout(&output).contains(crate::support::site::SECRET));
         }
-        assert!(!site.path("agent").exists(), "its state_path");
+        assert!(
+            !site.path("agent").exists(),
+            "state_path must not be created"
+        );
     }
 
     #[test]
-    fn dbsync_makes_the_tables_once_and_refuses_newer_ones() {
+    fn dbsync_is_idempotent_and_refuses_a_newer_schema() {
         let site = Site::new();
         let config = site.collector_config("");
         let dbsync = || call("ceilometer-collector-ha", &["dbsync"], &config);
@@ -1082,18 +1094,18 @@ mod command_line {
             call("compute-ha", &["status"], &config),
         ] {
             assert_eq!(refused.status.code(), Some(1));
-            let words = stderr(&refused);
-            assert!(words.contains("9999") && words.contains("newer"), "{words}");
+            let text = stderr(&refused);
+            assert!(text.contains("9999") && text.contains("newer"), "{text}");
         }
         assert_eq!(
             query(&site.database(), tables),
             before,
-            "and is left as it was"
+            "the schema is unchanged"
         );
     }
 
     #[test]
-    fn watching_shows_what_comes_and_ends_with_0_when_told() {
+    fn status_watch_shows_new_hosts_and_exits_with_0_on_sigterm() {
         let site = Site::new();
         let config = site.collector_config("");
         let mut command = Command::new(program("compute-ha"));
@@ -1101,8 +1113,8 @@ mod command_line {
             .args(["status", "--watch", "--format", "json", "--config-file"])
             .arg(config);
         let watch = Process::start(&mut command, &site.path("watch.out"));
-        // A database that isn't there yet is said, and looked for again.
-        wait_for("the missing database to be said", || {
+        // A missing database is reported, and polled until it exists.
+        wait_for("the missing database to be reported", || {
             watch.log().contains("does not exist").then_some(())
         });
         let _collector = site.collector();
@@ -1133,13 +1145,13 @@ mod command_line {
                 fs::read_to_string(site.path(name))
                     .is_ok_and(|text| text.contains("collector stopped"))
             };
-            // A log that goes nowhere would help nobody.
+            // With no log destination configured, the log goes to stderr.
             assert_eq!(is_in("stderr"), use_stderr || !with_file);
             assert_eq!(is_in("log"), with_file);
         }
     }
 
-    /// A pipe that nobody reads any more, as `| head` leaves it.
+    /// A pipe whose reader has closed, as after `| head`.
     fn closed_pipe() -> std::io::PipeWriter {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -1147,11 +1159,11 @@ mod command_line {
     }
 
     #[test]
-    fn a_closed_stdout_ends_quietly() {
+    fn closed_stdout_exits_with_0_and_no_error() {
         let site = Site::new();
         let both = config_of_both(&site);
         let mut calls = calls().split_off(DAEMONS.len());
-        // There is nobody to forget, and there are no keys.
+        // These commands would fail, because there are no hosts and no keys.
         calls.retain(|(_, args)| !["forget", "reset-identity", "key"].contains(&args[0]));
         calls.insert(0, ("ceilometer-collector-ha", vec!["dbsync"]));
         calls.push(("compute-ha", vec!["status", "--format", "json"]));
@@ -1178,7 +1190,7 @@ mod command_line {
     }
 
     #[test]
-    fn a_closed_stderr_stops_nothing() {
+    fn closed_stderr_does_not_change_the_exit_code() {
         let site = Site::new();
         let config = site.collector_config("no_such_option = 1");
         for (args, code) in [

@@ -1,15 +1,15 @@
-//! Samples on their way to a real Gnocchi, with the blessing of a real Keystone.
+//! Exports samples to a real Gnocchi, authenticated by a real Keystone.
 
 use crate::support::gnocchi::{Gnocchi, USER};
 use crate::support::process::Process;
 use crate::support::site::{Daemon, Site, reading, signed};
 use crate::support::{LIMIT, wait_within};
 
-/// How many samples of `node-1` Gnocchi has.
+/// The number of samples of `node-1` in Gnocchi.
 fn samples_in(gnocchi: &Gnocchi) -> f64 {
-    let words = "measures show --refresh --aggregation count --granularity 3600 --resource-id node-1 storage_connectivity";
-    let words: Vec<&str> = words.split(' ').collect();
-    let hours = gnocchi.ask(&words);
+    let arguments = "measures show --refresh --aggregation count --granularity 3600 --resource-id node-1 storage_connectivity";
+    let arguments: Vec<&str> = arguments.split(' ').collect();
+    let hours = gnocchi.ask(&arguments);
     let hours = hours.as_array().unwrap().iter();
     hours.map(|hour| hour["value"].as_f64().unwrap()).sum()
 }
@@ -27,7 +27,7 @@ fn collector(site: &Site, gnocchi: &Gnocchi, url: &str) -> Process {
 }
 
 #[test]
-fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
+fn export_resumes_after_a_gnocchi_outage_and_token_expiry() {
     let site = Site::new();
     let mut gnocchi = Gnocchi::start(site.ip);
     gnocchi.register();
@@ -39,7 +39,7 @@ fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
     };
     let outcome = |outcome| format!("gnocchi_samples_total{{outcome=\"{outcome}\"}}");
     let wait_for_taken = |count: u64| {
-        // It asks Keystone about every request, which takes long on a busy machine.
+        // Gnocchi validates every request with Keystone, which is slow on a busy machine.
         wait_within(2 * LIMIT, "Gnocchi to take samples", || {
             let taken = site.metric(Daemon::Collector, &outcome("taken"));
             (taken >= count)
@@ -52,7 +52,7 @@ fn gnocchi_has_every_sample_after_it_was_away_and_the_token_has_expired() {
     wait_for_taken(20);
     gnocchi.kill();
     send(21..=22);
-    // Its index holds no such character, and it says no more than 500.
+    // Gnocchi's index can't store this character, and responds with a bare status 500.
     let mut bad = reading("node-1", 25);
     bad.sample.resource_id = "node-1/\u{1f600}".to_owned();
     site.store_one(&bad);

@@ -1,5 +1,4 @@
-//! History as an operator meets it: kept for its time by a running collector, deleted by hand, and
-//! asked for.
+//! Sample history: retention by a running collector, the `expire` command, and queries.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -15,7 +14,7 @@ use serde_json::Value as Json;
 const OLD: &str = "sample.recorded_at < datetime('now', '-10 minutes')";
 const DELETED: &str = "expired_rows_total{table=\"sample\"}";
 
-/// Makes the collector's database and stores these in it, as a collector does.
+/// Creates the collector's database and stores these readings in it.
 fn store(site: &Site, batch: &[Received]) {
     fs::create_dir_all(site.database().parent().unwrap()).unwrap();
     let url = Secret::new(format!("sqlite:///{}", site.database().display()));
@@ -29,7 +28,7 @@ fn store(site: &Site, batch: &[Received]) {
     });
 }
 
-/// Adds so many samples that were recorded an hour ago.
+/// Adds `count` samples that were recorded an hour ago.
 fn add_old(site: &Site, count: u32) {
     let sql = format!(
         "INSERT INTO resource (internal_id, resource_id) VALUES (1000, 'old');
@@ -72,53 +71,53 @@ fn reading(host: &str, seq: u64) -> Received {
     }
 }
 
-fn keeping(seconds: u32) -> String {
+fn retention_config(seconds: u32) -> String {
     format!("[database]\nmetering_time_to_live = {seconds}")
 }
 
-fn collector(site: &Site, words: &[&str], lines: &str) -> Output {
+fn collector(site: &Site, arguments: &[&str], lines: &str) -> Output {
     let config = site.collector_config(lines);
     let mut command = Command::new(program("ceilometer-collector-ha"));
-    run_unchecked(command.arg("--config-file").arg(config).args(words))
+    run_unchecked(command.arg("--config-file").arg(config).args(arguments))
 }
 
-/// What `compute-ha` says to these words.
-fn ask(site: &Site, words: &[&str]) -> Output {
+/// Runs `compute-ha` with these arguments.
+fn compute_ha(site: &Site, arguments: &[&str]) -> Output {
     let mut command = Command::new(program("compute-ha"));
     run_unchecked(
         command
-            .args(words)
+            .args(arguments)
             .arg("--config-file")
             .arg(site.path("collector.conf")),
     )
 }
 
 #[track_caller]
-fn answer(site: &Site, words: &[&str]) -> String {
-    let output = ask(site, words);
+fn compute_ha_stdout(site: &Site, arguments: &[&str]) -> String {
+    let output = compute_ha(site, arguments);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
-fn a_collector_keeps_history_as_long_as_a_reload_says() {
+fn reload_applies_a_new_retention_period() {
     let site = Site::new();
     store(&site, &[reading("node-1", 1)]);
     add_old(&site, 2500);
-    let process = site.collector_with(&keeping(7200));
+    let process = site.collector_with(&retention_config(7200));
     wait_for("a pass that leaves what is younger than two hours", || {
         let log = process.log();
         log.contains("listening for UDP").then_some(())
     });
     assert_eq!(site.number("SELECT count(*) FROM sample"), 2501);
 
-    site.collector_config(&keeping(600));
+    site.collector_config(&retention_config(600));
     process.signal(Signal::SIGHUP);
-    wait_for("what is older than ten minutes to go", || {
+    wait_for("samples older than ten minutes to be deleted", || {
         (site.metric(Daemon::Collector, DELETED) == 2500).then_some(())
     });
-    wait_for("what belonged to it to go", || {
+    wait_for("orphaned rows to be deleted", || {
         let of = |table: &str| {
             let series = format!("expired_rows_total{{table=\"{table}\"}}");
             site.metric(Daemon::Collector, &series)
@@ -134,13 +133,13 @@ fn a_collector_keeps_history_as_long_as_a_reload_says() {
 }
 
 #[test]
-fn a_long_pass_holds_up_neither_storing_nor_the_end() {
+fn long_retention_pass_delays_neither_storing_nor_shutdown() {
     let site = Site::new();
     store(&site, &[]);
     add_old(&site, 200_000);
-    let process = site.collector_with(&keeping(600));
+    let process = site.collector_with(&retention_config(600));
     wait_for("deleting to be under way", || {
-        (site.metric(Daemon::Collector, DELETED) > 0 || site.number(&left()) < 200_000)
+        (site.metric(Daemon::Collector, DELETED) > 0 || site.number(&count_expired_sql()) < 200_000)
             .then_some(())
     });
     let sent = 40;
@@ -151,13 +150,16 @@ fn a_long_pass_holds_up_neither_storing_nor_the_end() {
     wait_for("new readings to be stored", || {
         (site.readings("stored") == sent).then_some(())
     });
-    assert!(site.number(&left()) > 0, "there was nothing to wait for");
+    assert!(
+        site.number(&count_expired_sql()) > 0,
+        "there was nothing to wait for"
+    );
     let started = clock::now();
     assert!(process.terminate().success());
     let took = clock::now() - started;
     assert!(
-        site.number(&left()) > 0,
-        "the end waited for the pass, {took:?}"
+        site.number(&count_expired_sql()) > 0,
+        "shutdown waited for the pass, {took:?}"
     );
     assert_eq!(
         site.number("SELECT count(*) FROM sample WHERE meter_id <> 1000"),
@@ -165,17 +167,17 @@ fn a_long_pass_holds_up_neither_storing_nor_the_end() {
     );
 }
 
-fn left() -> String {
+fn count_expired_sql() -> String {
     format!("SELECT count(*) FROM sample WHERE {OLD}")
 }
 
 #[test]
-fn expire_by_hand_says_what_it_deletes() {
+fn expire_command_reports_the_deleted_rows() {
     let site = Site::new();
     store(&site, &[reading("node-1", 1)]);
     add_old(&site, 2500);
 
-    let for_ever = keeping(0);
+    let for_ever = retention_config(0);
     let output = collector(&site, &["expire"], &for_ever);
     assert_eq!(output.status.code(), Some(2));
     let error = String::from_utf8_lossy(&output.stderr);
@@ -185,25 +187,25 @@ fn expire_by_hand_says_what_it_deletes() {
     );
     assert_eq!(site.number("SELECT count(*) FROM sample"), 2501);
 
-    let says = |words: &[&str]| {
-        let output = collector(&site, words, &keeping(600));
+    let stdout_of = |arguments: &[&str]| {
+        let output = collector(&site, arguments, &retention_config(600));
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(
-        says(&["expire", "--dry-run"]),
+        stdout_of(&["expire", "--dry-run"]),
         "would delete data older than 600 s: 2500 samples, 1 resources, 1 meters\n"
     );
     assert_eq!(site.number("SELECT count(*) FROM sample"), 2501);
     assert_eq!(
-        says(&["expire"]),
+        stdout_of(&["expire"]),
         "deleted data older than 600 s: 2500 samples, 1 resources, 1 meters, 0 changes, \
          0 notifications, 0 agent epochs, 0 message ids\n"
     );
     assert_eq!(site.number("SELECT count(*) FROM sample"), 1);
 
-    // Less than a decider looks back over is odd, and said at every start.
-    let output = collector(&site, &["--check-config"], &keeping(300));
+    // A retention period shorter than a decider's look-back window causes a warning at every start.
+    let output = collector(&site, &["--check-config"], &retention_config(300));
     assert_eq!(output.status.code(), Some(0));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
@@ -212,20 +214,22 @@ fn expire_by_hand_says_what_it_deletes() {
     );
     fs::remove_file(site.database()).unwrap();
     assert_eq!(
-        collector(&site, &["expire"], &keeping(600)).status.code(),
+        collector(&site, &["expire"], &retention_config(600))
+            .status
+            .code(),
         Some(1)
     );
 }
 
 #[test]
-fn history_is_shown_as_ceilometers_client_did() {
+fn history_output_matches_the_ceilometer_client() {
     let site = Site::new();
     site.collector_config("");
     let mut batch: Vec<Received> = (1..=8).map(|seq| reading("node-1", seq)).collect();
     batch.push(reading("node-\u{1b}[2J", 1));
     store(&site, &batch);
 
-    let text = answer(&site, &["samples", "-m", "storage_connectivity", "-l", "1"]);
+    let text = compute_ha_stdout(&site, &["samples", "-m", "storage_connectivity", "-l", "1"]);
     let expected = "\
 +-------------+----------------------+-------+--------+------+----------------------------+
 | Resource ID | Name                 | Type  | Volume | Unit | Timestamp                  |
@@ -236,7 +240,7 @@ fn history_is_shown_as_ceilometers_client_did() {
     assert_eq!(text, expected);
 
     let query = "metadata.user_metadata.cluster=west, \"1\"; timestamp<2016-05-04T03:03:01.5";
-    let text = answer(&site, &["samples", "-q", query, "--format", "json"]);
+    let text = compute_ha_stdout(&site, &["samples", "-q", query, "--format", "json"]);
     let samples: Vec<Json> = serde_json::from_str(&text).unwrap();
     assert!(!text.contains('\u{1b}'));
     assert_eq!(samples.len(), 2);
@@ -261,7 +265,7 @@ fn history_is_shown_as_ceilometers_client_did() {
         })
     );
 
-    let text = answer(
+    let text = compute_ha_stdout(
         &site,
         &["meters", "-q", "resource_id=node-1", "--format", "csv"],
     );
@@ -270,14 +274,14 @@ fn history_is_shown_as_ceilometers_client_did() {
         "name,type,unit,resource_id,user_id,project_id,source\n\
          storage_connectivity,gauge,\"\",node-1,,,openstack\n"
     );
-    let text = answer(&site, &["resources", "-l", "1", "--format", "csv"]);
+    let text = compute_ha_stdout(&site, &["resources", "-l", "1", "--format", "csv"]);
     assert_eq!(
         text,
         "resource_id,source,user_id,project_id,first_sample_timestamp,last_sample_timestamp,metadata\n\
          node-\u{1b}[2J,openstack,,,2016-05-04T03:02:31.500000,2016-05-04T03:02:31.500000,\
          \"{\"\"user_metadata\"\": {\"\"cluster\"\": \"\"west, \\\"\"1\\\"\"\"\"}}\"\n"
     );
-    let words = [
+    let arguments = [
         "statistics",
         "-m",
         "storage_connectivity",
@@ -292,7 +296,7 @@ fn history_is_shown_as_ceilometers_client_did() {
         "--format",
         "csv",
     ];
-    let text = answer(&site, &[&words[..], &query[..]].concat());
+    let text = compute_ha_stdout(&site, &[&arguments[..], &query[..]].concat());
     let group = "\"{\"\"resource_id\"\":\"\"node-1\"\"}\"";
     let lines = [
         "period,period_start,period_end,groupby,unit,max,min,avg,sum,count,duration,duration_start,duration_end".to_owned(),
@@ -304,7 +308,7 @@ fn history_is_shown_as_ceilometers_client_did() {
     ];
     assert_eq!(text, lines.join("\n") + "\n");
 
-    let output = ask(&site, &["samples", "-q", "resource_id~node"]);
+    let output = compute_ha(&site, &["samples", "-q", "resource_id~node"]);
     assert_eq!(output.status.code(), Some(2));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
@@ -314,7 +318,7 @@ fn history_is_shown_as_ceilometers_client_did() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_error() {
+fn piping_samples_into_head_is_not_an_error() {
     let site = Site::new();
     let config = site.collector_config("");
     let batch: Vec<Received> = (1..=3000).map(|seq| reading("node-1", seq)).collect();

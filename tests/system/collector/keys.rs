@@ -1,5 +1,4 @@
-//! Keys of hosts from end to end: issued, used, changed, retired by the commands, with whole programs on
-//! loopback.
+//! End-to-end tests of host keys on loopback: issuing, using, rotating and retiring them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -27,7 +26,7 @@ fn command(site: &Site, arguments: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn done(site: &Site, arguments: &[&str]) -> String {
+fn run_ok(site: &Site, arguments: &[&str]) -> String {
     let output = command(site, arguments);
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -36,11 +35,11 @@ fn done(site: &Site, arguments: &[&str]) -> String {
 }
 
 #[track_caller]
-fn refused(site: &Site, arguments: &[&str], words: &str) {
+fn refused(site: &Site, arguments: &[&str], expected: &str) {
     let output = command(site, arguments);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && errors.contains(words),
+        !output.status.success() && errors.contains(expected),
         "{errors}"
     );
 }
@@ -59,7 +58,7 @@ fn reload(site: &Site, collector: &Process) {
 }
 
 fn listed(site: &Site) -> Json {
-    serde_json::from_str(&done(site, &["key", "list", "--format", "json"])).unwrap()
+    serde_json::from_str(&run_ok(site, &["key", "list", "--format", "json"])).unwrap()
 }
 
 fn has_used(site: &Site, number: u64) -> bool {
@@ -69,19 +68,19 @@ fn has_used(site: &Site, number: u64) -> bool {
 }
 
 #[test]
-fn keys_from_the_first_one_to_its_end() {
+fn host_keys_can_be_issued_rotated_and_retired() {
     let site = Site::new();
     let keys = site.path("host_keys");
     site.collector_config(&format!("host_keys_file = {}", keys.display()));
     refused(&site, &["key", "issue", HOST], "host_keys");
-    done(&site, &["key", "rotate"]);
+    run_ok(&site, &["key", "rotate"]);
     assert_eq!(
         fs::metadata(&keys).unwrap().permissions().mode() & 0o777,
         0o600
     );
     let own = site.path("own.key");
     let own_text = own.display().to_string();
-    done(&site, &["key", "issue", HOST, "--output", &own_text]);
+    run_ok(&site, &["key", "issue", HOST, "--output", &own_text]);
     assert_eq!(
         fs::metadata(&own).unwrap().permissions().mode() & 0o777,
         0o600
@@ -101,20 +100,22 @@ fn keys_from_the_first_one_to_its_end() {
         )
     };
     let first = agent();
-    site.wait_for_host(HOST, "a proven state", |host| host["quality"] == "host_key");
+    site.wait_for_host(HOST, "a state authenticated by the host key", |host| {
+        host["quality"] == "host_key"
+    });
     wait_for("the use of key 1", || has_used(&site, 1).then_some(()));
 
-    // A host of the fleet without this one's key can't speak for it.
-    let mut lie = reading(HOST, 1_000_000);
-    lie.identity.epoch = clock::utc().unix_millis();
-    lie.sample.volume = Volume::Int(0);
-    site.send(&signed(&lie));
+    // Another host with only the shared secret can't report for this one.
+    let mut spoofed = reading(HOST, 1_000_000);
+    spoofed.identity.epoch = clock::utc().unix_millis();
+    spoofed.sample.volume = Volume::Int(0);
+    site.send(&signed(&spoofed));
     wait_for("a refusal", || {
         (site.messages("shared_proof") == 1).then_some(())
     });
     let thief = HostKey::new(HOST, 1, [7; 32]);
     let signing = Signing::new("openstack", Secret::new(SECRET)).proving(Some(thief));
-    site.send(&wire::encode(&lie, "udp://test", &signing));
+    site.send(&wire::encode(&spoofed, "udp://test", &signing));
     wait_for("a refusal", || {
         (site.messages("bad_proof") == 1).then_some(())
     });
@@ -123,31 +124,31 @@ fn keys_from_the_first_one_to_its_end() {
         0
     );
 
-    // The collector is started anew: it still knows that this host has to prove itself.
+    // After a restart, the collector still requires this host to use its key.
     drop(collector);
     let collector = site.collector_with(&format!("host_keys_file = {}", keys.display()));
-    site.send(&signed(&lie));
+    site.send(&signed(&spoofed));
     wait_for("a refusal", || {
         (site.messages("shared_proof") == 1).then_some(())
     });
 
-    // Two keys hold until the old one is retired.
-    done(&site, &["key", "rotate"]);
+    // Both keys are valid until the old one is retired.
+    run_ok(&site, &["key", "rotate"]);
     reload(&site, &collector);
     refused(&site, &["key", "retire", "7"], "no key with that number");
-    let issued = done(&site, &["key", "issue", HOST]);
+    let issued = run_ok(&site, &["key", "issue", HOST]);
     assert!(issued.starts_with(&format!("{HOST} 2 ")), "another number");
     assert_eq!(site.messages("expired_key"), 0);
     let old = fs::read(&own).unwrap();
     fs::write(&own, issued).unwrap();
     first.signal(Signal::SIGHUP);
     wait_for("the use of key 2", || has_used(&site, 2).then_some(()));
-    done(&site, &["key", "retire", "1"]);
+    run_ok(&site, &["key", "retire", "1"]);
     reload(&site, &collector);
     assert_eq!(listed(&site)["keys"][0]["is_retired"], true);
     refused(&site, &["key", "retire", "2"], "only active master");
 
-    // Whoever has the old key has nothing.
+    // The retired key is refused.
     drop(first);
     fs::write(&own, old).unwrap();
     let _stale = agent();
@@ -156,15 +157,15 @@ fn keys_from_the_first_one_to_its_end() {
     });
     let text = fs::read_to_string(&keys).unwrap();
     let secret = text.split_once("master 1 ").unwrap().1;
-    for log in [collector.log(), done(&site, &["key", "list"])] {
+    for log in [collector.log(), run_ok(&site, &["key", "list"])] {
         assert!(!log.contains(&secret[..16]), "{log}");
     }
 }
 
-/// Somebody who has no secret: he names a VM, and cuts what its sender signed into a reading of a node. Only the node's own agent
-/// says that its storage is lost.
+/// An attacker without the secret names a VM so that its signed sample can be rearranged into a reading of a node. Only
+/// the node's own agent may report its storage as lost.
 #[test]
-fn nobody_but_its_agent_speaks_for_a_host() {
+fn rearranged_signed_sample_cannot_forge_a_hosts_reading() {
     const LOST: &str = "SELECT count(*) FROM sample JOIN resource ON resource.internal_id = sample.resource_id \
         WHERE resource.resource_id LIKE 'node%' AND sample.volume = 0";
     let site = Site::new();
@@ -218,7 +219,7 @@ fn nobody_but_its_agent_speaks_for_a_host() {
 }
 
 #[test]
-fn an_agent_of_many_names_does_not_start() {
+fn agent_refuses_a_host_name_that_is_not_unique() {
     let site = Site::new();
     let check = |program_name: &str, config| {
         let mut command = Command::new(program(program_name));
@@ -238,7 +239,7 @@ fn an_agent_of_many_names_does_not_start() {
 }
 
 #[test]
-fn files_of_keys_that_can_t_be_used_are_refused_by_name() {
+fn unusable_host_keys_file_is_refused_with_the_reason() {
     let site = Site::new();
     let keys = site.path("host_keys");
     let config = site.collector_config(&format!("host_keys_file = {}", keys.display()));
@@ -253,20 +254,20 @@ fn files_of_keys_that_can_t_be_used_are_refused_by_name() {
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.code().unwrap(), errors)
     };
-    let says = |words: &str| {
+    let assert_refused = |expected: &str| {
         let (code, errors) = check();
         assert_eq!(code, 2, "{errors}");
         assert!(
-            errors.contains("[collector] host_keys_file") && errors.contains(words),
+            errors.contains("[collector] host_keys_file") && errors.contains(expected),
             "{errors}"
         );
     };
-    says("failed to read");
+    assert_refused("failed to read");
     fs::write(&keys, "").unwrap();
     fs::set_permissions(&keys, fs::Permissions::from_mode(0o640)).unwrap();
-    says("chmod 600");
+    assert_refused("chmod 600");
     fs::set_permissions(&keys, fs::Permissions::from_mode(0o600)).unwrap();
     assert_eq!(check().0, 0);
     fs::write(&keys, "\nmaster 1 00\n").unwrap();
-    says("host_keys:2");
+    assert_refused("host_keys:2");
 }

@@ -1,5 +1,5 @@
-//! A collector that is deaf is not a fleet that is dead: whatever becomes of it, no host is shown to be silent
-//! because nobody listened, and one that is silent is. Whole programs on loopback.
+//! A collector that receives nothing must not make the fleet look dead. These end-to-end tests on loopback check that
+//! collector failures never make a host silent, and that a really silent host is reported.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,12 +14,12 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, Lock, SECRET, Site, reading, signed, signed_with};
 use crate::support::{program, query, run, run_unchecked, sqlite3, wait_until};
 
-/// Hosts that beat as long as somebody looks.
+/// Simulated hosts that report whenever the test polls their state.
 struct Fleet {
-    /// Where they report.
+    /// The collectors that the hosts can report to.
     to: Vec<Site>,
     beats: u64,
-    /// How far their clocks are behind, in seconds.
+    /// How far the hosts' clocks are behind, in seconds.
     behind: i64,
 }
 
@@ -32,14 +32,14 @@ impl Fleet {
         }
     }
 
-    /// Lets these hosts say that they live, to this collector, and looks at what a decider reads of all: by host the
-    /// verdict or why there is none.
+    /// Sends readings from `hosts` to collector `to`. Returns each host's verdict as a decider reads it, or the reason
+    /// that it is unknown.
     fn beat(&mut self, hosts: &[&str], to: usize) -> BTreeMap<String, String> {
         self.beats += 1;
         for host in hosts {
             for (offset, meter) in (1..).zip([meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY]) {
                 let reading = self.reading(host, 2 * self.beats + offset, meter);
-                // Its way to the others is dead but for its first words.
+                // The host `cut` uses the common path only for its first readings.
                 let path = match *host {
                     "cut" if self.beats > 1 => "udp://storage",
                     _ => "udp://test",
@@ -68,7 +68,8 @@ impl Fleet {
         reading
     }
 
-    /// Waits until all hosts are seen as told, while some of them beat. Nobody else may be called silent meanwhile.
+    /// Keeps `hosts` reporting until all states are as expected. Meanwhile, only the hosts in `silent` may be shown as
+    /// silent.
     #[track_caller]
     fn wait(&mut self, (hosts, to): (&[&str], usize), expected: &[(&str, &str)], silent: &[&str]) {
         let expected: BTreeMap<String, String> = expected
@@ -76,82 +77,82 @@ impl Fleet {
             .map(|(host, seen)| ((*host).to_owned(), (*seen).to_owned()))
             .collect();
         let mut since = None;
-        wait_until("hosts to be seen so", || {
+        wait_until("the expected host states", || {
             let seen = self.beat(hosts, to);
             for (host, is_seen) in &seen {
                 let is_dead = ["silent", "stale"].contains(&is_seen.as_str());
                 assert!(
                     !is_dead || silent.contains(&host.as_str()),
-                    "{host} lives: {seen:?}"
+                    "{host} is alive: {seen:?}"
                 );
             }
-            // Whoever isn't heard might be called silent a little later.
-            let stays = match expected.values().any(|seen| seen == "collector_deaf") {
-                true => STAYS,
+            // A host shown as `collector_deaf` could turn silent a little later, so the state must persist.
+            let stable_for = match expected.values().any(|seen| seen == "collector_deaf") {
+                true => STABLE_FOR,
                 false => Duration::ZERO,
             };
             since = (seen == expected).then(|| since.unwrap_or_else(clock::now));
-            let is_over = since.is_some_and(|since| clock::now() >= since + stays);
+            let is_over = since.is_some_and(|since| clock::now() >= since + stable_for);
             is_over.then_some(()).ok_or(format!("{seen:?}"))
         });
     }
 }
 
-/// For how long something has to stay so: longer than hosts that beat each second may be silent.
-const STAYS: Duration = Duration::from_secs(4);
+/// How long a state must persist: longer than the silence timeout of hosts that report every second.
+const STABLE_FOR: Duration = Duration::from_secs(4);
 
 const UP: [(&str, &str); 3] = [("a", "up"), ("b", "up"), ("c", "up")];
 
-/// With two hosts the sign of life alone tells.
+/// With only two hosts, the collector heartbeat alone reveals the failure.
 #[test]
-fn a_collector_that_is_stopped_or_cannot_store_makes_nobody_silent() {
+fn paused_or_blocked_collector_makes_no_host_silent() {
     let site = Site::new();
     let collector = site.collector();
     let mut fleet = Fleet::new(site);
     let both = (&["a", "b"][..], 0);
-    let unheard = [("a", "collector_silent"), ("b", "collector_silent")];
+    let unknown = [("a", "collector_silent"), ("b", "collector_silent")];
     fleet.wait(both, &UP[..2], &[]);
     collector.signal(Signal::SIGSTOP);
-    fleet.wait(both, &unheard, &[]);
+    fleet.wait(both, &unknown, &[]);
     collector.signal(Signal::SIGCONT);
     fleet.wait(both, &UP[..2], &[]);
     let lock = Lock::hold(&fleet.to[0].database());
-    fleet.wait(both, &unheard, &[]);
+    fleet.wait(both, &unknown, &[]);
     lock.release();
     fleet.wait(both, &UP[..2], &[]);
-    // One that is silent is so.
+    // A host that really stops reporting is shown as silent.
     fleet.wait((&["a"], 0), &[("a", "up"), ("b", "silent")], &["b"]);
 }
 
 #[test]
-fn a_fleet_that_falls_silent_at_one_moment_is_a_collector_that_hears_nobody() {
+fn simultaneous_silence_of_all_hosts_is_reported_as_collector_deaf() {
     let site = Site::new();
     let _collector = site.collector();
     let mut fleet = Fleet::new(site);
     fleet.wait((&["a", "b", "c"], 0), &UP, &[]);
-    let unheard = UP.map(|(host, _)| (host, "collector_deaf"));
-    fleet.wait((&[], 0), &unheard, &[]);
+    let unknown = UP.map(|(host, _)| (host, "collector_deaf"));
+    fleet.wait((&[], 0), &unknown, &[]);
     fleet.to[0].wait_for_unready(Daemon::Collector, "no readings from any of 3 hosts");
     let status = fleet.to[0].host("a").unwrap();
     assert_eq!(status["storage"]["reason"], "collector_deaf");
-    // Somebody on the collector's machine tries whether it gets anything, which says nothing of its network.
+    // A test sample from the collector's own machine is no evidence that its network works.
     let test = "send-sample@controller";
-    let mut expected = unheard.to_vec();
+    let mut expected = unknown.to_vec();
     expected.push((test, "up"));
-    // A gap ends with the first one, and after it everybody has some seconds to speak.
+    // The first test sample ends the gap, after which all hosts get a few seconds to report, so check twice.
     for _ in 0..2 {
         fleet.wait((&[test], 0), &expected, &[]);
     }
-    // Where two speak again, the third one is silent.
-    wait_until("the third one alone to be silent", || {
+    // Once two hosts report again, the third is silent.
+    wait_until("only the third host to be silent", || {
         let mut seen = fleet.beat(&["a", "b"], 0);
         seen.remove(test);
-        let is_so = seen.values().eq(["up", "up", "silent"]);
-        is_so.then_some(()).ok_or(format!("{seen:?}"))
+        let is_expected = seen.values().eq(["up", "up", "silent"]);
+        is_expected.then_some(()).ok_or(format!("{seen:?}"))
     });
 }
 
-/// Two collectors on one database, of which the second has this name.
+/// Starts two collectors on one database. The second has this host name.
 fn two_collectors(name: &str) -> (Fleet, Process, Process) {
     let (first, second) = (Site::new(), Site::new());
     let one = first.collector();
@@ -166,9 +167,9 @@ fn two_collectors(name: &str) -> (Fleet, Process, Process) {
     (fleet, one, other)
 }
 
-/// The address that hosts report to moves from one collector to another, as with a virtual address.
+/// The address that hosts report to moves from one collector to another, like a virtual IP.
 #[test]
-fn hosts_of_a_collector_that_is_gone_are_taken_over_by_one_that_hears_others_of_them() {
+fn surviving_collector_detects_silent_hosts_after_address_failover() {
     let (mut fleet, gone, _second) = two_collectors("second");
     fleet.wait((&["a", "b", "c"], 0), &UP, &[]);
     gone.kill();
@@ -180,16 +181,16 @@ fn hosts_of_a_collector_that_is_gone_are_taken_over_by_one_that_hears_others_of_
     fleet.wait((&["a", "b"], 1), &[UP[0], UP[1], ("c", "silent")], &["c"]);
 }
 
-/// The collector that goes on hasn't heard one of the hosts for a while.
+/// The surviving collector has never received readings on the path that one of the hosts uses.
 #[test]
-fn a_host_that_only_the_dead_collector_heard_is_not_silent() {
+fn host_that_reached_only_the_dead_collector_is_not_silent() {
     let (mut fleet, gone, _second) = two_collectors("second");
     let up = [("a", "up"), ("cut", "up")];
     fleet.wait((&["a", "cut"], 0), &up, &[]);
     let began = clock::now();
-    wait_until("its other way to be dead for a while", || {
+    wait_until("the host's other path to be unused for a while", || {
         let seen = fleet.beat(&["a", "cut"], 0);
-        let is_over = clock::now() > began + STAYS;
+        let is_over = clock::now() > began + STABLE_FOR;
         is_over.then_some(()).ok_or(format!("{seen:?}"))
     });
     gone.kill();
@@ -197,22 +198,22 @@ fn a_host_that_only_the_dead_collector_heard_is_not_silent() {
     wait_until("one to be taken over, and not the other", || {
         let seen = fleet.beat(&["a"], 1);
         assert_ne!(seen["cut"], "silent");
-        let is_so = (&*seen["a"], &*seen["cut"]) == ("up", "collector_silent");
-        since = is_so.then(|| since.unwrap_or_else(clock::now));
-        let is_over = since.is_some_and(|since| clock::now() >= since + STAYS);
+        let is_expected = (&*seen["a"], &*seen["cut"]) == ("up", "collector_silent");
+        since = is_expected.then(|| since.unwrap_or_else(clock::now));
+        let is_over = since.is_some_and(|since| clock::now() >= since + STABLE_FOR);
         is_over.then_some(()).ok_or(format!("{seen:?}"))
     });
 }
 
-/// As behind a load balancer, or with a DNS name that has several addresses.
+/// This happens behind a load balancer, or with a DNS name that has several addresses.
 #[test]
-fn a_collector_does_not_vouch_for_hosts_that_reached_another_one_by_the_same_url() {
+fn hosts_of_a_dead_collector_behind_the_same_url_are_not_silent() {
     let (mut fleet, gone, _second) = two_collectors("second");
     let began = clock::now();
     wait_until("both collectors to receive for a while", || {
         fleet.beat(&["c", "d"], 1);
         let seen = fleet.beat(&["a", "b"], 0);
-        let is_over = seen.len() == 4 && clock::now() > began + STAYS;
+        let is_over = seen.len() == 4 && clock::now() > began + STABLE_FOR;
         is_over.then_some(()).ok_or(format!("{seen:?}"))
     });
     gone.kill();
@@ -220,17 +221,17 @@ fn a_collector_does_not_vouch_for_hosts_that_reached_another_one_by_the_same_url
     fleet.wait((&["c"], 1), &[a, b, ("c", "up"), ("d", "silent")], &["d"]);
 }
 
-/// As with a configuration that was copied.
+/// This happens when a configuration file is copied.
 #[test]
-fn a_collector_does_not_vouch_for_the_hosts_of_another_one_of_its_name() {
+fn hosts_of_a_dead_collector_with_a_duplicate_name_are_not_silent() {
     let (mut fleet, gone, double) = two_collectors("controller");
-    wait_until("it to notice", || {
+    wait_until("the duplicate name to be logged", || {
         fleet.beat(&["a", "b"], 0);
-        let is_told = double.log().contains("has the same name");
-        is_told.then_some(()).ok_or(double.log())
+        let is_reported = double.log().contains("has the same name");
+        is_reported.then_some(()).ok_or(double.log())
     });
     gone.kill();
-    let until = clock::now() + 2 * STAYS;
+    let until = clock::now() + 2 * STABLE_FOR;
     wait_until("hosts to be overdue for long", || {
         let seen = fleet.beat(&[], 0);
         assert!(seen.values().all(|seen| seen != "silent"), "{seen:?}");
@@ -241,7 +242,7 @@ fn a_collector_does_not_vouch_for_the_hosts_of_another_one_of_its_name() {
 }
 
 #[test]
-fn a_collector_whose_clock_is_wrong_says_so_and_calls_nobody_silent() {
+fn wrong_collector_clock_is_reported_and_makes_no_host_silent() {
     let site = Site::new();
     let _collector = site.collector();
     let mut fleet = Fleet::new(site);
@@ -259,10 +260,10 @@ fn a_collector_whose_clock_is_wrong_says_so_and_calls_nobody_silent() {
     let found = run_unchecked(doctor.arg("doctor").arg("--config-file").arg(config));
     let found = String::from_utf8(found.stdout).unwrap();
     let words: Vec<&str> = found.split_whitespace().collect();
-    let is_told = words
+    let is_reported = words
         .join(" ")
         .contains("its clock is 6 min ahead of the clocks of all 2 hosts");
-    assert!(is_told, "{found}");
+    assert!(is_reported, "{found}");
 }
 
 /// Sends readings of a host and waits until they are stored.
@@ -285,7 +286,7 @@ fn store(site: &Site, host: &str, numbers: std::ops::RangeInclusive<u64>) {
 
 fn is_stored(site: &Site, host: &str, seq: u64) -> bool {
     let sql = format!("SELECT count(*) AS n FROM sample WHERE message_id = '{host}-{seq}'");
-    // Whoever reads between the file's replacement and the next batch finds the old log beside the new file.
+    // Between the file's replacement and the next batch, a reader finds the old write-ahead log beside the new file.
     let answer = wait_until("an answer", || {
         let rows = query(&site.database(), &sql);
         rows.first().cloned().ok_or("none".to_owned())
@@ -293,8 +294,7 @@ fn is_stored(site: &Site, host: &str, seq: u64) -> bool {
     answer["n"] == 1
 }
 
-/// A restored backup is the database from then on: what was stored since the backup is gone with the file that
-/// it was in, and what comes after goes into the new one.
+/// After a backup is restored, readings stored since the backup are gone, and new readings go into the restored file.
 #[test]
 fn a_database_that_is_replaced_is_written_into_from_then_on() {
     let site = Site::new();

@@ -52,9 +52,9 @@ impl Fleet {
         reading
     }
 
-    /// Lets the hosts report until the status is as wanted, and returns it.
+    /// Keeps the hosts reporting until the status satisfies `condition`, and returns that status.
     #[track_caller]
-    fn wait(&mut self, what: &str, mut is_it: impl FnMut(&Json) -> bool) -> Json {
+    fn wait(&mut self, what: &str, mut condition: impl FnMut(&Json) -> bool) -> Json {
         wait_until(what, || {
             for (host, secret) in self.reporting.clone() {
                 for meter in [meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY] {
@@ -69,7 +69,7 @@ impl Fleet {
             }
             let status = self.site.fleet().ok_or("no status")?;
             let seen = format!("{:#}", status["problems"]);
-            is_it(&status).then_some(status).ok_or(seen)
+            condition(&status).then_some(status).ok_or(seen)
         })
     }
 
@@ -154,7 +154,7 @@ fn silence_after_a_restore_counts_from_the_restore() {
 }
 
 #[test]
-fn a_host_is_not_dead_since_before_its_last_ping_reply() {
+fn dead_since_is_after_the_hosts_last_ping_reply() {
     let mut fleet = Fleet::start(&["a", "b"]);
     fleet.kill("a");
     fleet.wait_for_problem("host_dead a");
@@ -169,7 +169,7 @@ fn a_host_is_not_dead_since_before_its_last_ping_reply() {
 }
 
 #[test]
-fn an_instance_runs_twice_only_since_its_second_host_started_it() {
+fn instance_conflict_dates_from_the_start_on_the_second_host() {
     let mut fleet = Fleet::start(&["a", "b"]);
     let report = |fleet: &mut Fleet, host: &str| {
         let mut reading = fleet.reading(host, meters::INSTANCE_STATE, 1);
@@ -218,7 +218,7 @@ fn a_clone_without_storage_causes_no_storage_loss() {
         });
     };
     wait(&mut fleet, "a", "identity_conflict a");
-    // An agent that crashed and finds its storage gone is believed after a moment.
+    // A storage loss from an agent that restarted after a crash is accepted after a short delay.
     fleet.reporting.pop();
     wait(&mut fleet, "b", "storage_lost b");
     let (_, events) = fleet.compute_ha(&["events"]);
@@ -257,7 +257,7 @@ fn similar_names_are_reported_and_never_guessed() {
 }
 
 #[test]
-fn nova_events_are_found_under_the_agent_s_name() {
+fn nova_events_are_found_by_the_agents_host_name() {
     let fleet = Fleet::start(&["a", "b"]);
     let insert = format!(
         "INSERT INTO ha_notification (message_id, sent_at, event, host) \

@@ -1,5 +1,5 @@
-//! A collector that gets more than its database can take: the present stays readable, what history
-//! loses is counted, and memory stays bounded.
+//! A collector that receives more than its database can store: the current state stays up to date, lost history is
+//! counted, and memory stays bounded.
 
 use std::net::{Ipv4Addr, UdpSocket};
 
@@ -8,12 +8,12 @@ use crate::support::{wait_for, wait_for_value, wait_until};
 use ceilometer_ha::model::{Reading, Secret, Value};
 use ceilometer_ha::wire;
 
-/// Messages that may wait, as docs/reference/limits.md has it, if one address sends all of them.
+/// The queue capacity available to a single sender address; see docs/reference/limits.md.
 const WAITING: u64 = 20_000 / 5 * 4;
-/// Small batches, so that it is known how many messages are on their way to the database.
+/// A small batch size, which bounds the number of messages in flight to the database.
 const BATCH: u64 = 1000;
 
-/// Sends readings, many to a datagram, and waits until they are taken in: none is lost on the way.
+/// Sends readings packed into datagrams, waiting for each chunk to be accepted so that none is lost in transit.
 fn send(site: &Site, readings: &[Reading]) {
     let secret = Secret::new(SECRET);
     let before = site.messages("accepted");
@@ -48,7 +48,7 @@ fn dropped(site: &Site, reason: &str) -> u64 {
     site.metric(Daemon::Collector, &series)
 }
 
-/// Waits until nothing waits and every accepted message is accounted for.
+/// Waits until the queue is empty and every accepted message is accounted for.
 fn wait_until_settled(site: &Site) {
     wait_until("all to be stored or counted", || {
         let accepted = site.messages("accepted");
@@ -62,7 +62,7 @@ fn wait_until_settled(site: &Site) {
 }
 
 #[test]
-fn the_newest_of_every_state_is_stored_first_and_what_history_loses_is_counted() {
+fn overload_stores_newest_states_first_and_counts_lost_history() {
     const OBSERVERS: u64 = 300;
     const EACH: u64 = 100;
     let site = Site::new();
@@ -89,7 +89,7 @@ fn the_newest_of_every_state_is_stored_first_and_what_history_loses_is_counted()
     assert_eq!(dropped(&site, "queue_full"), lost);
     site.assert_nothing_twice();
     let ahead = site.metric(Daemon::Collector, "states_moved_ahead_total");
-    // Where the first batch is slow to fill, some states are on their way already when the database stops.
+    // If the first batch fills slowly, some states are already in flight when the database stalls.
     assert!(
         (OBSERVERS..2 * OBSERVERS).contains(&ahead),
         "{ahead} moved ahead of history"
@@ -110,7 +110,8 @@ fn a_state_does_not_wait_for_its_batch() {
     assert_eq!(site.readings("late"), 0);
 }
 
-/// A datagram of 5 kB that nobody signed, in which names stand within a long name: the text to be hashed is a megabyte.
+/// An unsigned 5 kB datagram with many keys nested under one long key, so that the text to hash for its signature is
+/// about a megabyte.
 fn costly() -> Vec<u8> {
     let inner = (0..500).map(|name| (format!("{name:03}"), Value::Float(0.1)));
     let message = [
@@ -122,13 +123,14 @@ fn costly() -> Vec<u8> {
     datagram.into_vec()
 }
 
-/// One sender without the secret, whose datagrams are made to cost much, and a host that proves more than can be stored.
+/// Two floods at once: expensive datagrams from a sender without the secret, and more authentic readings from one host
+/// than can be stored.
 #[test]
-fn nobody_is_silenced_by_who_floods() {
-    const LOOKS: u64 = 20;
+fn floods_do_not_make_other_hosts_silent() {
+    const POLLS: u64 = 20;
     const AT_ONCE: u64 = 1000;
     let site = Site::new();
-    // Unoptimised programs store a usual batch of new resources in a second.
+    // Use small batches: a debug build takes a second to store a default batch of new resources.
     let _collector = site.collector_with("batch_size = 100");
     let agent = site.agent();
     site.wait_for_agent(0);
@@ -138,23 +140,23 @@ fn nobody_is_silenced_by_who_floods() {
     let to = site.url();
     let to = to.strip_prefix("udp://").unwrap();
     let costly = costly();
-    let flood = |look: u64| {
+    let flood = |poll: u64| {
         let readings = (1..=AT_ONCE).map(|n| {
-            let mut reading = reading("flooder", look * AT_ONCE + n);
+            let mut reading = reading("flooder", poll * AT_ONCE + n);
             reading.sample.resource_id = format!("flooder/{}", reading.identity.seq);
             signed(&reading)
         });
         wire::pack(readings.collect(), 8192)
     };
-    for look in 0..LOOKS {
-        for datagram in flood(look) {
+    for poll in 0..POLLS {
+        for datagram in flood(poll) {
             host.send_to(&datagram.bytes, to).unwrap();
         }
         for _ in 0..200 {
             stranger.send_to(&costly, to).unwrap();
         }
         let seen = site.host(HOST).unwrap();
-        assert_eq!(seen["storage"]["verdict"], "reachable", "{look}: {seen:#}");
+        assert_eq!(seen["storage"]["verdict"], "reachable", "{poll}: {seen:#}");
     }
     drop(agent);
     site.wait_for_host(HOST, "silence to be seen", |host| {
@@ -162,13 +164,13 @@ fn nobody_is_silenced_by_who_floods() {
     });
 }
 
-/// All that is sent is half a gigabyte.
+/// The test sends half a gigabyte in total.
 #[test]
-fn large_messages_take_no_more_memory_than_stated() {
+fn large_messages_stay_within_the_memory_limit() {
     const COUNT: u64 = 8000;
     const BYTES: usize = 60_000;
-    /// Two budgets of 64 MiB; a batch of 16 MiB that is being stored and another that is ready, with
-    /// their rows; and the datagrams on their way.
+    /// Covers two queue budgets of 64 MiB, one 16 MiB batch being stored and another that is ready, their rows, and the
+    /// datagrams in flight.
     const GROWTH_MAX_KB: u64 = 280_000;
     let site = Site::new();
     let collector = site.collector();
