@@ -6,26 +6,24 @@ use std::collections::BTreeMap;
 
 use crate::model::{FailReason, GatewayStatus, Sample, Value, Volume, instance_state_name, meters};
 
-/// Things watched at once; beyond it a thing is always news.
+/// Maximum number of tracked resources. An untracked resource is treated as new in every sample.
 const WATCHED_MAX: usize = 65_536;
 
-/// Reasons of an instance's state that nobody wished for.
+/// Instance state reasons that indicate a fault.
 const BAD_REASONS: [&str; 5] = ["ioerror", "watchdog", "crashed", "failed", "panicked"];
 
-/// One thing that changed, in words.
+/// A state change to be logged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Change {
-    /// The meter it is about.
     pub(super) meter: String,
-    /// The resource it is about.
     pub(super) resource_id: String,
-    /// What it is now, for the log.
+    /// Description of the new state.
     pub(super) now: String,
-    /// Whether that is bad.
+    /// Whether the new state is a fault.
     pub(super) is_bad: bool,
 }
 
-/// Remembers the last value of each thing by meter and resource.
+/// Tracks the last value of each meter and resource.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     last: BTreeMap<(String, String), Last>,
@@ -34,45 +32,45 @@ pub(super) struct Changes {
 #[derive(Debug, Clone, Default)]
 struct Last {
     code: i64,
-    /// What was bad about it since it was well last. A dead neighbour is silent and unreachable in turns, and a log that
-    /// says so each second hides the rest.
-    told: Vec<i64>,
+    /// Fault codes already logged since the resource was last healthy. A dead neighbour alternates between silent and
+    /// unreachable, and logging that every second would flood the log.
+    logged: Vec<i64>,
 }
 
 impl Changes {
-    /// What is news among the samples of one round.
+    /// Returns the state changes in the samples of one polling round.
     pub(super) fn of_round(&mut self, samples: &[Sample]) -> Vec<Change> {
-        let mut news = self.of_news(samples);
+        let mut found = self.of_events(samples);
         let is_failure = |sample: &&Sample| sample.meter == meters::POLLSTER_FAILED;
         if samples.iter().all(|sample| is_failure(&sample)) {
-            return news;
+            return found;
         }
-        // A round with readings names every failure that there still is.
+        // A round that has readings lists every current failure, so unlisted failures have recovered.
         let named: Vec<&str> = samples
             .iter()
             .filter(is_failure)
             .map(|sample| sample.resource_id.as_str())
             .collect();
         self.last.retain(|(meter, resource_id), _| {
-            let is_over =
+            let has_recovered =
                 *meter == meters::POLLSTER_FAILED.name && !named.contains(&resource_id.as_str());
-            if is_over {
-                news.push(Change {
+            if has_recovered {
+                found.push(Change {
                     meter: meter.clone(),
                     resource_id: resource_id.clone(),
                     now: "recovered".to_owned(),
                     is_bad: false,
                 });
             }
-            !is_over
+            !has_recovered
         });
-        news
+        found
     }
 
-    /// What is news among samples that came between two rounds.
-    pub(super) fn of_news(&mut self, samples: &[Sample]) -> Vec<Change> {
-        let news = samples.iter().filter_map(|sample| self.change(sample));
-        news.collect()
+    /// Returns the state changes in event-driven samples, which arrive between rounds.
+    pub(super) fn of_events(&mut self, samples: &[Sample]) -> Vec<Change> {
+        let found = samples.iter().filter_map(|sample| self.change(sample));
+        found.collect()
     }
 
     fn change(&mut self, sample: &Sample) -> Option<Change> {
@@ -83,19 +81,19 @@ impl Changes {
         let meter = sample.meter.name.to_string();
         let key = (meter.clone(), sample.resource_id.clone());
         let before = self.last.get(&key).cloned();
-        // Being well from the start on is no news, but for the verdict.
-        let is_news = match &before {
-            Some(last) => last.code != code && !last.told.contains(&code),
+        // An initially healthy state is not logged, except for the storage verdict.
+        let is_change = match &before {
+            Some(last) => last.code != code && !last.logged.contains(&code),
             None => is_bad || sample.meter == meters::STORAGE_CONNECTIVITY,
         };
         if self.last.len() < WATCHED_MAX || before.is_some() {
-            let mut told = before.filter(|_| is_bad).unwrap_or_default().told;
-            if is_bad && !told.contains(&code) {
-                told.push(code);
+            let mut logged = before.filter(|_| is_bad).unwrap_or_default().logged;
+            if is_bad && !logged.contains(&code) {
+                logged.push(code);
             }
-            self.last.insert(key, Last { code, told });
+            self.last.insert(key, Last { code, logged });
         }
-        is_news.then(|| Change {
+        is_change.then(|| Change {
             meter,
             resource_id: sample.resource_id.clone(),
             now,
@@ -104,12 +102,15 @@ impl Changes {
     }
 }
 
-/// What a sample says, in words, and whether that is bad; None for one that the log is not about.
+/// Returns a description of the sample's state and whether it is a fault; `None` for meters that are not logged.
 fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
     let text = |key: &str| sample.metadata.get(key).and_then(Value::as_str);
-    let one_or_zero = |well: &str, bad: &str| {
-        let is_well = code == 1;
-        Some(((if is_well { well } else { bad }).to_owned(), !is_well))
+    let one_or_zero = |healthy: &str, bad: &str| {
+        let is_healthy = code == 1;
+        Some((
+            (if is_healthy { healthy } else { bad }).to_owned(),
+            !is_healthy,
+        ))
     };
     match &*sample.meter.name {
         "storage_connectivity" => one_or_zero("reachable", "lost"),
@@ -125,8 +126,8 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
             let status = GatewayStatus::from_code(code)?;
             let address = text("address").filter(|_| meter == "storage_gateway.status");
             let at = address.map_or_else(String::new, |address| format!(", at {address}"));
-            let words = format!("{}{at}", text("error").unwrap_or(status.words()));
-            Some((words, status != GatewayStatus::Answered))
+            let description = format!("{}{at}", text("error").unwrap_or(status.words()));
+            Some((description, status != GatewayStatus::Answered))
         }
         "instance.state" => {
             let reason = text("reason").unwrap_or_default();
@@ -160,28 +161,31 @@ mod tests {
     }
 
     #[test]
-    fn a_pollster_has_recovered_when_a_round_of_it_has_a_reading() {
+    fn failed_pollster_recovers_on_a_round_with_a_reading() {
         let mut changes = Changes::default();
         let code = FailReason::PluginTimeout.code();
         let failed = [sample(meters::POLLSTER_FAILED, "n/raid", code)];
         assert_eq!(changes.of_round(&failed).len(), 1);
         let meter = |name| Meter::new(name, crate::model::MeterType::Gauge, "");
         let own = [sample(meter("raid.wear"), "n/sda", 1)];
-        assert!(changes.of_news(&own).is_empty(), "a round decides");
+        assert!(
+            changes.of_events(&own).is_empty(),
+            "events do not signal recovery"
+        );
         assert_eq!(changes.of_round(&own)[0].now, "recovered");
     }
 
     #[test]
-    fn only_what_differs_is_news() {
+    fn only_state_changes_are_reported() {
         let mut changes = Changes::default();
-        let mut news = |samples: &[Sample]| -> Vec<String> {
+        let mut found = |samples: &[Sample]| -> Vec<String> {
             changes
                 .of_round(samples)
                 .into_iter()
                 .map(|change| format!("{}: {}", change.resource_id, change.now))
                 .collect()
         };
-        let well = [
+        let healthy = [
             sample(meters::STORAGE_CONNECTIVITY, "n", 1),
             sample(meters::GATEWAY_STATUS, "n/g", 0),
         ];
@@ -194,34 +198,37 @@ mod tests {
             "n/storage_connectivity",
             FailReason::TimersLate.code(),
         )];
-        assert_eq!(news(&well), ["n: reachable"]);
-        assert!(news(&well).is_empty());
-        assert_eq!(news(&lost), ["n: lost", "n/g: silent"]);
-        assert!(news(&lost).is_empty());
+        assert_eq!(found(&healthy), ["n: reachable"]);
+        assert!(found(&healthy).is_empty());
+        assert_eq!(found(&lost), ["n: lost", "n/g: silent"]);
+        assert!(found(&lost).is_empty());
         let unreachable = [sample(meters::GATEWAY_STATUS, "n/g", 2)];
-        assert_eq!(news(&unreachable).len(), 1);
-        assert!(news(&lost).is_empty() && news(&unreachable).is_empty());
-        assert!(news(&lost).is_empty(), "in turns");
+        assert_eq!(found(&unreachable).len(), 1);
+        assert!(found(&lost).is_empty() && found(&unreachable).is_empty());
+        assert!(
+            found(&lost).is_empty(),
+            "alternating faults are logged once"
+        );
         assert_eq!(
-            news(&late),
+            found(&late),
             ["n/storage_connectivity: the agent was stopped or starved of CPU"]
         );
-        assert!(news(&late).is_empty());
+        assert!(found(&late).is_empty());
         assert_eq!(
-            news(&well),
+            found(&healthy),
             [
                 "n: reachable",
                 "n/g: answers",
                 "n/storage_connectivity: recovered"
             ]
         );
-        assert!(news(&well).is_empty());
+        assert!(found(&healthy).is_empty());
     }
 
     #[test]
-    fn hosts_seen_from_outside_go_silent_and_a_network_without_witness_recovers() {
+    fn external_probe_failures_and_recoveries_are_reported() {
         let mut changes = Changes::default();
-        let mut news = |samples: &[Sample]| -> Vec<String> {
+        let mut found = |samples: &[Sample]| -> Vec<String> {
             changes
                 .of_round(samples)
                 .into_iter()
@@ -232,7 +239,7 @@ mod tests {
         let network = |name: &str, code| sample(meters::HOST_NETWORK_STATUS, name, code);
         let failed =
             |name: &str, reason: FailReason| sample(meters::POLLSTER_FAILED, name, reason.code());
-        let well = [
+        let healthy = [
             host("a", 1),
             network("a/m", 0),
             host("b", 1),
@@ -253,25 +260,25 @@ mod tests {
         ];
         let late = [failed("ctl/host.connectivity", FailReason::TimersLate)];
         assert!(
-            news(&well).is_empty(),
-            "being well from the start is no news"
+            found(&healthy).is_empty(),
+            "an initially healthy state is not logged"
         );
         assert_eq!(
-            news(&cut),
+            found(&cut),
             ["a: unreachable on every network", "a/m: silent"]
         );
-        assert!(news(&cut).is_empty());
+        assert!(found(&cut).is_empty());
         assert_eq!(
-            news(&blind),
+            found(&blind),
             ["ctl/host_network/m: too few hosts on this network answer to rule out a local fault"]
         );
         assert_eq!(
-            news(&partly),
+            found(&partly),
             ["ctl/host_network/a/m: out of socket buffers"],
-            "what is still named is not over"
+            "a failure that is still listed has not recovered"
         );
         assert_eq!(
-            news(&well),
+            found(&healthy),
             [
                 "a: reachable",
                 "a/m: answers",
@@ -279,8 +286,8 @@ mod tests {
                 "ctl/host_network/m: recovered"
             ]
         );
-        assert_eq!(news(&late).len(), 1);
-        assert_eq!(news(&well), ["ctl/host.connectivity: recovered"]);
-        assert!(news(&well).is_empty());
+        assert_eq!(found(&late).len(), 1);
+        assert_eq!(found(&healthy), ["ctl/host.connectivity: recovered"]);
+        assert!(found(&healthy).is_empty());
     }
 }

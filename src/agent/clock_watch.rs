@@ -10,7 +10,7 @@ use super::state;
 use crate::clock;
 use crate::pipeline::Emitter;
 
-/// Notices when the clock is set by more than collectors tolerate, if they have a limit.
+/// Detects clock steps larger than the collectors' clock tolerance, if one is configured.
 pub(super) struct ClockWatch {
     tolerance: Option<Duration>,
     offset: Mutex<Duration>,
@@ -24,10 +24,11 @@ impl ClockWatch {
         }
     }
 
-    /// Begins another epoch if the clock was set since the last look. One from a clock that was ahead is refused by collectors, and one
-    /// from a clock that was behind is older than that of the life before: a single reading of it with the right
-    /// time would be taken for another agent's. So this comes before each is numbered.
-    pub(super) fn look(&self, emitter: &Emitter) {
+    /// Starts a new epoch if the clock has stepped since the last check. Call this before numbering any reading.
+    ///
+    /// Collectors reject an epoch from a clock that was ahead. An epoch from a clock that was behind is older than the
+    /// previous run's, so a single correctly timed reading in it would be attributed to a second agent.
+    pub(super) fn check(&self, emitter: &Emitter) {
         let Some(tolerance) = self.tolerance else {
             return;
         };
@@ -49,7 +50,7 @@ impl ClockWatch {
     }
 }
 
-/// How far the wall clock is from one that nobody sets. It moves by slow corrections too, which are no news.
+/// Offset of the wall clock from the monotonic clock. Slow corrections also change it, but are not steps.
 fn offset() -> Duration {
     clock::wall().saturating_sub(clock::monotonic())
 }

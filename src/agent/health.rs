@@ -17,28 +17,28 @@ use crate::publisher::spool::events::SpoolView;
 use crate::web::Health;
 
 metrics! {
-    /// What is measured when somebody asks.
+    /// Metrics that are sampled at scrape time.
     METRICS:
     QUEUED = Gauge::new("ceilometer_ha_publisher_queued_rounds", &["publisher"],
         "Polling rounds waiting in a publisher's queue (capacity 1,024)");
 }
 
-/// The health of one agent.
+/// Health state of one agent.
 pub(super) struct AgentHealth {
     metrics: &'static [Metrics],
     readiness: Mutex<Readiness>,
-    /// What runs for each path: two sinks may name one URL.
+    /// Running publishers by path. Two sinks may use the same URL.
     publishers: Mutex<BTreeMap<String, Vec<Running>>>,
 }
 
-/// What a publisher takes its rounds from.
+/// The queue and spool that feed a running publisher.
 struct Running {
     queue: Arc<Queue>,
     spool: Option<Arc<Spool>>,
 }
 
 impl AgentHealth {
-    /// Of an agent that serves these metrics.
+    /// Creates the health state of an agent that exports `metrics`.
     pub(super) fn new(metrics: &'static [Metrics]) -> Self {
         metrics::begin(metrics, &[]);
         AgentHealth {
@@ -48,14 +48,13 @@ impl AgentHealth {
         }
     }
 
-    /// What keeps it from its job.
+    /// Locks and returns the readiness tracker.
     pub(super) fn readiness(&self) -> MutexGuard<'_, Readiness> {
         self.readiness.lock()
     }
 
-    /// The configuration has a pollster of a source no more, and its last round is over: nothing of it
-    /// is shown any longer.
-    pub(super) fn pollster_gone(&self, labels: [&str; 2]) {
+    /// Drops the readiness state and metrics of a pollster that a reload removed, once its last round has ended.
+    pub(super) fn pollster_stopped(&self, labels: [&str; 2]) {
         let [source, pollster] = labels;
         self.readiness().forget_pollster(labels);
         readings::show(source, pollster, None);
@@ -63,8 +62,8 @@ impl AgentHealth {
         tracing::info!(source, pollster, "pollster stopped");
     }
 
-    /// A publisher begins that takes its rounds from this queue.
-    pub(super) fn publisher_begins(
+    /// Registers a publisher that reads from `queue`.
+    pub(super) fn publisher_started(
         &self,
         path: &str,
         queue: Arc<Queue>,
@@ -75,8 +74,8 @@ impl AgentHealth {
         running.push(Running { queue, spool });
     }
 
-    /// A publisher has ended that took its rounds from this queue. If it was the only one of its path, nothing of that is shown
-    /// any longer, before a new one can begin.
+    /// Unregisters the publisher that read from `queue`. If it was the last one for its path, the path's readiness
+    /// state and metrics are dropped before a replacement can register.
     pub(super) fn publisher_ended(&self, path: &str, queue: &Arc<Queue>) {
         let mut publishers = self.publishers.lock();
         let running = publishers.entry(path.to_owned()).or_default();

@@ -12,7 +12,7 @@ use crate::model::{Sample, Value, meters};
 
 const NFS: &str = "nfs:";
 
-/// The NFS servers of this node's instances, as their disks spell them.
+/// The NFS servers used by this node's instances, as written in their disk definitions.
 #[derive(Debug, Default)]
 pub(super) struct NfsServers(BTreeSet<String>);
 

@@ -33,13 +33,13 @@ use self::clock_watch::ClockWatch;
 use self::health::AgentHealth;
 use self::lost_storage::NfsServers;
 use self::privileges::RawSockets;
-use self::publishers::{Outlets, Publishers};
+use self::publishers::{PublisherMap, Publishers};
 use self::realtime::Realtime;
 use self::rounds::Rounds;
 use self::self_fencing::SelfFencing;
 use self::shutdown::{Announcement, RunningInstances};
 use self::storage_paths::Endpoints;
-use self::task::{Mailbox, Role, Task};
+use self::task::{Mailbox, Task, TaskConfig};
 use crate::clock;
 use crate::config::{Purpose, StorageProbeSettings};
 use crate::metrics::Metrics;
@@ -64,7 +64,7 @@ use crate::publisher;
 use crate::web::Health;
 use crate::wire::Signing;
 
-/// What the agent serves under `/metrics`.
+/// The metrics that the agent exports at `/metrics`.
 pub const METRICS: &[Metrics] = &[
     logging::METRICS,
     reload::METRICS,
@@ -86,7 +86,7 @@ pub const METRICS: &[Metrics] = &[
     publisher::udp::METRICS,
 ];
 
-/// Runs the agent until it is told to end.
+/// Runs the agent until it receives a termination signal.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let raw_sockets = RawSockets::give_up();
     let runtime = signals::runtime()?;
@@ -128,16 +128,16 @@ pub struct Agent {
     running: Mutex<Running>,
 }
 
-/// What all threads of an agent share.
+/// State shared by all threads of an agent.
 struct Common {
     health: Arc<AgentHealth>,
     emitter: Emitter,
     clock_watch: ClockWatch,
     memory: SharedMemory,
     signing: Shared<Signing>,
-    /// The gateways that are configured by name, and what wakes the thread that resolves them.
+    /// The gateways that are configured by host name, and the flag that wakes their resolver thread.
     names: Shared<Vec<String>>,
-    rung: AtomicBool,
+    wake_flag: AtomicBool,
     /// Every UDP publisher, with its path.
     udp_publishers: Shared<Vec<(String, Endpoints)>>,
     running_instances: Mutex<RunningInstances>,
@@ -146,30 +146,30 @@ struct Common {
     stop: Stop,
 }
 
-/// What runs, as the configuration in force asks for it.
+/// The threads and queues that run for the current configuration.
 struct Running {
     tasks: BTreeMap<Key, Handle>,
-    outlets: Outlets,
+    publisher_handles: PublisherMap,
     announcement: Announcement,
     pollsters: Workers,
     publishers: Publishers,
-    /// Who writes to the disk: nothing but the end of it all waits for one that hangs.
+    /// Threads that write to disk. Only the final stage of shutdown waits for them, because they may hang.
     savers: Workers,
 }
 
-/// A source and one of its pollsters.
+/// Source name and pollster name.
 type Key = (String, String);
 
-/// A task as whoever reloads sees it.
+/// The handle through which a reload updates a task.
 struct Handle {
     mailbox: Arc<Mailbox>,
-    /// What its pollster was built from.
+    /// The context that the task's pollster was built from.
     context: Context,
     probes: StorageProbeSettings,
 }
 
 impl Agent {
-    /// Starts everything.
+    /// Loads the saved state and starts all threads.
     pub(super) fn start(
         configuration: &Configuration,
         secret: &Secret,
@@ -191,7 +191,7 @@ impl Agent {
             memory: state.memory,
             signing: Shared::new(signing(configuration, secret)),
             names: Shared::new(Vec::new()),
-            rung: AtomicBool::new(false),
+            wake_flag: AtomicBool::new(false),
             udp_publishers: Shared::new(Vec::new()),
             running_instances: Mutex::default(),
             nfs_servers: Mutex::default(),
@@ -205,7 +205,7 @@ impl Agent {
             self_fencing: SelfFencing::start(&settings.self_fencing, &common)?,
             running: Mutex::new(Running {
                 tasks: BTreeMap::new(),
-                outlets: Outlets::new(),
+                publisher_handles: PublisherMap::new(),
                 announcement: Announcement::default(),
                 pollsters: Workers::default(),
                 publishers: Publishers {
@@ -217,16 +217,16 @@ impl Agent {
             }),
             common,
         };
-        agent.arrange(&mut agent.running.lock(), configuration)?;
+        agent.reconcile(&mut agent.running.lock(), configuration)?;
         Ok(agent)
     }
 
-    /// What `/healthz` and `/metrics` show.
+    /// Returns the provider of the `/healthz` and `/metrics` responses.
     pub fn health(&self) -> Arc<dyn Health> {
         Arc::clone(&self.common.health) as Arc<dyn Health>
     }
 
-    /// Stops polling, announces the shutdown and sends what is queued, all within [`DRAIN_LIMIT`].
+    /// Stops polling, announces the shutdown and drains the queues, all within [`DRAIN_LIMIT`].
     pub fn stop(&self) {
         let deadline = clock::now() + DRAIN_LIMIT;
         self.common.stop.stop();
@@ -241,7 +241,7 @@ impl Agent {
             Arc::clone(&self.common),
         );
         let host = running.publishers.settings.host.clone();
-        // In a thread, so that a hung pollster does not hold the announcement back.
+        // Announce from a separate thread, so that a hung pollster cannot delay the announcement.
         let mut announcer = Workers::default();
         let announce = move || announcement.send(&host, &common, &polls);
         if let Err(error) = announcer.spawn("shutdown".into(), announce) {
@@ -250,8 +250,8 @@ impl Agent {
         let mut busy = std::mem::take(&mut running.pollsters).join(left());
         drop(polling);
         busy.extend(announcer.join(left()));
-        for outlet in running.outlets.values() {
-            outlet.queue.close();
+        for publisher_handle in running.publisher_handles.values() {
+            publisher_handle.queue.close();
         }
         let publishers = std::mem::take(&mut running.publishers.workers);
         for workers in [publishers, std::mem::take(&mut running.savers)] {
@@ -267,16 +267,16 @@ impl Agent {
         }
     }
 
-    /// Makes what runs what the configuration asks for. It fails only where the kernel gives no thread; the next
-    /// reload then starts what is missing.
-    fn arrange(
+    /// Reconciles the running threads with the configuration. Fails only if a thread cannot be spawned; the next reload
+    /// then starts the missing ones.
+    fn reconcile(
         &self,
         running: &mut Running,
         configuration: &Configuration,
     ) -> Result<(), DaemonError> {
         let Running {
             tasks,
-            outlets,
+            publisher_handles,
             announcement,
             pollsters,
             publishers,
@@ -286,15 +286,18 @@ impl Agent {
         let by_name = names::names_in(&configuration.settings.compute.storage_server_address);
         if *common.names.get() != by_name {
             common.names.set(by_name);
-            common.stop.ring(&common.rung);
+            common.stop.ring(&common.wake_flag);
         }
-        let arranged = publishers.arrange(outlets, &configuration.pipeline)?;
-        let mut stay = BTreeSet::new();
+        let reconciled = publishers.reconcile(publisher_handles, &configuration.pipeline)?;
+        let mut retained = BTreeSet::new();
         for (source, pollster) in wanted(configuration) {
             let key = (source.name.clone(), pollster.name().to_owned());
-            let role = role(source, pollster, &arranged, configuration);
-            // One that was told to end and hasn't goes on.
-            match tasks.get_mut(&key).filter(|handle| handle.mailbox.go_on()) {
+            let task_config = task_config(source, pollster, &reconciled, configuration);
+            // Reuse a task that was asked to stop but has not yet exited.
+            match tasks
+                .get_mut(&key)
+                .filter(|handle| handle.mailbox.cancel_stop())
+            {
                 Some(handle) => {
                     let context = self.context(&handle.mailbox, source, configuration);
                     let probes = &configuration.storage_probes;
@@ -302,25 +305,25 @@ impl Agent {
                         && (handle.probes == *probes || pollster.name() != VERDICT);
                     let pollster = (!is_same).then(|| pollster.build_with(&context, probes));
                     (handle.context, handle.probes) = (context, probes.clone());
-                    handle.mailbox.change(role, pollster);
+                    handle.mailbox.change(task_config, pollster);
                 }
                 None => {
                     let handle =
-                        self.start_task(pollsters, source, pollster, role, configuration)?;
+                        self.start_task(pollsters, source, pollster, task_config, configuration)?;
                     tasks.insert(key.clone(), handle);
                 }
             }
-            stay.insert(key);
+            retained.insert(key);
         }
-        tasks.retain(|key, handle| stay.contains(key) || handle.mailbox.end());
-        let udp = arranged
+        tasks.retain(|key, handle| retained.contains(key) || handle.mailbox.end());
+        let udp = reconciled
             .values()
             .filter_map(|it| Some((it.path.clone(), it.endpoints.clone()?)));
         common.udp_publishers.set(udp.collect());
-        *announcement = plan_announcement(configuration, &arranged);
-        *outlets = arranged;
+        *announcement = plan_announcement(configuration, &reconciled);
+        *publisher_handles = reconciled;
         if let Some(self_fencing) = &self.self_fencing {
-            self_fencing.arrange(&configuration.pipeline, &configuration.settings);
+            self_fencing.reconcile(&configuration.pipeline, &configuration.settings);
         }
         Ok(())
     }
@@ -330,13 +333,13 @@ impl Agent {
         pollsters: &mut Workers,
         source: &Source,
         pollster: PollsterEntry<'_>,
-        role: Role,
+        task_config: TaskConfig,
         configuration: &Configuration,
     ) -> Result<Handle, DaemonError> {
         let mailbox = Mailbox::new(&self.common.stop);
         let context = self.context(&mailbox, source, configuration);
-        let (name, interval) = (pollster.name(), role.interval);
-        let who = (&configuration.settings.host, &source.name);
+        let (name, interval) = (pollster.name(), task_config.interval);
+        let jitter_key = (&configuration.settings.host, &source.name);
         let rounds = Rounds::begin(&source.name, name);
         let now = clock::now();
         let mut readiness = self.common.health.readiness();
@@ -346,8 +349,8 @@ impl Agent {
         let task = Task {
             pollster: pollster.build_with(&context, &probes),
             rounds,
-            role,
-            schedule: Schedule::new(now, interval, who),
+            task_config,
+            schedule: Schedule::new(now, interval, jitter_key),
             mailbox: Arc::clone(&mailbox),
             common: Arc::clone(&self.common),
             self_fencing: self.self_fencing.clone().filter(|_| name == VERDICT),
@@ -391,7 +394,7 @@ impl Part for Agent {
         if self.common.stop.is_set() {
             return Ok(());
         }
-        self.arrange(&mut running, configuration)?;
+        self.reconcile(&mut running, configuration)?;
         let tags = tags(&configuration.settings.compute);
         self.common.emitter.retag(tags);
         self.common.signing.set(signing(configuration, secret));
@@ -399,7 +402,7 @@ impl Part for Agent {
     }
 }
 
-/// What a pollster of this source is built from, with nobody to wake and no reset.
+/// Returns the pollster context for a source, without a wake-up callback or self-fencing.
 pub(crate) fn context(
     configuration: &Configuration,
     source: &Source,
@@ -417,13 +420,14 @@ pub(crate) fn context(
     }
 }
 
-/// Keeps the addresses of the gateways' names. A resolver can hang for minutes, so nobody waits for it: no round, and no end.
+/// Starts the thread that resolves gateway host names. A resolver can hang for minutes, so neither polling nor shutdown
+/// waits for this thread.
 fn resolve(common: &Arc<Common>) -> Result<(), DaemonError> {
     let common = Arc::clone(common);
     Workers::default().spawn("names".into(), move || {
         loop {
             let again = clock::now() + names::refresh(&common.names.get(), &common.memory);
-            if common.stop.wait_until_or(again, &common.rung) == Woken::Stop {
+            if common.stop.wait_until_or(again, &common.wake_flag) == Woken::Stop {
                 return;
             }
         }
@@ -444,9 +448,9 @@ fn save_changes(
     };
     let common = Arc::clone(common);
     workers.spawn("state".into(), move || {
-        let kept = |kept| common.health.readiness().saved(kept, clock::now());
+        let on_saved = |result| common.health.readiness().saved(result, clock::now());
         let epoch = || common.emitter.epoch();
-        state::save_changes(&file, epoch, &common.memory, &common.stop, kept);
+        state::save_changes(&file, epoch, &common.memory, &common.stop, on_saved);
     })
 }
 
@@ -455,7 +459,7 @@ fn signing(configuration: &Configuration, secret: &Secret) -> Signing {
     Signing::new(source, secret.clone()).proving(configuration.keys.own.clone())
 }
 
-/// Every pollster of every source.
+/// Returns every active pollster of every source.
 pub(super) fn wanted(
     configuration: &Configuration,
 ) -> impl Iterator<Item = (&Source, PollsterEntry<'_>)> {
@@ -467,37 +471,42 @@ pub(super) fn wanted(
     pipeline.sources.iter().flat_map(of)
 }
 
-/// The shutdown goes once to each publisher of the sources that select it.
-fn plan_announcement(configuration: &Configuration, outlets: &Outlets) -> Announcement {
+/// Plans the shutdown announcement: one copy for each publisher of the sources that select its meter.
+fn plan_announcement(
+    configuration: &Configuration,
+    publisher_handles: &PublisherMap,
+) -> Announcement {
     let sources = wanted(configuration).filter(|(source, pollster)| {
         pollster.name() == host_info::NAME && selects(&source.meters, &meters::SHUTDOWN)
     });
     let sinks: BTreeSet<&String> = sources.flat_map(|(source, _)| &source.sinks).collect();
-    let by_path: BTreeMap<_, _> = outlets
+    let by_path: BTreeMap<_, _> = publisher_handles
         .iter()
         .filter(|((sink, _), _)| sinks.contains(sink))
-        .map(|(_, outlet)| (&outlet.path, Arc::clone(outlet)))
+        .map(|(_, publisher_handle)| (&publisher_handle.path, Arc::clone(publisher_handle)))
         .collect();
     Announcement {
-        outlets: by_path.into_values().collect(),
+        publisher_handles: by_path.into_values().collect(),
         counts_instances: wanted(configuration)
             .any(|(_, pollster)| pollster.name() == libvirt::instances::NAME),
     }
 }
 
-fn role(
+fn task_config(
     source: &Source,
     pollster: PollsterEntry<'_>,
-    outlets: &Outlets,
+    publisher_handles: &PublisherMap,
     configuration: &Configuration,
-) -> Role {
-    let of_source = outlets
+) -> TaskConfig {
+    let of_source = publisher_handles
         .iter()
         .filter(|((sink, _), _)| source.sinks.contains(sink));
-    Role {
+    TaskConfig {
         interval: pollster.interval(source),
         meters: source.meters.clone(),
         settings: Arc::clone(&configuration.settings),
-        outlets: of_source.map(|(_, outlet)| Arc::clone(outlet)).collect(),
+        publisher_handles: of_source
+            .map(|(_, publisher_handle)| Arc::clone(publisher_handle))
+            .collect(),
     }
 }

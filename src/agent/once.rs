@@ -25,17 +25,16 @@ use crate::program::{
 };
 use crate::publisher::queue::Batch;
 
-/// The longest that a round is waited for, however long its interval is; one that takes longer is shown as
-/// unfinished.
+/// Maximum wait for a round, regardless of its interval. A slower round is reported as unfinished.
 const ROUND_LIMIT: Duration = Duration::from_secs(60);
-/// The shortest: what a slow machine may need for a round of a fast source.
-const ROUND_LEAST: Duration = Duration::from_secs(10);
-/// How long names of gateways may take to be resolved before the round.
+/// Minimum wait for a round: a slow machine may need this long even for a source with a short interval.
+const ROUND_WAIT_MIN: Duration = Duration::from_secs(10);
+/// Timeout for resolving gateway host names before the round.
 const NAMES_LIMIT: Duration = Duration::from_secs(5);
-/// How often it is looked whether somebody ended it.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between checks for a termination signal.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What came of it all.
+/// The result of a `--once` run.
 #[derive(Debug, Serialize)]
 struct Report {
     host: String,
@@ -44,15 +43,15 @@ struct Report {
     published: Vec<Published>,
 }
 
-/// One round of one pollster.
+/// The result of one round of one pollster.
 #[derive(Debug, Default, Serialize)]
 struct RoundReport {
     source: String,
     pollster: String,
     outcome: Outcome,
     seconds: Option<f64>,
-    readings: Vec<Shown>,
-    /// What an agent would have logged meanwhile, such as why it could not look.
+    readings: Vec<ReadingReport>,
+    /// Messages that the daemon would have logged during the round, such as the cause of a polling failure.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     log: Vec<String>,
     #[serde(skip)]
@@ -61,29 +60,28 @@ struct RoundReport {
     samples: Vec<Sample>,
 }
 
-/// What a round came to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Outcome {
-    /// It has readings.
+    /// The round produced readings.
     Read,
-    /// It could look and has nothing to say yet, or there is nothing to look at.
+    /// Polling succeeded, but there are no samples yet or no resources to poll.
     Nothing,
-    /// It could not look.
+    /// Polling failed.
     Failed,
-    /// It didn't come back in time.
+    /// The round timed out.
     #[default]
     Unfinished,
 }
 
-/// One reading.
+/// One reading, as printed.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct ReadingReport {
     meter: String,
     resource_id: String,
     volume: f64,
     unit: String,
-    /// Why there is no other reading, of a `pollster.failed`.
+    /// The failure reason of a `pollster.failed` sample.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
     /// Why a service or path probe failed.
@@ -91,7 +89,7 @@ struct Shown {
     error: Option<String>,
 }
 
-/// What became of the readings on one path.
+/// Delivery results of one publisher.
 #[derive(Debug, Serialize)]
 struct Published {
     path: String,
@@ -101,9 +99,9 @@ struct Published {
     trouble: Option<String>,
 }
 
-/// Looks once.
+/// Runs every pollster once and prints the results. With `publishes`, also publishes the readings.
 pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), DaemonError> {
-    // As an agent does, so that a round here can do what one there can, and no more. There is no log.
+    // Drop privileges as the daemon does, so that polling has the same permissions. The outcome is not logged.
     RawSockets::give_up();
     let configuration = Reader::new(args, Purpose::Agent).read()?;
     let settings = Arc::clone(&configuration.settings);
@@ -113,13 +111,13 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     process::keep_files_private();
     let (epoch, memory) = match publishes {
         true => {
-            // An agent's life, which raises the epoch; nobody else may live it.
+            // Publishing counts as an agent run and raises the epoch, so no other agent may be running.
             instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
             let tolerance = settings.collector.trust.clock_tolerance;
             let start = state::start(&settings.state_path, tolerance);
             (start.epoch, start.memory)
         }
-        // Beside an agent that runs nothing is written.
+        // Write nothing, because an agent may be running.
         false => (
             clock::utc().unix_millis(),
             state::peek(&settings.state_path),
@@ -128,7 +126,7 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     let runtime = signals::runtime()?;
     let stop = signals::stop_at_end(&runtime)?;
     resolve(&settings, &memory);
-    let rounds = look(&configuration, &memory, &stop)?;
+    let rounds = poll_all(&configuration, &memory, &stop)?;
     let mut report = Report {
         host: settings.host.clone(),
         rounds,
@@ -142,23 +140,23 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     report.verdict()
 }
 
-/// Gateways that are configured by name need an address before the round.
+/// Resolves the gateways that are configured by host name, which must be done before polling.
 pub(crate) fn resolve(settings: &Settings, memory: &SharedMemory) {
     let names = names::names_in(&settings.compute.storage_server_address);
     let memory = memory.clone();
-    // A name that isn't resolved by then has none, which the round says.
+    // A name that times out has no address, and the round reports that.
     let _ = within("names", NAMES_LIMIT, move || {
         names::refresh(&names, &memory)
     });
 }
 
-/// Every pollster of every source at once, as in an agent.
-fn look(
+/// Runs all pollsters of all sources concurrently, as the daemon does.
+fn poll_all(
     configuration: &Configuration,
     memory: &SharedMemory,
     stop: &Stop,
 ) -> Result<Vec<RoundReport>, DaemonError> {
-    let (mut asked, mut limit) = (Vec::new(), ROUND_LEAST);
+    let (mut pending, mut limit) = (Vec::new(), ROUND_WAIT_MIN);
     for (source, pollster) in wanted(configuration) {
         limit = limit.max(source.interval);
         let context = context(configuration, source, memory, stop);
@@ -178,10 +176,10 @@ fn look(
             RoundReport::of(samples, took, log)
         });
         let failed = |error| DaemonError::failed("starting a polling thread", error);
-        asked.push((source, pollster, answer.map_err(failed)?));
+        pending.push((source, pollster, answer.map_err(failed)?));
     }
     let deadline = clock::now() + limit.min(ROUND_LIMIT);
-    let looked = asked
+    let reports = pending
         .into_iter()
         .map(|(source, pollster, answer)| RoundReport {
             source: source.name.clone(),
@@ -189,12 +187,12 @@ fn look(
             interval: pollster.interval(source),
             ..wait(&answer, deadline, stop).unwrap_or_default()
         });
-    Ok(looked.collect())
+    Ok(reports.collect())
 }
 
 fn wait(answer: &Receiver<RoundReport>, deadline: Instant, stop: &Stop) -> Option<RoundReport> {
     loop {
-        match answer.recv_timeout(LOOK) {
+        match answer.recv_timeout(STOP_CHECK_INTERVAL) {
             Err(RecvTimeoutError::Timeout) if !stop.is_set() && clock::now() < deadline => {}
             answer => return answer.ok(),
         }
@@ -211,14 +209,14 @@ impl RoundReport {
                 (false, false) => Outcome::Read,
             },
             seconds: Some(took.as_secs_f64()),
-            readings: samples.iter().map(Shown::of).collect(),
+            readings: samples.iter().map(ReadingReport::of).collect(),
             log,
             samples,
             ..RoundReport::default()
         }
     }
 
-    fn words(&self) -> &'static str {
+    fn status_text(&self) -> &'static str {
         match self.outcome {
             Outcome::Read => "",
             Outcome::Nothing => {
@@ -230,13 +228,13 @@ impl RoundReport {
     }
 }
 
-impl Shown {
+impl ReadingReport {
     fn of(sample: &Sample) -> Self {
         let reason = (sample.meter == meters::POLLSTER_FAILED)
             .then(|| sample.metadata.get("reason").and_then(Value::as_str))
             .flatten();
         let error = sample.metadata.get("error").and_then(Value::as_str);
-        Shown {
+        ReadingReport {
             meter: sample.meter.name.to_string(),
             resource_id: sample.resource_id.clone(),
             volume: sample.volume.as_f64(),
@@ -247,7 +245,7 @@ impl Shown {
     }
 }
 
-/// Sends what was read, numbered as an agent numbers it, to every publisher that its sources name.
+/// Numbers the readings as the daemon does, and sends them to every publisher of their source.
 fn publish(
     configuration: &Configuration,
     epoch: u64,
@@ -257,7 +255,7 @@ fn publish(
     let settings = &configuration.settings;
     let secret = secret::telemetry_secret(settings)?;
     let emitter = Emitter::new(&settings.host, epoch, tags(&settings.compute));
-    let mut ways: Vec<(&String, Sending)> = Vec::new();
+    let mut senders: Vec<(&String, Sending)> = Vec::new();
     for sink in &configuration.pipeline.sinks {
         for publisher in &sink.publishers {
             let sending = Sending::start(
@@ -265,7 +263,7 @@ fn publish(
                 settings,
                 signing(configuration, &secret),
             )?;
-            ways.push((&sink.name, sending));
+            senders.push((&sink.name, sending));
         }
     }
     let sources = &configuration.pipeline.sources;
@@ -273,17 +271,17 @@ fn publish(
         let Some(source) = sources.iter().find(|source| source.name == round.source) else {
             continue;
         };
-        let is_its = |way: &&mut (&String, Sending)| source.sinks.contains(way.0);
+        let serves_source = |sender: &&mut (&String, Sending)| source.sinks.contains(sender.0);
         emitter.emit(round.interval, round.samples.clone(), |readings| {
             let batch = Batch::from(readings);
-            for (_, way) in ways.iter_mut().filter(is_its) {
-                way.send(&batch, stop);
+            for (_, sender) in senders.iter_mut().filter(serves_source) {
+                sender.send(&batch, stop);
             }
         });
     }
-    let finished = ways.into_iter().map(|(_, way)| {
-        let path = way.path().to_owned();
-        let sent = way.finish();
+    let finished = senders.into_iter().map(|(_, sender)| {
+        let path = sender.path().to_owned();
+        let sent = sender.finish();
         Published {
             path,
             sent: sent.sent,
@@ -302,30 +300,30 @@ impl Report {
                 .seconds
                 .map_or("-".to_owned(), |took| format!("{took:.3} s"));
             let (source, pollster) = (&round.source, &round.pollster);
-            let line = format!("{source} / {pollster}  {took}  {}", round.words());
+            let line = format!("{source} / {pollster}  {took}  {}", round.status_text());
             let _ = writeln!(text, "{}", line.trim_end());
-            for shown in &round.readings {
-                let volume = format!("{} {}", shown.volume, shown.unit);
-                let (meter, volume) = (&shown.meter, volume.trim_end());
-                let reason = [&shown.reason, &shown.error].into_iter().flatten();
+            for reading in &round.readings {
+                let volume = format!("{} {}", reading.volume, reading.unit);
+                let (meter, volume) = (&reading.meter, volume.trim_end());
+                let reason = [&reading.reason, &reading.error].into_iter().flatten();
                 let reason = Vec::from_iter(reason.map(String::as_str)).join(": ");
-                let line = format!("{meter} = {volume}  {}  {reason}", shown.resource_id);
+                let line = format!("{meter} = {volume}  {}  {reason}", reading.resource_id);
                 let _ = writeln!(text, "    {}", line.trim_end());
             }
             for line in &round.log {
                 let _ = writeln!(text, "    log: {line}");
             }
         }
-        for way in &self.published {
-            let (path, sent, failed) = (&way.path, way.sent, way.failed);
-            let trouble = way.trouble.iter().map(|trouble| format!(": {trouble}"));
+        for sender in &self.published {
+            let (path, sent, failed) = (&sender.path, sender.sent, sender.failed);
+            let trouble = sender.trouble.iter().map(|trouble| format!(": {trouble}"));
             let trouble: String = trouble.collect();
             let _ = writeln!(text, "{path}: {sent} sent, {failed} failed{trouble}");
         }
         text
     }
 
-    /// An error if somebody could not look, or something wasn't sent.
+    /// Returns an error if a pollster failed or timed out, or if a reading was not sent.
     fn verdict(&self) -> Result<(), DaemonError> {
         let is_bad =
             |round: &&RoundReport| matches!(round.outcome, Outcome::Failed | Outcome::Unfinished);
@@ -335,7 +333,7 @@ impl Report {
             let why = format!("these pollsters failed or timed out: {bad}");
             return Err(DaemonError::failed("polling", why));
         }
-        match self.published.iter().map(|way| way.failed).sum() {
+        match self.published.iter().map(|sender| sender.failed).sum() {
             0_usize => Ok(()),
             unsent => {
                 let why = format!("{unsent} readings were not sent");

@@ -9,7 +9,7 @@ use crate::pollsters::storage::VERDICT;
 use crate::pollsters::{PollsterEntry, active, ipmi, libvirt};
 use crate::program::{DaemonError, check_config, output, pipeline_file};
 
-/// What an agent would do.
+/// Prints the agent's plan, followed by the daemon settings.
 pub(crate) fn print(
     settings: &Settings,
     pipeline: &Pipeline,
@@ -19,7 +19,7 @@ pub(crate) fn print(
     check_config::print_daemon(settings, options)
 }
 
-/// What it would run.
+/// Prints the sources, pollsters and publishers that the agent would run.
 pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(), DaemonError> {
     let compute = &settings.compute;
     let (host, state_path) = (&settings.host, settings.state_path.display());
@@ -66,13 +66,13 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
     Ok(())
 }
 
-/// What a pollster runs and how long it may take. Its arguments may be secrets.
+/// Prints a pollster's command and timeout. The arguments are omitted because they may contain secrets.
 fn print_command(
     pollster: PollsterEntry<'_>,
     settings: &Settings,
     interval: Duration,
 ) -> Result<(), DaemonError> {
-    let (command, asked, option) = match pollster {
+    let (command, configured, option) = match pollster {
         PollsterEntry::Plugin(spec) => {
             (&spec.command, settings.plugins.timeout, "[plugins] timeout")
         }
@@ -83,11 +83,11 @@ fn print_command(
         ),
         PollsterEntry::BuiltIn(_) => return Ok(()),
     };
-    let given = asked.min(interval);
+    let effective = configured.min(interval);
     let (program, arguments) = (&command.program, command.arguments.len());
-    output::say!("    runs {program} with {arguments} arguments, killed after {given:?}")?;
-    if given < asked {
-        output::say!("    timeout limited to the source's interval; {option} is {asked:?}")?;
+    output::say!("    runs {program} with {arguments} arguments, killed after {effective:?}")?;
+    if effective < configured {
+        output::say!("    timeout limited to the source's interval; {option} is {configured:?}")?;
     }
     Ok(())
 }

@@ -6,12 +6,12 @@ use rustix::thread::{self, CapabilitySet};
 
 use crate::pollsters::ping::socket;
 
-/// What became of CAP_NET_RAW, by which a process may send and read any packet in anybody's name: words for the log, if
-/// the process had it, or why it couldn't be given up.
+/// The outcome of dropping `CAP_NET_RAW`, which lets a process spoof and capture any packet: a log message if the
+/// process had the capability, or the error that prevented dropping it.
 pub(crate) struct RawSockets(rustix::io::Result<Option<&'static str>>);
 
 impl RawSockets {
-    /// Gives it up, and no other capability, if it has no use.
+    /// Drops `CAP_NET_RAW` if it is not needed. Other capabilities are unchanged.
     pub(crate) fn give_up() -> Self {
         RawSockets(match thread::capabilities(None) {
             Ok(sets) if !sets.permitted.contains(CapabilitySet::NET_RAW) => Ok(None),
@@ -24,11 +24,11 @@ impl RawSockets {
         })
     }
 
-    /// Says so, once there is a log.
+    /// Logs the outcome. Call this once logging is initialized.
     pub(crate) fn tell(self) {
         match self.0 {
             Ok(None) => {}
-            Ok(Some(words)) => tracing::info!("{words}"),
+            Ok(Some(message)) => tracing::info!("{message}"),
             Err(error) => {
                 tracing::warn!(%error, "failed to drop the unneeded capability CAP_NET_RAW");
             }
@@ -36,10 +36,10 @@ impl RawSockets {
     }
 }
 
-/// Takes capabilities out of every set of this thread. The ambient set follows the others by itself.
+/// Removes capabilities from all capability sets of this thread. The kernel updates the ambient set automatically.
 fn without(capabilities: CapabilitySet) -> rustix::io::Result<()> {
-    // What isn't in this set can't come back by running a program, as root's do. Only who has
-    // CAP_SETPCAP may change it; for others it gives nothing that a program of root's doesn't.
+    // Removal from the bounding set stops root from regaining the capability through exec. It needs `CAP_SETPCAP`;
+    // other users could regain the capability only by running a privileged program.
     let _ = thread::remove_capability_from_bounding_set(capabilities);
     let mut sets = thread::capabilities(None)?;
     for set in [

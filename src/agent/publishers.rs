@@ -24,16 +24,16 @@ use crate::publisher::spool::{Spool, worker};
 use crate::publisher::udp::{self, UdpPublisher};
 
 metrics! {
-    /// What the queue of each publisher has.
+    /// Queue metrics of each publisher.
     METRICS:
     DROPPED = Counter::new("ceilometer_ha_publisher_dropped_readings_total", &["publisher"],
         "Readings dropped, oldest first, because a publisher's queue was full");
 }
 
-/// Each publisher by its sink and its URL.
-pub(super) type Outlets = BTreeMap<(String, String), Arc<PublisherHandle>>;
+/// Publishers by sink name and URL.
+pub(super) type PublisherMap = BTreeMap<(String, String), Arc<PublisherHandle>>;
 
-/// The way to one publisher. Its queue is closed when nobody has the way any more.
+/// The sending side of one publisher. Dropping it closes the queue.
 pub(super) struct PublisherHandle {
     pub(super) path: String,
     pub(super) queue: Arc<Queue>,
@@ -48,7 +48,7 @@ impl Drop for PublisherHandle {
 }
 
 impl PublisherHandle {
-    /// Hands a round over and never waits.
+    /// Queues the readings of one round without blocking.
     pub(super) fn push(&self, batch: Batch, health: &AgentHealth) {
         let dropped = self.queue.push(batch);
         if dropped > 0 {
@@ -58,57 +58,57 @@ impl PublisherHandle {
     }
 }
 
-/// What a publisher's thread does until its queue is closed, and its spool.
+/// The body of a publisher thread, which runs until its queue is closed, and the publisher's spool.
 type Work = (Box<dyn FnOnce() + Send>, Option<Arc<Spool>>);
 
-/// Where rounds wait that couldn't be delivered; with the spool, if it is one.
-type Waiting = (Box<dyn Backlog>, Option<Arc<Spool>>);
+/// The backlog of undelivered rounds, and its spool if it is disk-backed.
+type BacklogWithSpool = (Box<dyn Backlog>, Option<Arc<Spool>>);
 
 /// Starts publishers.
 pub(super) struct Publishers {
     pub(super) workers: Workers,
-    /// Those of the start: what publishers read of them holds until the next one.
+    /// The settings at agent startup. Changes to those that publishers use take effect only after a restart.
     pub(super) settings: Arc<Settings>,
     pub(super) common: Arc<Common>,
 }
 
 impl Publishers {
-    /// The outlets of a pipeline: those that run already, and new ones for the others.
-    pub(super) fn arrange(
+    /// Returns the publishers of a pipeline, reusing those that are running and starting the others.
+    pub(super) fn reconcile(
         &mut self,
-        running: &Outlets,
+        running: &PublisherMap,
         pipeline: &Pipeline,
-    ) -> Result<Outlets, DaemonError> {
-        let mut outlets = Outlets::new();
+    ) -> Result<PublisherMap, DaemonError> {
+        let mut publisher_handles = PublisherMap::new();
         for sink in &pipeline.sinks {
             for publisher in &sink.publishers {
                 let key = (sink.name.clone(), publisher.url());
-                let outlet = match running.get(&key) {
-                    Some(outlet) => Arc::clone(outlet),
+                let publisher_handle = match running.get(&key) {
+                    Some(publisher_handle) => Arc::clone(publisher_handle),
                     None => self.start(publisher)?,
                 };
-                outlets.insert(key, outlet);
+                publisher_handles.insert(key, publisher_handle);
             }
         }
-        Ok(outlets)
+        Ok(publisher_handles)
     }
 
     fn start(&mut self, publisher: &Publisher) -> Result<Arc<PublisherHandle>, DaemonError> {
         let path = publisher.path().to_owned();
         let queue = Arc::<Queue>::default();
         let endpoints = Endpoints::new(None);
-        let outlet = Arc::new(PublisherHandle {
+        let publisher_handle = Arc::new(PublisherHandle {
             path: path.clone(),
             queue: Arc::clone(&queue),
             endpoints: matches!(publisher, Publisher::Udp(_)).then(|| endpoints.clone()),
         });
-        let shown = [crate::publisher::METRICS, METRICS];
-        metrics::begin(&shown, &[("publisher", &path)]);
+        let publisher_metrics = [crate::publisher::METRICS, METRICS];
+        metrics::begin(&publisher_metrics, &[("publisher", &path)]);
         let (work, spool) = self.work(publisher, Arc::clone(&queue), endpoints)?;
         let common = Arc::clone(&self.common);
         common
             .health
-            .publisher_begins(&path, Arc::clone(&queue), spool);
+            .publisher_started(&path, Arc::clone(&queue), spool);
         self.workers.spawn(format!("publish {path}"), move || {
             common.realtime.begin();
             work();
@@ -116,10 +116,11 @@ impl Publishers {
                 common.health.publisher_ended(&path, &queue);
             }
         })?;
-        Ok(outlet)
+        Ok(publisher_handle)
     }
 
-    /// What a publisher's thread is to do. Also begins what is shown of it, before that thread can tell anything of itself.
+    /// Builds the body of a publisher thread. Also registers the publisher's metrics and readiness state, before the
+    /// thread can update them.
     fn work(
         &self,
         publisher: &Publisher,
@@ -140,10 +141,10 @@ impl Publishers {
                 let path = target.path.clone();
                 delivery::begin(&path);
                 health.readiness().expect_notifier(&path, clock::now());
-                let tell = move |told: &Delivery<'_>| {
+                let on_event = move |event: &Delivery<'_>| {
                     let now = clock::now();
-                    told.record(&path, now);
-                    health.readiness().delivery(&path, told, now);
+                    event.record(&path, now);
+                    health.readiness().delivery(&path, event, now);
                 };
                 let mut spooling = Workers::default();
                 let (backlog, spool) = self.backlog(target, &mut spooling)?;
@@ -154,11 +155,11 @@ impl Publishers {
                     (&broker, signing),
                     backlog,
                     queue,
-                    Box::new(tell),
+                    Box::new(on_event),
                 );
                 let work = move || {
                     publisher.run();
-                    // It ends once what waits is on the disk.
+                    // The spool thread exits once the backlog is on disk.
                     spooling.join(DRAIN_LIMIT);
                 };
                 (Box::new(work), spool)
@@ -166,12 +167,12 @@ impl Publishers {
         })
     }
 
-    /// Where a notifier's rounds wait.
+    /// Creates the backlog for a notifier's undelivered rounds.
     fn backlog(
         &self,
         target: &NotifierTarget,
         spooling: &mut Workers,
-    ) -> Result<Waiting, DaemonError> {
+    ) -> Result<BacklogWithSpool, DaemonError> {
         let bytes_max = self.settings.publisher_notifier.spool_bytes();
         let rounds = match target.policy {
             Policy::Queue(rounds) if bytes_max > 0 => rounds,
@@ -179,12 +180,12 @@ impl Publishers {
         };
         let path = target.path.clone();
         metrics::begin(&[events::METRICS], &[("publisher", &path)]);
-        let tell = move |told: SpoolEvent| told.record(&path, clock::now());
-        let spool = Arc::new(Spool::new(rounds, Box::new(tell)));
-        let folder = folder_of(&self.settings.state_path, &target.path);
+        let on_event = move |event: SpoolEvent| event.record(&path, clock::now());
+        let spool = Arc::new(Spool::new(rounds, Box::new(on_event)));
+        let directory = folder_of(&self.settings.state_path, &target.path);
         let served = Arc::clone(&spool);
         spooling.spawn("spool".into(), move || {
-            worker::work(&served, bytes_max, || DiskFolder::open(&folder));
+            worker::work(&served, bytes_max, || DiskFolder::open(&directory));
         })?;
         Ok((Box::new(Arc::clone(&spool)), Some(spool)))
     }

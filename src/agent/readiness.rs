@@ -12,33 +12,34 @@ use crate::model::FailReason;
 use crate::publisher::notifier::delivery::Delivery;
 use crate::publisher::udp::Outcome;
 
-/// Intervals without an ended round after which a pollster counts as stuck.
+/// Number of intervals without a completed round after which a pollster counts as stuck.
 const STUCK_AFTER: u32 = 3;
-/// Never called stuck sooner than this.
+/// Minimum time before a pollster counts as stuck.
 const STUCK_MIN: Duration = Duration::from_secs(5);
 
-/// Rounds in a row with the same failure before it counts: one that was late, or an agent that was
-/// stopped for a moment, is no lasting trouble.
+/// Consecutive rounds with the same failure before the agent is unready. This tolerates a single late round or a
+/// briefly paused agent.
 const FAILED_ROUNDS: u32 = 2;
-/// How long a publisher may fail before it counts: a switch that learns a new topology takes less.
+/// How long a publisher may fail before the agent is unready. This is longer than a switch needs to learn a new
+/// topology.
 const UNSENT_AFTER: Duration = Duration::from_secs(5);
-/// How long a refusal counts, unless something is sent later and none comes back. Kernels tell one sender of one refusal
-/// a second, and a thousand senders of a thousand together, so that most of what is sent to a dead port seems well.
+/// Minimum time for which a refused send is remembered; a later send without a refusal then clears it. Kernels limit
+/// ICMP errors to one a second per sender and a thousand in total, so most sends to a closed port appear to succeed.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
-/// How long a queue that overflowed counts: four scrapes of a usual Prometheus.
+/// How long a queue overflow keeps the agent unready: four scrapes at a typical Prometheus interval.
 const FULL_FOR: Duration = Duration::from_secs(60);
 
-/// Facts about everything that the agent runs.
+/// Readiness state of all the agent's components.
 #[derive(Debug, Default)]
 pub struct Readiness {
     pollsters: BTreeMap<(String, String), PollsterFacts>,
     publishers: BTreeMap<String, PublisherFacts>,
-    unkept: Option<Since>,
-    /// Why this node can't reset itself, although it is asked to.
-    unfenced: Option<String>,
+    save_failure: Option<Since>,
+    /// Why self-fencing is unavailable although it is configured.
+    self_fencing_obstacle: Option<String>,
 }
 
-/// A trouble that began at a time.
+/// The start time and cause of a failure.
 #[derive(Debug, Clone)]
 struct Since {
     at: Instant,
@@ -48,7 +49,7 @@ struct Since {
 #[derive(Debug)]
 struct PollsterFacts {
     started: Instant,
-    /// How often it should end a round, and since when it is waited for.
+    /// The polling interval, and the time since which the next round has been awaited.
     expected: (Duration, Instant),
     has_ended_a_round: bool,
     failing: BTreeMap<FailReason, Failing>,
@@ -61,26 +62,26 @@ struct Failing {
     readings: usize,
 }
 
-/// What is wrong with a publisher, and when each trouble was heard of last.
+/// A publisher's current failures, each with the time when it was last seen.
 #[derive(Debug, Default)]
 struct PublisherFacts(BTreeMap<PublisherTrouble, (Since, Instant)>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PublisherTrouble {
-    /// It needs a message broker, and has no connection to one.
+    /// The publisher has no connection to its message broker.
     Disconnected,
-    /// The message broker takes nothing.
+    /// The message broker has blocked the connection.
     Blocked,
-    /// Nothing leaves.
+    /// Sending fails.
     Unsent,
-    /// The other end refuses what is sent.
+    /// The destination refuses the datagrams.
     Refused,
-    /// Its queue was full.
+    /// The publisher's queue overflowed.
     Full,
 }
 
 impl Readiness {
-    /// A pollster of a source begins, which ends a round in each interval.
+    /// Registers a pollster that is expected to complete one round per `interval`.
     pub fn expect_pollster(
         &mut self,
         [source, pollster]: [&str; 2],
@@ -97,19 +98,19 @@ impl Readiness {
             .insert((source.to_owned(), pollster.to_owned()), facts);
     }
 
-    /// Another interval holds from now on.
+    /// Changes a pollster's expected interval, starting at `now`.
     pub fn retimed(&mut self, labels: [&str; 2], interval: Duration, now: Instant) {
         if let Some(facts) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) {
             facts.expected = (interval, now);
         }
     }
 
-    /// It is no more.
+    /// Removes a stopped pollster.
     pub fn forget_pollster(&mut self, labels: [&str; 2]) {
         self.pollsters.remove(&labels.map(str::to_owned).into());
     }
 
-    /// A round ended with these failures.
+    /// Records a completed round and its failures.
     pub fn round_ended(
         &mut self,
         labels: [&str; 2],
@@ -134,23 +135,23 @@ impl Readiness {
         }
     }
 
-    /// A publisher begins.
+    /// Registers a publisher.
     pub fn expect_publisher(&mut self, path: &str) {
         self.publishers.entry(path.to_owned()).or_default();
     }
 
-    /// The same of one that needs a message broker, and has no connection yet.
+    /// Registers a publisher that needs a message broker, initially as disconnected.
     pub fn expect_notifier(&mut self, path: &str, now: Instant) {
         let facts = self.publishers.entry(path.to_owned()).or_default();
         facts.begin(Disconnected, "not connected yet", now);
     }
 
-    /// It is no more.
+    /// Removes a stopped publisher.
     pub fn forget_publisher(&mut self, path: &str) {
         self.publishers.remove(path);
     }
 
-    /// A publisher was given readings.
+    /// Records the outcome of a UDP send.
     pub fn published(&mut self, path: &str, outcome: &Outcome, now: Instant) {
         let Some(facts) = self.publishers.get_mut(path) else {
             return;
@@ -170,7 +171,7 @@ impl Readiness {
         }
     }
 
-    /// A publisher told something of its message broker.
+    /// Records a publisher's message broker event.
     pub fn delivery(&mut self, path: &str, delivery: &Delivery<'_>, now: Instant) {
         let Some(facts) = self.publishers.get_mut(path) else {
             return;
@@ -189,35 +190,35 @@ impl Readiness {
         }
     }
 
-    /// Whether a publisher that needs a message broker has none.
+    /// Whether the publisher is disconnected from its message broker.
     pub fn is_away(&self, path: &str) -> bool {
         let facts = self.publishers.get(path);
         facts.is_some_and(|facts| facts.0.contains_key(&Disconnected))
     }
 
-    /// Why this node can't reset itself, although it is asked to; None if it can.
+    /// Records why self-fencing is unavailable although it is configured; `None` if it is available.
     pub fn self_fencing(&mut self, obstacle: Option<String>) {
-        self.unfenced = obstacle;
+        self.self_fencing_obstacle = obstacle;
     }
 
-    /// A publisher's queue was full.
+    /// Records an overflow of a publisher's queue.
     pub fn queue_full(&mut self, path: &str, now: Instant) {
         if let Some(facts) = self.publishers.get_mut(path) {
             facts.begin(Full, "", now);
         }
     }
 
-    /// The state was saved, or not and why.
+    /// Records the result of saving the state file.
     pub fn saved(&mut self, result: Result<(), String>, now: Instant) {
         match result {
-            Ok(()) => self.unkept = None,
+            Ok(()) => self.save_failure = None,
             Err(why) => {
-                self.unkept.get_or_insert(Since { at: now, why });
+                self.save_failure.get_or_insert(Since { at: now, why });
             }
         }
     }
 
-    /// Who ends no rounds any more, one text each.
+    /// Returns one message for each pollster that has stopped completing rounds.
     pub fn stuck(&self, now: Instant) -> Vec<String> {
         let stuck = self.pollsters.iter().filter_map(|((source, name), facts)| {
             let (interval, last) = facts.expected;
@@ -231,23 +232,23 @@ impl Readiness {
         stuck.collect()
     }
 
-    /// What isn't ready, why and since when, one text each.
+    /// Returns one message for each readiness failure, with its cause and duration.
     pub fn troubles(&self, now: Instant) -> Vec<String> {
         let mut troubles = Vec::new();
         for ((source, pollster), facts) in &self.pollsters {
             let name = format!("{pollster} of source {source}");
-            facts.tell(&name, now, &mut troubles);
+            facts.report(&name, now, &mut troubles);
         }
         for (path, facts) in &self.publishers {
-            facts.tell(path, now, &mut troubles);
+            facts.report(path, now, &mut troubles);
         }
-        if let Some(Since { at, why }) = &self.unkept {
+        if let Some(Since { at, why }) = &self.save_failure {
             let lasted = secs(now, *at);
             troubles.push(format!(
                 "unable to save the agent state for {lasted} s: {why}"
             ));
         }
-        if let Some(why) = &self.unfenced {
+        if let Some(why) = &self.self_fencing_obstacle {
             troubles.push(format!("self-fencing is unavailable: {why}"));
         }
         troubles
@@ -255,7 +256,7 @@ impl Readiness {
 }
 
 impl PollsterFacts {
-    fn tell(&self, name: &str, now: Instant, troubles: &mut Vec<String>) {
+    fn report(&self, name: &str, now: Instant, troubles: &mut Vec<String>) {
         if !self.has_ended_a_round {
             let waited = secs(now, self.started);
             troubles.push(format!(
@@ -275,7 +276,7 @@ impl PollsterFacts {
 }
 
 impl PublisherFacts {
-    /// Since when stays; why is what was heard last.
+    /// Records a failure. A repeated failure keeps its start time and updates its cause.
     fn begin(&mut self, trouble: PublisherTrouble, why: &(impl ToString + ?Sized), now: Instant) {
         let why = why.to_string();
         let before = self.0.get(&trouble);
@@ -287,7 +288,7 @@ impl PublisherFacts {
         self.0.remove(&trouble);
     }
 
-    fn tell(&self, path: &str, now: Instant, troubles: &mut Vec<String>) {
+    fn report(&self, path: &str, now: Instant, troubles: &mut Vec<String>) {
         for (trouble, (Since { at, why }, last)) in &self.0 {
             let (lasted, ago) = (secs(now, *at), secs(now, *last));
             let what = match trouble {
@@ -310,8 +311,8 @@ impl PublisherFacts {
     }
 }
 
-/// Whether a failure that stays makes the agent unready: it is the agent's, its host's or its
-/// configuration's. The others say something about what is watched, which the agent found out.
+/// Whether a persistent failure makes the agent unready, because the agent, its host or its configuration is at fault.
+/// The other reasons describe a monitored target.
 pub fn makes_unready(reason: FailReason) -> bool {
     !matches!(
         reason,
@@ -348,100 +349,103 @@ mod tests {
     }
 
     #[test]
-    fn a_pollster_is_ready_with_its_first_round_unless_two_fail_in_a_row() {
+    fn pollster_is_ready_after_first_round_until_two_consecutive_failures() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.expect_pollster(STORAGE, SECOND, start);
+        let mut readiness = Readiness::default();
+        readiness.expect_pollster(STORAGE, SECOND, start);
         assert_eq!(
-            book.troubles(start + SECOND),
+            readiness.troubles(start + SECOND),
             ["storage_connectivity of source ha_fast has not completed its first poll after 1 s"]
         );
         let refused = || [FailReason::NoPermission, FailReason::NoPermission].into_iter();
-        book.round_ended(STORAGE, refused(), start + SECOND);
-        assert!(book.troubles(start + SECOND).is_empty(), "once is no state");
-        book.round_ended(STORAGE, refused(), start + SECOND * 2);
+        readiness.round_ended(STORAGE, refused(), start + SECOND);
+        assert!(
+            readiness.troubles(start + SECOND).is_empty(),
+            "a single failure is tolerated"
+        );
+        readiness.round_ended(STORAGE, refused(), start + SECOND * 2);
         assert_eq!(
-            book.troubles(start + SECOND * 4),
+            readiness.troubles(start + SECOND * 4),
             [
                 "storage_connectivity of source ha_fast: no_permission for 3 s, 2 failed in the last poll: no permission for ICMP: grant CAP_NET_RAW or widen net.ipv4.ping_group_range"
             ]
         );
-        book.round_ended(STORAGE, std::iter::empty(), start + SECOND * 5);
-        assert!(book.troubles(start + SECOND * 6).is_empty());
-        book.round_ended(STORAGE, refused(), start + SECOND * 7);
+        readiness.round_ended(STORAGE, std::iter::empty(), start + SECOND * 5);
+        assert!(readiness.troubles(start + SECOND * 6).is_empty());
+        readiness.round_ended(STORAGE, refused(), start + SECOND * 7);
         assert!(
-            book.troubles(start + SECOND * 7).is_empty(),
-            "counted anew after a round that was well"
+            readiness.troubles(start + SECOND * 7).is_empty(),
+            "a successful round resets the count"
         );
     }
 
     #[test]
-    fn what_is_watched_may_fail_without_the_agent_being_unready() {
+    fn target_failures_do_not_make_the_agent_unready() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.expect_pollster(["s", "instances"], SECOND, start);
+        let mut readiness = Readiness::default();
+        readiness.expect_pollster(["s", "instances"], SECOND, start);
         for _ in 0..3 {
             let failures = [FailReason::InstanceSilent, FailReason::HypervisorSilent];
-            book.round_ended(["s", "instances"], failures.into_iter(), start);
+            readiness.round_ended(["s", "instances"], failures.into_iter(), start);
         }
-        assert!(book.troubles(start).is_empty());
+        assert!(readiness.troubles(start).is_empty());
     }
 
     #[test]
     fn a_publisher_that_fails_or_is_refused_for_five_seconds_is_not_ready() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.expect_publisher(PATH);
-        book.published(PATH, &outcome(0, Some(101), None), start);
-        book.published(PATH, &outcome(0, Some(101), None), start + SECOND * 4);
-        assert!(book.troubles(start + SECOND * 4).is_empty());
+        let mut readiness = Readiness::default();
+        readiness.expect_publisher(PATH);
+        readiness.published(PATH, &outcome(0, Some(101), None), start);
+        readiness.published(PATH, &outcome(0, Some(101), None), start + SECOND * 4);
+        assert!(readiness.troubles(start + SECOND * 4).is_empty());
         assert_eq!(
-            book.troubles(start + SECOND * 5),
+            readiness.troubles(start + SECOND * 5),
             [
                 "udp://192.0.2.6:4953 has failed to send for 5 s: Network is unreachable (os error 101)"
             ]
         );
-        book.published(PATH, &outcome(1, None, Some(111)), start + SECOND * 6);
+        readiness.published(PATH, &outcome(1, None, Some(111)), start + SECOND * 6);
         assert!(
-            book.troubles(start + SECOND * 6).is_empty(),
+            readiness.troubles(start + SECOND * 6).is_empty(),
             "it sends again"
         );
-        // Most refusals are never told.
-        book.published(PATH, &outcome(1, None, None), start + SECOND * 7);
-        book.published(PATH, &outcome(1, None, Some(111)), start + SECOND * 11);
-        book.published(PATH, &outcome(1, None, None), start + SECOND * 20);
+        // Most refusals are never reported, because ICMP errors are rate-limited.
+        readiness.published(PATH, &outcome(1, None, None), start + SECOND * 7);
+        readiness.published(PATH, &outcome(1, None, Some(111)), start + SECOND * 11);
+        readiness.published(PATH, &outcome(1, None, None), start + SECOND * 20);
         assert_eq!(
-            book.troubles(start + SECOND * 20),
+            readiness.troubles(start + SECOND * 20),
             [
                 "destination udp://192.0.2.6:4953 has been unreachable for 14 s: Connection refused (os error 111)"
             ]
         );
-        book.published(PATH, &outcome(1, None, None), start + SECOND * 21);
-        assert!(book.troubles(start + SECOND * 21).is_empty());
+        readiness.published(PATH, &outcome(1, None, None), start + SECOND * 21);
+        assert!(readiness.troubles(start + SECOND * 21).is_empty());
     }
 
     #[test]
-    fn a_message_broker_that_is_away_or_takes_nothing_is_told_until_it_is_back() {
+    fn broker_failures_are_reported_until_recovery() {
         let start = clock::now();
-        let mut book = Readiness::default();
+        let mut readiness = Readiness::default();
         let path = "notifier://?topic=t";
-        book.expect_notifier(path, start);
-        assert!(book.troubles(start + SECOND * 4).is_empty());
-        let gone = |why| Delivery::Disconnected { why };
-        book.delivery(path, &gone("no route to host"), start + SECOND * 4);
+        readiness.expect_notifier(path, start);
+        assert!(readiness.troubles(start + SECOND * 4).is_empty());
+        let disconnected = |why| Delivery::Disconnected { why };
+        readiness.delivery(path, &disconnected("no route to host"), start + SECOND * 4);
         assert_eq!(
-            book.troubles(start + SECOND * 5),
+            readiness.troubles(start + SECOND * 5),
             [
                 "notifier://?topic=t has no connection to the message broker for 5 s: no route to host"
             ]
         );
-        book.delivery(
+        readiness.delivery(
             path,
             &Delivery::Connected { member: "m" },
             start + SECOND * 6,
         );
-        assert!(book.troubles(start + SECOND * 60).is_empty());
-        book.delivery(
+        assert!(readiness.troubles(start + SECOND * 60).is_empty());
+        readiness.delivery(
             path,
             &Delivery::Blocked {
                 why: "low on memory",
@@ -449,17 +453,17 @@ mod tests {
             start,
         );
         assert_eq!(
-            book.troubles(start + SECOND * 7),
+            readiness.troubles(start + SECOND * 7),
             ["the message broker has blocked notifier://?topic=t for 7 s: low on memory"]
         );
-        book.delivery(path, &Delivery::Unblocked, start + SECOND * 8);
+        readiness.delivery(path, &Delivery::Unblocked, start + SECOND * 8);
         let refused = Delivery::Undelivered {
             reason: Undeliverable::Refused,
             readings: 3,
         };
-        book.delivery(path, &refused, start + SECOND * 8);
+        readiness.delivery(path, &refused, start + SECOND * 8);
         assert_eq!(
-            book.troubles(start + SECOND * 13),
+            readiness.troubles(start + SECOND * 13),
             [
                 "notifier://?topic=t has failed to send for 5 s: the broker rejected the message; its queue may be full"
             ]
@@ -469,55 +473,55 @@ mod tests {
             messages: 1,
             bytes: 1,
         };
-        book.delivery(path, &confirmed, start + SECOND * 14);
-        assert!(book.troubles(start + SECOND * 60).is_empty());
+        readiness.delivery(path, &confirmed, start + SECOND * 14);
+        assert!(readiness.troubles(start + SECOND * 60).is_empty());
     }
 
     #[test]
-    fn a_queue_that_overflowed_and_a_state_that_is_not_kept_are_told() {
+    fn queue_overflow_and_state_save_failure_are_reported() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.expect_publisher(PATH);
-        book.queue_full(PATH, start);
-        book.saved(Err("writing agent.json: disk full".to_owned()), start);
-        book.saved(Err("another error".to_owned()), start + SECOND);
+        let mut readiness = Readiness::default();
+        readiness.expect_publisher(PATH);
+        readiness.queue_full(PATH, start);
+        readiness.saved(Err("writing agent.json: disk full".to_owned()), start);
+        readiness.saved(Err("another error".to_owned()), start + SECOND);
         assert_eq!(
-            book.troubles(start + SECOND * 2),
+            readiness.troubles(start + SECOND * 2),
             [
                 "the queue of publisher udp://192.0.2.6:4953 overflowed 2 s ago: readings were dropped",
                 "unable to save the agent state for 2 s: writing agent.json: disk full"
             ]
         );
-        book.saved(Ok(()), start + SECOND * 3);
-        assert!(book.troubles(start + FULL_FOR).is_empty());
+        readiness.saved(Ok(()), start + SECOND * 3);
+        assert!(readiness.troubles(start + FULL_FOR).is_empty());
     }
 
     #[test]
-    fn a_shorter_interval_makes_nobody_stuck_at_once_and_who_is_gone_is_forgotten() {
+    fn retimed_or_removed_pollster_is_not_falsely_stuck() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.expect_pollster(STORAGE, SECOND * 3600, start);
+        let mut readiness = Readiness::default();
+        readiness.expect_pollster(STORAGE, SECOND * 3600, start);
         let later = start + SECOND * 600;
-        assert!(book.stuck(later).is_empty());
-        book.retimed(STORAGE, SECOND, later);
-        assert!(book.stuck(later + STUCK_MIN).is_empty());
+        assert!(readiness.stuck(later).is_empty());
+        readiness.retimed(STORAGE, SECOND, later);
+        assert!(readiness.stuck(later + STUCK_MIN).is_empty());
         assert_eq!(
-            book.stuck(later + STUCK_MIN * 2),
+            readiness.stuck(later + STUCK_MIN * 2),
             ["storage_connectivity of source ha_fast has not completed a poll for 10 s"]
         );
-        book.forget_pollster(STORAGE);
-        assert!(book.stuck(later + STUCK_MIN * 2).is_empty());
+        readiness.forget_pollster(STORAGE);
+        assert!(readiness.stuck(later + STUCK_MIN * 2).is_empty());
     }
 
     #[test]
-    fn what_is_forgotten_is_told_no_more() {
+    fn removed_pollsters_and_publishers_are_not_reported() {
         let start = clock::now();
-        let mut book = Readiness::default();
-        book.expect_pollster(["s", "p"], SECOND, start);
-        book.expect_publisher(PATH);
-        book.queue_full(PATH, start);
-        book.forget_pollster(["s", "p"]);
-        book.forget_publisher(PATH);
-        assert!(book.troubles(start).is_empty());
+        let mut readiness = Readiness::default();
+        readiness.expect_pollster(["s", "p"], SECOND, start);
+        readiness.expect_publisher(PATH);
+        readiness.queue_full(PATH, start);
+        readiness.forget_pollster(["s", "p"]);
+        readiness.forget_publisher(PATH);
+        assert!(readiness.troubles(start).is_empty());
     }
 }

@@ -7,7 +7,7 @@ use crate::model::{INSTANCE_STATES, Meter, Sample, Value, Volume, instance_state
 use crate::pollsters::{hosts, libvirt, storage};
 
 metrics! {
-    /// What this node has readings of.
+    /// Gauges for this node's latest readings.
     METRICS:
     STORAGE = Gauge::new("ceilometer_ha_storage_reachable", &["source"],
         "1 if storage was reachable in the last poll, 0 if not; absent if unknown");
@@ -27,7 +27,7 @@ metrics! {
         .last_label_is(|| vec!["answering", "silent"]);
 }
 
-/// Shows what a round of a pollster brought; None if the pollster is no more.
+/// Updates the gauges from a pollster's round. `None` removes the series of a stopped pollster.
 pub(super) fn show(source: &str, pollster: &str, round: Option<&[Sample]>) {
     let samples = round.unwrap_or_default();
     let of = |meter: Meter| samples.iter().filter(move |sample| sample.meter == meter);
@@ -45,7 +45,7 @@ pub(super) fn show(source: &str, pollster: &str, round: Option<&[Sample]>) {
         GATEWAY_LOSS.show_all(source, &by_gateway(meters::GATEWAY_LOSS_RATIO, 1.0));
         GATEWAY_RTT.show_all(source, &by_gateway(meters::GATEWAY_RTT, 1e6));
     } else if pollster == libvirt::hypervisor::NAME {
-        // In a round without samples a question is still open.
+        // An empty round means that a libvirt request is still pending, so keep the last value.
         if round.is_none_or(|samples| !samples.is_empty()) {
             HYPERVISOR.show(&[source], newest(meters::HYPERVISOR_CONNECTIVITY));
         }
@@ -53,18 +53,18 @@ pub(super) fn show(source: &str, pollster: &str, round: Option<&[Sample]>) {
         let is_complete = newest(meters::INSTANCE_ROUND).is_some();
         let states = INSTANCE_STATES.iter().filter(|_| is_complete);
         let counts = states.map(|state| {
-            let is_so = |code| instance_state_name(code) == Some(state);
-            let so = of(meters::INSTANCE_STATE)
-                .filter(|sample| matches!(sample.volume, Volume::Int(code) if is_so(code)));
-            (*state, so.count() as f64)
+            let has_state = |code| instance_state_name(code) == Some(state);
+            let matching = of(meters::INSTANCE_STATE)
+                .filter(|sample| matches!(sample.volume, Volume::Int(code) if has_state(code)));
+            (*state, matching.count() as f64)
         });
         INSTANCES.show_all(source, &counts.collect::<Vec<_>>());
     } else if pollster == hosts::NAME {
         let states = [("answering", 1), ("silent", 0)].into_iter();
         let counts = states.filter(|_| round.is_some()).map(|(state, volume)| {
-            let so =
+            let matching =
                 of(meters::HOST_CONNECTIVITY).filter(|sample| sample.volume == Volume::Int(volume));
-            (state, so.count() as f64)
+            (state, matching.count() as f64)
         });
         HOSTS.show_all(source, &counts.collect::<Vec<_>>());
     }
@@ -89,7 +89,7 @@ mod tests {
         )
     }
 
-    /// The lines of a round after the others, without those of types and help.
+    /// Applies the rounds in order and returns the metric lines, without `TYPE` and `HELP` lines.
     fn after(rounds: &[(&str, Vec<Sample>)]) -> Vec<String> {
         for (pollster, samples) in rounds {
             show("s", pollster, Some(samples));
@@ -117,10 +117,10 @@ mod tests {
     }
 
     #[test]
-    fn gateways_show_their_newest_reading_and_nothing_without_one() {
+    fn gateway_gauges_show_the_latest_reading_or_are_absent() {
         let storage = "storage_connectivity";
         let verdict = |volume| sample(meters::STORAGE_CONNECTIVITY, Volume::Int(volume), None);
-        let well = [
+        let healthy = [
             vec![verdict(1)],
             gateway("a", Some(1500)),
             gateway("b", Some(2)),
@@ -128,7 +128,7 @@ mod tests {
         .concat();
         assert_eq!(
             after(&[
-                (storage, well.clone()),
+                (storage, healthy.clone()),
                 (storage, [vec![verdict(0)], gateway("a", None)].concat())
             ]),
             [
@@ -138,15 +138,15 @@ mod tests {
             ],
             "a is silent, and b has no reading"
         );
-        assert!(after(&[(storage, well.clone()), (storage, vec![])]).is_empty());
+        assert!(after(&[(storage, healthy.clone()), (storage, vec![])]).is_empty());
         assert!(
-            after(&[(storage, well)])
+            after(&[(storage, healthy)])
                 .contains(&"gateway_rtt_seconds{gateway=\"a\",source=\"s\"} 0.0015".to_owned())
         );
     }
 
     #[test]
-    fn instances_are_counted_by_state_in_complete_rounds_alone() {
+    fn instances_are_counted_by_state_only_in_complete_rounds() {
         let state = |code| sample(meters::INSTANCE_STATE, Volume::Int(code), None);
         let round = vec![
             state(1),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn libvirt_and_hosts_keep_unknown_apart_from_zero() {
+    fn libvirt_and_host_gauges_distinguish_unknown_from_zero() {
         let libvirt = |volume| {
             vec![sample(
                 meters::HYPERVISOR_CONNECTIVITY,
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(
             after(&[("hypervisor", libvirt(0)), ("hypervisor", vec![])]),
             line,
-            "a question is still open"
+            "a request is still pending"
         );
         assert!(after(&[("hypervisor", libvirt(1)), ("hypervisor", failed())]).is_empty());
         let host = |volume| sample(meters::HOST_CONNECTIVITY, Volume::Int(volume), None);

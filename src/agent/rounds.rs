@@ -8,7 +8,7 @@ use crate::metrics::{self, metrics};
 use crate::model::{FailReason, Sample, Volume, meters};
 
 metrics! {
-    /// What each pollster of each source has.
+    /// Metrics for each source and pollster.
     METRICS:
     ROUNDS = Counter::new("ceilometer_ha_rounds_total", &["source", "pollster"],
         "Completed polling rounds");
@@ -29,7 +29,7 @@ metrics! {
 }
 
 metrics! {
-    /// What a pollster has for each reason that it failed for, and not before.
+    /// Failure counters. A series appears when its reason first occurs.
     FAILURES:
     FAILED = Counter::new("ceilometer_ha_pollster_failed_total", &["source", "pollster", "reason"],
         "pollster.failed samples by reason: polls, or single gateways, that gave no reading")
@@ -44,7 +44,7 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// The pollster begins.
+    /// Registers the metrics of a newly started pollster.
     pub(super) fn begin(source: &str, pollster: &str) -> Self {
         metrics::begin(&[METRICS], &[("source", source), ("pollster", pollster)]);
         Rounds {
@@ -54,12 +54,12 @@ impl Rounds {
         }
     }
 
-    /// The names of its source and of the pollster, as metrics have them.
+    /// Returns the source and pollster names as metric labels.
     pub(super) fn labels(&self) -> [&str; 2] {
         [&self.source, &self.pollster]
     }
 
-    /// A round ended.
+    /// Records a completed round.
     pub(super) fn ended(
         &mut self,
         (took, late): (Duration, Duration),
@@ -86,8 +86,8 @@ impl Rounds {
         self.log(changes);
     }
 
-    /// The pollster had something to say between two rounds.
-    pub(super) fn news(&mut self, samples: &[Sample]) {
+    /// Records event-driven samples, which arrive between rounds.
+    pub(super) fn record_events(&mut self, samples: &[Sample]) {
         let [source, pollster] = self.labels();
         tracing::debug!(
             source,
@@ -96,11 +96,11 @@ impl Rounds {
             "pollster reported an event"
         );
         self.count(samples);
-        let changes = self.changes.of_news(samples);
+        let changes = self.changes.of_events(samples);
         self.log(changes);
     }
 
-    /// Rounds were passed over.
+    /// Records skipped rounds.
     pub(super) fn missed(&self, missed: u64) {
         let labels @ [source, pollster] = self.labels();
         MISSED.add(&labels, missed);
@@ -133,7 +133,7 @@ impl Rounds {
     }
 }
 
-/// The reasons of the failures among samples.
+/// Returns the reasons of all `pollster.failed` samples.
 pub(super) fn failures(samples: &[Sample]) -> impl Iterator<Item = FailReason> {
     samples.iter().filter_map(|sample| match sample.volume {
         Volume::Int(code) if sample.meter == meters::POLLSTER_FAILED => FailReason::from_code(code),

@@ -18,7 +18,7 @@ use crate::program::Stop;
 use crate::program::workers::within;
 
 metrics! {
-    /// What is counted of the state.
+    /// Metrics for the state file and the epoch.
     METRICS:
     SAVES = Counter::new("ceilometer_ha_state_saves_total", &["result"],
         "Attempts to save the state file agent.json, by result")
@@ -28,25 +28,25 @@ metrics! {
 }
 
 const FILE: &str = "agent.json";
-/// A state file larger than this is not ours.
+/// Maximum size of the state file. The agent never writes a larger one.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// How long a start waits for the disk.
+/// Timeout for disk access at startup.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
-/// How often what changed is saved: a gateway that first answered is news worth keeping at once.
+/// Interval between saves of changed state. It is short, so that a gateway's first reply is persisted promptly.
 const SAVE_PERIOD: Duration = Duration::from_millis(250);
 
-/// What an agent starts with.
+/// The agent's initial state.
 pub(super) struct Start {
-    /// This life's epoch.
+    /// The epoch of this run.
     pub epoch: u64,
-    /// What is remembered.
+    /// The memory restored from the state file.
     pub memory: SharedMemory,
-    /// Where to save changes; or why nothing is saved, because the disk didn't answer and what it holds must not be
-    /// overwritten.
+    /// The file to save changes to, or the reason why saving is disabled: the file could not be loaded or updated, and
+    /// must not be overwritten.
     pub file: Result<PathBuf, String>,
 }
 
-/// Reads what the last life left, and writes this life's epoch before anything is said in it. Collectors refuse epochs that
+/// Loads the previous run's state, and persists the new epoch before any reading uses it. Collectors reject epochs that
 /// are ahead of the clock by more than `tolerance`.
 pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
     let path = state_path.join(FILE);
@@ -78,8 +78,7 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
     }
 }
 
-/// What an agent remembers, for who only looks: nothing is written, and where the disk doesn't answer
-/// nothing is known.
+/// Loads the saved memory without writing anything. Returns empty memory on a read error or timeout.
 pub(crate) fn peek(state_path: &Path) -> SharedMemory {
     let path = state_path.join(FILE);
     let found = within("state-peek", DISK_LIMIT, move || read(&path));
@@ -87,35 +86,35 @@ pub(crate) fn peek(state_path: &Path) -> SharedMemory {
     SharedMemory::restore(saved.unwrap_or_default().gateways)
 }
 
-/// Where the file is, and what it holds in words or what is wrong with it. Blocks as long as the disk does.
+/// Returns the state file's path, and a summary of its contents or the read error. Blocks if the disk hangs.
 pub(crate) fn check(state_path: &Path) -> (PathBuf, io::Result<String>) {
     let path = state_path.join(FILE);
-    let said = read(&path).map(|saved| match saved {
+    let summary = read(&path).map(|saved| match saved {
         None => format!("{FILE} does not exist yet; the agent creates it at startup"),
         Some(Saved { gateways, .. }) => {
             let count = gateways.memory.routes.len() + gateways.legacy_interfaces.len();
             format!("{FILE} records {count} gateways")
         }
     });
-    (path, said)
+    (path, summary)
 }
 
-/// Saves what changes until it is time to stop: what is remembered, and the epoch. Says each time whether it is kept now.
+/// Saves changes to the memory and the epoch until `stop` is set. Passes the result of each save to `on_saved`.
 pub(super) fn save_changes(
     path: &Path,
     epoch: impl Fn() -> u64,
     memory: &SharedMemory,
     stop: &Stop,
-    kept: impl Fn(Result<(), String>),
+    on_saved: impl Fn(Result<(), String>),
 ) {
     let mut seen = 0;
     let mut known = epoch();
-    let mut is_over = false;
-    while !is_over {
-        is_over = stop.wait_until(clock::now() + SAVE_PERIOD);
+    let mut is_stopping = false;
+    while !is_stopping {
+        is_stopping = stop.wait_until(clock::now() + SAVE_PERIOD);
         let epoch = epoch();
         if epoch != known {
-            // No version has this number: all of it is written anew.
+            // No snapshot has this version, so the whole state is rewritten.
             (known, seen) = (epoch, u64::MAX);
         }
         let Some((version, gateways)) = memory.snapshot_since(seen) else {
@@ -135,13 +134,13 @@ pub(super) fn save_changes(
                 }
             }
         }
-        kept(saved);
+        on_saved(saved);
     }
 }
 
 fn load_and_mark(path: &Path, now: UtcTime, tolerance: Option<Duration>) -> io::Result<Saved> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
     }
     let last = load(path)?;
     let saved = Saved {
@@ -152,11 +151,12 @@ fn load_and_mark(path: &Path, now: UtcTime, tolerance: Option<Duration>) -> io::
     Ok(saved)
 }
 
-/// The greater of the last one plus one, and the time in milliseconds: it grows although the clock
-/// was set back a little, and although the file was lost.
+/// Returns the maximum of `last + 1` and the Unix time in milliseconds. The epoch therefore increases even if the clock
+/// was set back slightly or the state file was lost.
 ///
-/// A last one that is ahead of the clock by more than collectors tolerate doesn't count. Either it was made by a wrong clock, and they
-/// refused it; or the clock is wrong now, and nothing that is said by it is about now until it is set.
+/// `last` is ignored if it is ahead of the clock by more than the collectors' tolerance. Either it came from a wrong
+/// clock and collectors rejected it, or the clock is wrong at present and readings are not current until it is
+/// corrected.
 pub(super) fn next_epoch(last: u64, now: UtcTime, tolerance: Option<Duration>) -> u64 {
     let now = now.unix_millis();
     let ahead = Duration::from_millis(last.saturating_sub(now));
@@ -166,7 +166,7 @@ pub(super) fn next_epoch(last: u64, now: UtcTime, tolerance: Option<Duration>) -
     last.saturating_add(1).max(now)
 }
 
-/// What the file holds; None if there is none.
+/// Reads the state file; `None` if it does not exist.
 fn read(path: &Path) -> io::Result<Option<Saved>> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -177,7 +177,7 @@ fn read(path: &Path) -> io::Result<Option<Saved>> {
     Saved::decode(&text).map(Some)
 }
 
-/// The same; one that is damaged is set aside.
+/// Like [`read`], but renames a corrupt file and falls back to empty state.
 fn load(path: &Path) -> io::Result<Saved> {
     match read(path) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -190,7 +190,7 @@ fn load(path: &Path) -> io::Result<Saved> {
     }
 }
 
-/// Whole or not at all: written beside, synced, and moved into place.
+/// Saves atomically: writes a temporary file, syncs it and renames it.
 fn save(path: &Path, saved: &Saved) -> io::Result<()> {
     let draft = path.with_extension("json.new");
     let mut file = OpenOptions::new()
@@ -203,7 +203,7 @@ fn save(path: &Path, saved: &Saved) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&draft, path)?;
     match path.parent() {
-        Some(folder) => File::open(folder)?.sync_all(),
+        Some(directory) => File::open(directory)?.sync_all(),
         None => Ok(()),
     }
 }
@@ -215,9 +215,9 @@ mod tests {
     const TOLERANCE: Option<Duration> = Some(Duration::from_secs(300));
 
     #[test]
-    fn epochs_grow_whatever_the_clock_and_the_file_do() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
+    fn epoch_increases_despite_clock_steps_and_a_lost_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
         let noon = UtcTime::from_unix_micros(1_000_000_000_000);
         let minutes =
             |minutes: i64| UtcTime::from_unix_micros(noon.unix_micros() + minutes * 60_000_000);
@@ -240,18 +240,18 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_set_aside() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
+    fn corrupt_state_file_is_renamed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
         fs::write(&path, "{\"epoch\": 1, \"gateways\":").unwrap();
         assert_eq!(load(&path).unwrap(), Saved::default());
         assert!(path.with_extension("json.bad").exists());
     }
 
     #[test]
-    fn what_is_remembered_survives() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = start(folder.path(), TOLERANCE);
+    fn saved_memory_survives_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = start(directory.path(), TOLERANCE);
         first.memory.hypervisor_answers("qemu:///system");
         let stop = Stop::default();
         stop.stop();
@@ -261,17 +261,17 @@ mod tests {
             || first.epoch,
             &first.memory,
             &stop,
-            |kept| kept.unwrap(),
+            |result| result.unwrap(),
         );
-        let second = start(folder.path(), TOLERANCE);
+        let second = start(directory.path(), TOLERANCE);
         assert!(second.epoch > first.epoch);
         assert!(second.memory.hypervisor_answered("qemu:///system"));
     }
 
     /// The state file after an agent has started on `text` twice, with its clock at zero.
     fn upgraded(text: &str) -> serde_json::Value {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
         fs::write(&path, text).unwrap();
         for _ in 0..2 {
             load_and_mark(&path, UtcTime::from_unix_micros(0), None).unwrap();
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn released_state_files_keep_their_epoch_and_gateways() {
-        /// What release f54a2a6 deserializes.
+        /// The structure that release 0.2 deserializes.
         #[derive(serde::Deserialize)]
         struct Released {
             epoch: u64,
@@ -327,14 +327,14 @@ mod tests {
 
     #[test]
     fn a_newer_state_file_is_refused_and_left_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
         for text in [
             r#"{"version": 3, "epoch": 7}"#,
             r#"{"version": 3, "epoch": []}"#,
         ] {
             fs::write(&path, text).unwrap();
-            let error = start(folder.path(), TOLERANCE).file.unwrap_err();
+            let error = start(directory.path(), TOLERANCE).file.unwrap_err();
             assert!(error.contains("format version 3"), "{error}");
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }

@@ -25,61 +25,61 @@ use crate::pollsters::{Bell, Pollster, selects};
 use crate::program::Stop;
 use crate::program::stop::Woken;
 
-/// What a configuration says of a task, beside what its pollster is built from.
-pub(super) struct Role {
-    /// The time from one round to the next.
+/// The settings of a task, other than those that its pollster is built from.
+pub(super) struct TaskConfig {
+    /// The polling interval.
     pub(super) interval: Duration,
-    /// Which meters are wanted.
+    /// The meters to publish.
     pub(super) meters: MeterFilter,
-    /// Where they go.
-    pub(super) outlets: Vec<Arc<PublisherHandle>>,
-    /// The configuration in force.
+    /// The publishers that receive the readings.
+    pub(super) publisher_handles: Vec<Arc<PublisherHandle>>,
+    /// The current configuration.
     pub(super) settings: Arc<Settings>,
 }
 
-/// The way to a task. What was not taken yet is replaced by what comes later.
+/// Passes updates to a task. A newer update replaces one that is still pending.
 pub(super) struct Mailbox {
     slot: Mutex<Slot>,
-    rung: AtomicBool,
+    wake_flag: AtomicBool,
     stop: Stop,
 }
 
 #[derive(Default)]
 struct Slot {
-    role: Option<Role>,
+    task_config: Option<TaskConfig>,
     pollster: Option<Box<dyn Pollster>>,
     is_ending: bool,
     is_closed: bool,
 }
 
-/// What a task found in its mailbox: another role and another pollster, if there are any.
-type Mail = (Option<Role>, Option<Box<dyn Pollster>>);
+/// A pending update: optionally a new task configuration and a new pollster.
+type Mail = (Option<TaskConfig>, Option<Box<dyn Pollster>>);
 
 impl Mailbox {
     pub(super) fn new(stop: &Stop) -> Arc<Self> {
         Arc::new(Mailbox {
             slot: Mutex::default(),
-            rung: AtomicBool::new(false),
+            wake_flag: AtomicBool::new(false),
             stop: stop.clone(),
         })
     }
 
-    /// A bell that wakes the task.
+    /// Returns a callback that wakes the task.
     pub(super) fn bell(self: &Arc<Self>) -> Bell {
         let mailbox = Arc::clone(self);
         Arc::new(move || mailbox.ring())
     }
 
-    /// Another role between two rounds and, from the next round on, another pollster if there is one.
-    pub(super) fn change(&self, role: Role, pollster: Option<Box<dyn Pollster>>) {
+    /// Posts a new configuration, which applies between rounds, and optionally a new pollster for the next round.
+    pub(super) fn change(&self, task_config: TaskConfig, pollster: Option<Box<dyn Pollster>>) {
         let mut slot = self.slot.lock();
-        slot.role = Some(role);
+        slot.task_config = Some(task_config);
         slot.pollster = pollster.or(slot.pollster.take());
         drop(slot);
         self.ring();
     }
 
-    /// No round after the one in hand; false if it was over already.
+    /// Asks the task to stop after its current round. Returns false if it has already exited.
     pub(super) fn end(&self) -> bool {
         let mut slot = self.slot.lock();
         slot.is_ending = true;
@@ -89,69 +89,70 @@ impl Mailbox {
         is_running
     }
 
-    /// Takes the end back; false if it is too late.
-    pub(super) fn go_on(&self) -> bool {
+    /// Withdraws a stop request. Returns false if the task has already exited.
+    pub(super) fn cancel_stop(&self) -> bool {
         let mut slot = self.slot.lock();
         slot.is_ending = slot.is_closed;
         !slot.is_closed
     }
 
-    /// What there is; None at the end. `last_words` come before anybody can start another task in its place.
-    fn take(&self, last_words: impl FnOnce()) -> Option<Mail> {
+    /// Takes the pending update; `None` if the task must stop. In that case `on_exit` runs before a replacement task
+    /// can start.
+    fn take(&self, on_exit: impl FnOnce()) -> Option<Mail> {
         let mut slot = self.slot.lock();
         if slot.is_ending {
-            last_words();
+            on_exit();
             slot.is_closed = true;
             return None;
         }
-        Some((slot.role.take(), slot.pollster.take()))
+        Some((slot.task_config.take(), slot.pollster.take()))
     }
 
     fn ring(&self) {
-        self.stop.ring(&self.rung);
+        self.stop.ring(&self.wake_flag);
     }
 }
 
-/// One pollster of one source.
+/// The polling loop of one pollster of one source.
 pub(super) struct Task {
     pub(super) pollster: Box<dyn Pollster>,
     pub(super) rounds: Rounds,
-    pub(super) role: Role,
+    pub(super) task_config: TaskConfig,
     pub(super) schedule: Schedule,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) common: Arc<Common>,
-    /// Who else must know about the storage, if that is what it looks at.
+    /// Self-fencing, which also needs the results. Set only for the storage pollster.
     pub(super) self_fencing: Option<Arc<SelfFencing>>,
 }
 
 impl Task {
-    /// Round after round, until it is time to end or it is told to.
+    /// Polls until the agent shuts down or a reload stops the task.
     pub(super) fn run(mut self) {
         let mut last = None;
         let mut next_pollster = None;
         loop {
-            let last_words = || self.common.health.pollster_gone(self.rounds.labels());
-            let Some((role, pollster)) = self.mailbox.take(last_words) else {
+            let on_exit = || self.common.health.pollster_stopped(self.rounds.labels());
+            let Some((task_config, pollster)) = self.mailbox.take(on_exit) else {
                 return;
             };
             next_pollster = pollster.or(next_pollster);
-            if let Some(role) = role {
-                self.assume(role, last);
+            if let Some(task_config) = task_config {
+                self.apply(task_config, last);
             }
             match self.wait() {
                 Woken::Stop => return,
                 Woken::Due => {}
                 Woken::Rung => {
-                    self.news();
+                    self.deliver_events();
                     continue;
                 }
             }
-            // The one before goes on listening until here, and is dropped when the round is over.
+            // The old pollster receives events up to this point, and is dropped after the round.
             let before = next_pollster
                 .take()
                 .map(|next| std::mem::replace(&mut self.pollster, next));
             if let (Some(_), Some(self_fencing)) = (&before, &self.self_fencing) {
-                self_fencing.storage_is_another();
+                self_fencing.storage_targets_changed();
             }
             let due = self.schedule.due;
             self.round(due);
@@ -166,24 +167,27 @@ impl Task {
         }
     }
 
-    /// Takes a role on; the next round is due no later than it would have been.
-    fn assume(&mut self, role: Role, last: Option<Instant>) {
-        let (interval, now) = (role.interval, clock::now());
-        if interval != self.role.interval {
+    /// Applies a new configuration. The next round is never postponed.
+    fn apply(&mut self, task_config: TaskConfig, last: Option<Instant>) {
+        let (interval, now) = (task_config.interval, clock::now());
+        if interval != self.task_config.interval {
             let mut readiness = self.common.health.readiness();
             readiness.retimed(self.rounds.labels(), interval, now);
             drop(readiness);
             self.schedule.change(now, last, interval);
         }
-        self.role = role;
+        self.task_config = task_config;
     }
 
-    /// Sleeps until the round is due or somebody rings; a pollster that wants to be asked is as good as
-    /// a bell.
+    /// Sleeps until the round is due or the task is woken. A pollster's own wake-up time counts as a wake-up.
     fn wait(&self) -> Woken {
         let due = self.schedule.due;
         let wake_at = self.pollster.wake_at().map_or(due, |at| at.min(due));
-        match self.common.stop.wait_until_or(wake_at, &self.mailbox.rung) {
+        match self
+            .common
+            .stop
+            .wait_until_or(wake_at, &self.mailbox.wake_flag)
+        {
             Woken::Due if wake_at < due => Woken::Rung,
             woken => woken,
         }
@@ -195,7 +199,7 @@ impl Task {
         let samples = self.pollster.poll(due);
         let ended = clock::now();
         if let Some(self_fencing) = &self.self_fencing {
-            self_fencing.storage(&samples, self.role.interval);
+            self_fencing.storage(&samples, self.task_config.interval);
         }
         let took = ended.saturating_duration_since(started);
         self.rounds.ended((took, late), &samples, ended);
@@ -207,12 +211,12 @@ impl Task {
         self.deliver(samples);
     }
 
-    fn news(&mut self) {
+    fn deliver_events(&mut self) {
         let samples = self.pollster.news();
         if samples.is_empty() {
             return;
         }
-        self.rounds.news(&samples);
+        self.rounds.record_events(&samples);
         self.deliver(samples);
     }
 
@@ -220,7 +224,8 @@ impl Task {
         let common = &self.common;
         match self.rounds.labels() {
             [_, VERDICT] => {
-                let (publishers, settings) = (common.udp_publishers.get(), &self.role.settings);
+                let (publishers, settings) =
+                    (common.udp_publishers.get(), &self.task_config.settings);
                 storage_paths::annotate(
                     &mut samples,
                     &publishers,
@@ -235,24 +240,24 @@ impl Task {
             }
             _ => {}
         }
-        samples.retain(|sample| wants(&self.role.meters, sample));
+        samples.retain(|sample| wants(&self.task_config.meters, sample));
         if samples.is_empty() {
             return;
         }
-        common.clock_watch.look(&common.emitter);
+        common.clock_watch.check(&common.emitter);
         common
             .emitter
-            .emit(self.role.interval, samples, |readings| {
+            .emit(self.task_config.interval, samples, |readings| {
                 let batch: Arc<[_]> = readings.into();
-                for outlet in &self.role.outlets {
-                    outlet.push(Arc::clone(&batch), &common.health);
+                for publisher_handle in &self.task_config.publisher_handles {
+                    publisher_handle.push(Arc::clone(&batch), &common.health);
                 }
             });
     }
 }
 
-/// Whether a source with these meters wants a sample. A failure goes wherever its pollster's meters go,
-/// unless it is excluded by name: without it a missing reading would have no reason.
+/// Whether a source's meter filter accepts a sample. `pollster.failed` is accepted unless it is excluded by name,
+/// because it explains missing readings.
 pub(super) fn wants(filter: &MeterFilter, sample: &Sample) -> bool {
     let name = &sample.meter.name;
     if sample.meter == meters::POLLSTER_FAILED {

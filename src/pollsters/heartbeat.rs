@@ -21,7 +21,7 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Everything it says of itself stays the same for one life of the agent.
+    /// Creates the pollster. Its metadata is constant for one run of the agent.
     pub fn new(context: &Context) -> Self {
         let mut metadata = metadata([
             ("node", context.settings.host.as_str().into()),

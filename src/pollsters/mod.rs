@@ -27,83 +27,81 @@ use crate::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
 #[deprecated(note = "renamed to `PollsterEntry`")]
 pub use self::PollsterEntry as Listed;
 
-/// What a pollster is built from.
+/// The inputs for building a pollster.
 #[derive(Clone)]
 pub struct Context {
-    /// How often it will be asked.
+    /// The polling interval.
     pub interval: Duration,
     /// The configuration.
     pub settings: Arc<Settings>,
-    /// Resources that the source names by hand, as URLs; those of `hosts_file` among them.
+    /// The source's explicitly configured resource URLs, including those from `hosts_file`.
     pub resources: Vec<String>,
-    /// What is remembered about gateways.
+    /// Persistent state about gateways and libvirt.
     pub memory: storage::SharedMemory,
-    /// Asks for [`Pollster::news`].
+    /// Wake-up callback that makes the agent call [`Pollster::news`].
     pub bell: Bell,
-    /// How long this node lives without its storage and every way to report, if it resets itself then.
+    /// Time from isolation until this node resets itself; `None` without self-fencing.
     pub self_fencing: Option<Duration>,
-    /// Set when the agent ends: whoever waits for something else than the time looks at it.
+    /// Set when the agent shuts down. A pollster that waits for an external event should check it.
     pub ending: Arc<AtomicBool>,
 }
 
 impl Context {
-    /// Whether another one says the same about all that pollsters read, so that what is built from one is as
-    /// good as what is built from the other. Host, memory, bell and whether the node resets itself stay the
-    /// same for one life of the agent.
+    /// Whether both contexts build equivalent pollsters, so that a reload need not rebuild one. The host, memory,
+    /// wake-up callback and self-fencing time are not compared, because they are constant for one run of the agent.
     pub fn says_the_same(&self, other: &Context) -> bool {
-        let (ours, its) = (&self.settings, &other.settings);
+        let (this, that) = (&self.settings, &other.settings);
         self.interval == other.interval
             && self.resources == other.resources
-            && ours.compute == its.compute
-            && ours.libvirt == its.libvirt
-            && ours.ipmi == its.ipmi
-            && ours.plugins == its.plugins
+            && this.compute == that.compute
+            && this.libvirt == that.libvirt
+            && this.ipmi == that.ipmi
+            && this.plugins == that.plugins
     }
 }
 
-/// What a pollster rings when something happened that can't wait for its next round. Any thread may
-/// ring it, and it never blocks.
+/// A wake-up callback that a pollster calls when an event cannot wait for the next round. It may be called from any
+/// thread and never blocks.
 pub type Bell = Arc<dyn Fn() + Send + Sync>;
 
-/// A thing that can be asked for samples again and again.
+/// A source of samples that is polled periodically.
 pub trait Pollster: Send {
-    /// The round that was due at this time. It may block for as long as its interval; it never fails but says in a
-    /// `pollster.failed` what it couldn't find out.
+    /// Runs the round scheduled for `due`. It may block for up to one interval. Errors are returned as
+    /// `pollster.failed` samples.
     fn poll(&mut self, due: Instant) -> Vec<Sample>;
 
-    /// What can't wait for the next round: asked for after its [`Bell`] rang, and at
-    /// [`Pollster::wake_at`]. Never at the same time as a round.
+    /// Returns event-driven samples that cannot wait for the next round. Called after the pollster invokes its
+    /// [`Bell`], and at [`Pollster::wake_at`], but never during a round.
     fn news(&mut self) -> Vec<Sample> {
         Vec::new()
     }
 
-    /// Counts what it did since it was asked last, in metrics of its own with these labels: its source and its name.
-    /// Asked after each round.
+    /// Updates the pollster's own metrics, labelled with its source and name. Called after each round.
     fn record(&mut self, _labels: [&str; 2]) {}
 
-    /// When it wants to be asked for news although no bell rang; asked after each round and each
-    /// news.
+    /// Returns the time at which to call [`Pollster::news`] without a wake-up. Queried after each round and each call
+    /// of `news`.
     fn wake_at(&self) -> Option<Instant> {
         None
     }
 }
 
-/// One line of the table of pollsters.
+/// An entry in the table of built-in pollsters.
 pub struct BuiltInPollster {
-    /// Its name: in logs, metrics and `pollster.failed`.
+    /// The name used in logs, metrics and `pollster.failed`.
     pub name: &'static str,
-    /// Where it runs, as `polling_namespaces` says.
+    /// The namespace that must be in `polling_namespaces` for the pollster to run.
     pub namespace: Namespace,
-    /// The meters it yields; a source that wants one of them runs it.
+    /// The meters that the pollster produces. A source runs it if it selects any of them.
     pub meters: &'static [Meter],
-    /// Whether a node that is busy must hear from it in time all the same. It neither waits for a disk nor
+    /// Whether the pollster must report on time even on a busy node. Such a pollster neither waits for a disk nor
     /// computes for long.
     pub is_urgent: bool,
-    /// Makes one.
+    /// The constructor.
     pub build: fn(&Context) -> Box<dyn Pollster>,
 }
 
-/// Every pollster of this build.
+/// All built-in pollsters.
 pub const TABLE: &[BuiltInPollster] = &[
     BuiltInPollster {
         name: storage::VERDICT,
@@ -206,18 +204,17 @@ pub(crate) fn selects(filter: &MeterFilter, meter: &Meter) -> bool {
         || (COMPANIONS.iter().any(accompanies) && !filter.excludes_by_name(&meter.name))
 }
 
-/// A pollster that can run: a line of the [`TABLE`], or a plug-in of the configuration.
+/// An available pollster: an entry of [`TABLE`], or a configured plug-in.
 #[derive(Clone, Copy)]
 pub enum PollsterEntry<'a> {
-    /// One of this build.
+    /// A built-in pollster.
     BuiltIn(&'static BuiltInPollster),
-    /// One that the configuration declares. It yields the meter of its name and any that begin with
-    /// that and a dot.
+    /// A configured plug-in. It produces the meter `NAME` and any meters `NAME.*`.
     Plugin(&'a PluginSpec),
 }
 
-/// Every pollster that these settings run: those of the configured namespaces, and all plug-ins, which
-/// belong to the host and to no namespace.
+/// Returns the pollsters that these settings enable: those of the configured namespaces, and all plug-ins, which belong
+/// to no namespace.
 pub fn listed(settings: &Settings) -> impl Iterator<Item = PollsterEntry<'_>> {
     let built_in = TABLE
         .iter()
@@ -228,7 +225,7 @@ pub fn listed(settings: &Settings) -> impl Iterator<Item = PollsterEntry<'_>> {
         .chain(plugins.map(PollsterEntry::Plugin))
 }
 
-/// Every meter that an agent with these plug-ins may yield, in whichever namespace.
+/// Returns every meter that an agent with these plug-ins can produce, in any namespace.
 pub fn known_meters(plugins: &[PluginSpec]) -> KnownMeters {
     let failed = meters::POLLSTER_FAILED;
     let built_in = TABLE.iter().flat_map(|entry| entry.meters).chain([&failed]);
@@ -239,7 +236,7 @@ pub fn known_meters(plugins: &[PluginSpec]) -> KnownMeters {
 }
 
 impl<'a> PollsterEntry<'a> {
-    /// Its name: in logs, metrics and `pollster.failed`.
+    /// Returns the name used in logs, metrics and `pollster.failed`.
     pub fn name(self) -> &'a str {
         match self {
             PollsterEntry::BuiltIn(entry) => entry.name,
@@ -247,7 +244,7 @@ impl<'a> PollsterEntry<'a> {
         }
     }
 
-    /// Whether a source with these meters runs it.
+    /// Whether a source with this meter filter runs the pollster.
     pub fn is_wanted_by(self, wanted: &MeterFilter) -> bool {
         match self {
             PollsterEntry::BuiltIn(entry) => {
@@ -257,7 +254,7 @@ impl<'a> PollsterEntry<'a> {
         }
     }
 
-    /// How often it polls in this source. Some pollsters have a fixed interval.
+    /// Returns the polling interval within `source`. Some pollsters have a fixed interval.
     pub(crate) fn interval(self, source: &Source) -> Duration {
         match self {
             PollsterEntry::BuiltIn(entry) if entry.name == host_info::NAME => host_info::INTERVAL,
@@ -268,12 +265,12 @@ impl<'a> PollsterEntry<'a> {
         }
     }
 
-    /// Whether its thread should go before others.
+    /// Whether the pollster's thread should have real-time priority.
     pub fn is_urgent(self) -> bool {
         matches!(self, PollsterEntry::BuiltIn(entry) if entry.is_urgent)
     }
 
-    /// Makes one, with the options that [`Context`] lacks.
+    /// Builds the pollster, with the storage probe options that [`Context`] lacks.
     pub(crate) fn build_with(
         self,
         context: &Context,
@@ -285,7 +282,7 @@ impl<'a> PollsterEntry<'a> {
         }
     }
 
-    /// Makes one.
+    /// Builds the pollster.
     pub fn build(self, context: &Context) -> Box<dyn Pollster> {
         match self {
             PollsterEntry::BuiltIn(entry) => (entry.build)(context),
@@ -294,8 +291,8 @@ impl<'a> PollsterEntry<'a> {
     }
 }
 
-/// A `pollster.failed`: that `pollster` of `host` has no reading, and why. It is an answer of its
-/// own and never a sample of the meter that is missing.
+/// Builds a `pollster.failed` sample that reports why `pollster` on `host` has no reading. A failure is never reported
+/// as a sample of the missing meter.
 pub fn failed(host: &str, pollster: &str, reason: FailReason, timestamp: UtcTime) -> Sample {
     let metadata = metadata([
         ("node", host.into()),
@@ -307,7 +304,7 @@ pub fn failed(host: &str, pollster: &str, reason: FailReason, timestamp: UtcTime
     Sample::new(meter, volume, resource, timestamp, metadata)
 }
 
-/// The pollsters that a source's meters ask for, among those of the configured namespaces.
+/// Returns the pollsters that a source's meters select, among those of the configured namespaces.
 pub fn pollsters_of<'a>(
     source: &'a Source,
     settings: &'a Settings,

@@ -6,26 +6,26 @@
 
 use std::path::{Path, PathBuf};
 
-/// How the devices begin that are disks over a network.
-const DEVICES_OF_NETWORKS: &[&str] = &["/dev/drbd", "/dev/nbd", "/dev/rbd"];
+/// Name prefixes of network block devices.
+const NETWORK_DEVICE_PREFIXES: &[&str] = &["/dev/drbd", "/dev/nbd", "/dev/rbd"];
 
 /// A mounted file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mount {
-    /// Its type.
+    /// The file system type.
     pub(crate) kind: String,
-    /// Where it comes from.
+    /// The mount source, such as a device or an NFS export.
     pub(crate) source: String,
-    /// Its device number, as `MAJOR:MINOR`.
+    /// The device number, as `MAJOR:MINOR`.
     pub(crate) device: String,
-    /// Which of its directories is mounted.
+    /// The directory within the file system that is mounted.
     pub(crate) root: PathBuf,
-    /// Where it is mounted.
+    /// The mount point.
     pub(crate) point: PathBuf,
 }
 
 impl Mount {
-    /// The one that a path is on; of several on one point, the last one hides the others.
+    /// Returns the mount that contains `path`. Of several mounts on one mount point, the last hides the others.
     pub(crate) fn of(path: &Path, mountinfo: &str) -> Option<Self> {
         Mount::among(path, &Mount::all(mountinfo)).cloned()
     }
@@ -43,13 +43,13 @@ impl Mount {
             .max_by_key(|mount| mount.point.components().count())
     }
 
-    /// Whether its files are reached over a network.
+    /// Whether the file system is accessed over a network.
     pub(crate) fn is_over_a_network(&self) -> bool {
         match self.kind.trim_start_matches("fuse.") {
             "9p" | "afs" | "beegfs" | "ceph" | "ceph-fuse" | "cifs" | "gfs2" | "glusterfs"
             | "gpfs" | "lustre" | "nfs" | "nfs4" | "ocfs2" | "smb3" | "sshfs" => true,
-            // A disk of Ceph's or iSCSI's looks like any other, but for the name of its device.
-            _ => DEVICES_OF_NETWORKS
+            // A file system on a network block device is recognizable only by the device name.
+            _ => NETWORK_DEVICE_PREFIXES
                 .iter()
                 .any(|start| self.source.starts_with(start)),
         }
@@ -68,7 +68,7 @@ impl Mount {
     }
 }
 
-/// What would part fields or lines is written as a backslash and three octal digits.
+/// Decodes mountinfo's escapes, which write separator characters as a backslash and three octal digits.
 fn unescaped(text: &str) -> String {
     let escapes = [
         (r"\040", " "),
@@ -99,7 +99,7 @@ mod tests {
 ";
 
     #[test]
-    fn a_path_is_on_the_nearest_mount_above_it() {
+    fn path_resolves_to_its_closest_mount_point() {
         let of = |path: &str| Mount::of(Path::new(path), MOUNTS).unwrap();
         for (path, kind, is_over_a_network) in [
             ("/var/lib/ceilometer-ha", "ext4", false),

@@ -5,23 +5,23 @@
 use std::hash::{Hash, Hasher};
 use std::time::{Duration, Instant};
 
-/// The longest a first round is put off for the sake of spreading: a start should be seen soon.
+/// Maximum start offset of the first round. It is short, so that a started agent is seen promptly.
 const SPREAD_MAX: Duration = Duration::from_millis(500);
 
-/// When the rounds of one pollster in one source are due: at points one interval apart.
+/// The schedule of one pollster in one source: a grid of times one interval apart.
 #[derive(Debug, Clone, Copy)]
 pub struct Schedule {
-    /// When the next round is.
+    /// When the next round is due.
     pub due: Instant,
     interval: Duration,
 }
 
 impl Schedule {
-    /// For an agent that starts at `now`. The first round is put off by up to half an interval, by a hash of who asks,
-    /// so that a fleet started at once doesn't send at once.
-    pub fn new(now: Instant, interval: Duration, who: impl Hash) -> Self {
+    /// Creates the schedule of an agent that starts at `now`. The first round is delayed by up to half an interval,
+    /// derived from a hash of `key`, so that agents started together do not send together.
+    pub fn new(now: Instant, interval: Duration, key: impl Hash) -> Self {
         let mut hasher = std::hash::DefaultHasher::new();
-        who.hash(&mut hasher);
+        key.hash(&mut hasher);
         let thousandths = u32::try_from(hasher.finish() % 1000).unwrap_or(0);
         Schedule {
             due: now + (interval / 2).min(SPREAD_MAX) * thousandths / 1000,
@@ -29,23 +29,24 @@ impl Schedule {
         }
     }
 
-    /// The round that was due is over: the next one is due at the next point or, if that has gone by already, at the
-    /// latest one that has. That one starts late, at once; those between are missed, and this is how many.
+    /// Advances to the next grid point after a round, and returns the number of missed rounds. If several points have
+    /// already passed, the latest one is due immediately and the earlier ones are missed.
     pub fn advance(&mut self, now: Instant) -> u64 {
-        let gone = now.saturating_duration_since(self.due).as_nanos();
-        let passed = gone / self.interval.as_nanos().max(1);
+        let elapsed = now.saturating_duration_since(self.due).as_nanos();
+        let passed = elapsed / self.interval.as_nanos().max(1);
         let steps = u32::try_from(passed).unwrap_or(u32::MAX).max(1);
         self.due += self.interval.saturating_mul(steps);
         u64::from(steps - 1)
     }
 
-    /// Another interval from `now` on; the last round was due at `last`, if there was one. The next round comes no later
-    /// than it would have, and one new interval after the last one; if that has gone by, at the first of the new
-    /// intervals counted from there that hasn't, so that a fleet which was spread stays spread.
+    /// Changes the interval at `now`. `last` is when the previous round was due, if there was one.
+    ///
+    /// The next round is due at the first multiple of the new interval after `last` that has not passed, which keeps a
+    /// fleet staggered. It is never later than under the old interval.
     pub fn change(&mut self, now: Instant, last: Option<Instant>, interval: Duration) {
         let base = last.unwrap_or(now);
-        let gone = now.saturating_duration_since(base).as_nanos();
-        let steps = gone.div_ceil(interval.as_nanos().max(1)).max(1);
+        let elapsed = now.saturating_duration_since(base).as_nanos();
+        let steps = elapsed.div_ceil(interval.as_nanos().max(1)).max(1);
         let steps = u32::try_from(steps).unwrap_or(u32::MAX);
         self.due = self.due.min(base + interval.saturating_mul(steps));
         self.interval = interval;
@@ -61,7 +62,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn the_grid_does_not_drift() {
+    fn schedule_does_not_drift() {
         let mut schedule = Schedule::new(clock::now(), Duration::from_millis(100), "host");
         let first = schedule.due;
         for _ in 0..100_000 {
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_that_were_slept_through_are_counted_and_not_made_up_for() {
+    fn missed_rounds_are_counted_and_not_repeated() {
         let mut schedule = Schedule::new(clock::now(), SECOND, "host");
         let first = schedule.due;
         assert_eq!(schedule.advance(first + Duration::from_millis(5300)), 4);
@@ -95,10 +96,9 @@ mod tests {
     }
 
     proptest! {
-        /// A pollster is told new intervals at any time, again and again: no round is put off because of
-        /// it, and none is due in the past.
+        /// Repeated interval changes at arbitrary times never postpone a round or schedule one in the past.
         #[test]
-        fn a_new_interval_never_puts_a_round_off(
+        fn interval_change_never_postpones_a_round(
             first in 1..100_000u64,
             changes in prop::collection::vec((1..100_000u64, 0.0..1.0f64, 0..4u8), 1..20),
         ) {
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_interval_keeps_the_grid() {
+    fn unchanged_interval_keeps_the_schedule() {
         let mut schedule = Schedule::new(clock::now(), SECOND, "host");
         let first = schedule.due;
         schedule.advance(first + SECOND / 3);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fleet_that_is_told_a_shorter_interval_stays_spread() {
+    fn fleet_stays_staggered_after_an_interval_change() {
         let (start, now) = (clock::now(), clock::now() + SECOND * 50);
         let due = |host: u32| {
             let mut schedule = Schedule::new(start, SECOND * 100, host);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fleet_is_spread_and_a_start_is_seen_soon() {
+    fn start_offsets_are_spread_and_bounded() {
         let now = clock::now();
         let offsets: Vec<Duration> = (0..1000)
             .map(|host| Schedule::new(now, SECOND, host).due - now)

@@ -10,38 +10,38 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// How long such a thread may compute without ever sleeping. The most that one has to do at a stretch is to sign
-/// and pack all that waits for a publisher, some ten thousand readings at a few microseconds each. Beyond this
-/// limit it is a bug that takes a core from everybody, and the kernel ends the process (SIGXCPU). Its own
-/// limit for all such threads, `kernel.sched_rt_runtime_us`, may be switched off, and ends nothing.
+/// Maximum CPU time that a real-time thread may use without sleeping. The longest legitimate burst signs and encodes a
+/// publisher's whole queue: some ten thousand readings at a few microseconds each. A longer burst is a bug that starves
+/// a core, so the kernel kills the process (`SIGXCPU`). The system-wide limit, `kernel.sched_rt_runtime_us`, may be
+/// disabled and kills nothing.
 const RUN_LIMIT: Duration = Duration::from_secs(10);
 
-/// Whether the agent's urgent threads go first.
+/// Real-time scheduling policy for the agent's latency-critical threads.
 #[derive(Debug)]
 pub(super) struct Realtime {
     is_wanted: bool,
-    told: Once,
+    logged: Once,
 }
 
 impl Realtime {
-    /// Bounds what a thread that goes first can do, before there is one.
+    /// Applies the CPU time limit, before any real-time thread starts.
     pub(super) fn new(is_wanted: bool) -> Self {
-        if is_wanted && let Err(error) = bound() {
+        if is_wanted && let Err(error) = limit_cpu_time() {
             tracing::warn!(%error, "failed to limit the CPU time of real-time (SCHED_RR) threads");
         }
         Realtime {
             is_wanted,
-            told: Once::new(),
+            logged: Once::new(),
         }
     }
 
-    /// Makes the thread that calls this go first, where that is allowed.
+    /// Gives the calling thread real-time priority, if enabled and permitted.
     pub(super) fn begin(&self) {
         if !self.is_wanted {
             return;
         }
-        let outcome = sys::go_first();
-        self.told.call_once(|| match outcome {
+        let outcome = sys::set_realtime();
+        self.logged.call_once(|| match outcome {
             Ok(()) => tracing::debug!("probes and publishers run with SCHED_RR"),
             Err(error) => tracing::info!(
                 %error,
@@ -52,8 +52,8 @@ impl Realtime {
     }
 }
 
-/// A lower limit that somebody set stays.
-fn bound() -> nix::Result<()> {
+/// Sets `RLIMIT_RTTIME`, keeping an existing lower limit.
+fn limit_cpu_time() -> nix::Result<()> {
     let micros = u64::try_from(RUN_LIMIT.as_micros()).unwrap_or(u64::MAX);
     let (soft, hard) = getrlimit(Resource::RLIMIT_RTTIME)?;
     setrlimit(Resource::RLIMIT_RTTIME, soft.min(micros), hard)

@@ -6,16 +6,15 @@
 
 use nix::errno::Errno;
 
-/// The lowest priority with which a thread goes before all ordinary ones.
+/// The lowest real-time priority, which still preempts all normal threads.
 const PRIORITY: i32 = 1;
 
-/// Gives the calling thread SCHED_RR. Threads and processes that it starts are ordinary.
-pub(super) fn go_first() -> nix::Result<()> {
+/// Switches the calling thread to `SCHED_RR`. Its child threads and processes use normal scheduling.
+pub(super) fn set_realtime() -> nix::Result<()> {
     let parameters = libc::sched_param {
         sched_priority: PRIORITY,
     };
     let policy = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
-    // SAFETY: 0 is the calling thread, and the parameters live until the call returns, which keeps
-    // nothing of them.
+    // SAFETY: pid 0 is the calling thread. `parameters` outlives the call, which does not retain the pointer.
     Errno::result(unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) }).map(drop)
 }

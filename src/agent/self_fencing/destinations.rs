@@ -15,30 +15,30 @@ use crate::pollsters::ping::prober;
 use crate::pollsters::ping::round::Plan;
 use crate::pollsters::ping::routes::{LOOPBACK, Routes};
 
-/// How hosts are pinged: one that is there answers one of three.
+/// Ping schedule. One reply out of three shows that a host is reachable.
 const PLAN: Plan = Plan {
     count: 3,
     spacing: Duration::from_millis(100),
     timeout: Duration::from_millis(500),
     enough: 1,
 };
-/// How long an answer is remembered while the storage is there. Who has been silent for longer may
-/// be open and not answer pings: somebody may have begun to filter them.
-const REMEMBERED: Duration = Duration::from_secs(600);
+/// How long a reply is remembered while storage is reachable. A host that has been silent for longer may be up behind a
+/// new ICMP filter.
+const REPLY_RETENTION: Duration = Duration::from_secs(600);
 
-/// Where a publisher's readings go.
+/// The destination of one publisher.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReportDestination {
-    /// What readings call the publisher.
+    /// The publisher's path, as it appears in readings.
     pub(super) path: String,
-    /// Names or addresses of the hosts at its other end, each of which is enough.
+    /// Host names or addresses of the destination. One reachable host is sufficient.
     hosts: Vec<String>,
-    /// Whether it keeps a connection, which says more than a ping.
+    /// Whether the publisher keeps a connection, which is stronger evidence than a ping.
     has_connection: bool,
 }
 
 impl ReportDestination {
-    /// Whether it is known without asking that it is this very machine.
+    /// Whether all hosts are literally `localhost` or loopback addresses. No names are resolved.
     pub(super) fn is_loopback(&self) -> bool {
         let is_loopback = |host: &String| {
             let address = host.parse::<IpAddr>();
@@ -48,7 +48,7 @@ impl ReportDestination {
     }
 }
 
-/// Where the readings of a pipeline go.
+/// Returns the destinations of all publishers in a pipeline.
 pub(super) fn destinations(pipeline: &Pipeline, settings: &Settings) -> Vec<ReportDestination> {
     let publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
     let members = settings.broker.members.iter();
@@ -63,7 +63,7 @@ pub(super) fn destinations(pipeline: &Pipeline, settings: &Settings) -> Vec<Repo
     publishers.map(destination).collect()
 }
 
-/// What is known about the hosts.
+/// Resolved addresses and last reply times of the destination hosts.
 #[derive(Debug, Default)]
 pub(super) struct ReportHosts {
     addresses: BTreeMap<String, Vec<IpAddr>>,
@@ -71,12 +71,13 @@ pub(super) struct ReportHosts {
 }
 
 impl ReportHosts {
-    /// To be called while all is well: names are resolved, which may take its time, and what is old is forgotten.
+    /// Resolves host names and expires old replies. Call this only while storage is not lost, because resolving can
+    /// block.
     pub(super) fn prepare(&mut self, destinations: &[ReportDestination]) {
         let hosts: BTreeSet<&String> = destinations.iter().flat_map(|to| &to.hosts).collect();
         self.addresses.retain(|host, _| hosts.contains(host));
         for host in hosts {
-            // A name that doesn't resolve any more keeps its addresses.
+            // A name that no longer resolves keeps its previous addresses.
             if let Ok(found) = (host.as_str(), 0).to_socket_addrs() {
                 let found = found.map(|address| address.ip()).collect();
                 self.addresses.insert(host.clone(), found);
@@ -84,14 +85,15 @@ impl ReportHosts {
         }
         let now = clock::now();
         self.answered
-            .retain(|_, at| now.saturating_duration_since(*at) <= REMEMBERED);
+            .retain(|_, at| now.saturating_duration_since(*at) <= REPLY_RETENTION);
     }
 
-    /// How things are with each destination; `is_away` says of those with a connection that they have none.
+    /// Returns the reachability of each destination. `is_disconnected` reports whether a broker publisher has lost its
+    /// connection.
     pub(super) fn check(
         &mut self,
         destinations: &[ReportDestination],
-        is_away: impl Fn(&str) -> bool,
+        is_disconnected: impl Fn(&str) -> bool,
     ) -> Vec<HostReach> {
         let pinged = self.ping();
         let of_host = |host: &String| {
@@ -99,8 +101,8 @@ impl ReportHosts {
             let reach = |address| *pinged.get(address).unwrap_or(&Some(Observation::Unknown));
             reach::any_of(&addresses.map(reach).collect::<Vec<_>>())
         };
-        let of = |to: &ReportDestination| match to.has_connection && !is_away(&to.path) {
-            true => Some(Observation::There),
+        let of = |to: &ReportDestination| match to.has_connection && !is_disconnected(&to.path) {
+            true => Some(Observation::Reachable),
             false => reach::any_of(&to.hosts.iter().map(of_host).collect::<Vec<_>>()),
         };
         destinations.iter().map(of).collect()
@@ -115,16 +117,22 @@ impl ReportHosts {
             let path = routes.path(address, None, None).ok()?;
             Some(Attempt::new(path.state, address, Ok(path)))
         });
-        let is_here = |path: LocalPath| path.interface == Some(LOOPBACK);
-        let (here, mut others): (Vec<_>, Vec<_>) =
-            attempts.partition(|attempt| attempt.path.is_ok_and(is_here));
-        let void = probe(&mut others, |_| true, |aims| prober::probe(PLAN, aims, &[]));
+        let is_local = |path: LocalPath| path.interface == Some(LOOPBACK);
+        let (local, mut others): (Vec<_>, Vec<_>) =
+            attempts.partition(|attempt| attempt.path.is_ok_and(is_local));
+        let void = probe(
+            &mut others,
+            |_| true,
+            |targets| prober::probe(PLAN, targets, &[]),
+        );
         if void.is_some() {
             return BTreeMap::new();
         }
         let now = clock::now();
-        let mut reaches: BTreeMap<IpAddr, HostReach> =
-            here.iter().map(|attempt| (attempt.address, None)).collect();
+        let mut reaches: BTreeMap<IpAddr, HostReach> = local
+            .iter()
+            .map(|attempt| (attempt.address, None))
+            .collect();
         for attempt in others {
             let (address, tally) = (attempt.address, attempt.tally);
             let is_silent = tally.is_some_and(|tally| tally.answered == 0);
@@ -136,7 +144,7 @@ impl ReportHosts {
                 answered_before: self.answered.contains_key(&address),
             };
             let finding = reach::host(&evidence, PLAN.count);
-            if finding == Observation::There {
+            if finding == Observation::Reachable {
                 self.answered.insert(address, now);
             }
             reaches.insert(address, Some(finding));
@@ -150,13 +158,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_says_more_than_a_ping_and_this_machine_is_no_destination() {
+    fn connection_overrides_pings_and_local_host_is_ignored() {
         let to = |host: &str, has_connection| ReportDestination {
             path: host.to_owned(),
             hosts: vec![host.to_owned()],
             has_connection,
         };
-        // No resolver is asked about a name with an empty part.
+        // A name with an empty label fails without a DNS query.
         let destinations = [
             to("127.0.0.1", false),
             to("127.0.0.1", true),
@@ -164,8 +172,8 @@ mod tests {
         ];
         let mut hosts = ReportHosts::default();
         hosts.prepare(&destinations);
-        let (there, unknown) = (Some(Observation::There), Some(Observation::Unknown));
-        let connected = [None, there, unknown];
+        let (reachable, unknown) = (Some(Observation::Reachable), Some(Observation::Unknown));
+        let connected = [None, reachable, unknown];
         assert_eq!(hosts.check(&destinations, |_| false), connected);
         assert_eq!(hosts.check(&destinations, |_| true), [None, None, unknown]);
         assert!(destinations[0].is_loopback() && !destinations[2].is_loopback());

@@ -20,15 +20,15 @@ const LEGACY_DEVICE: (u64, u64) = (10, 130);
 /// The properties of a watchdog that are known without opening it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct WatchdogInfo {
-    /// From its start to the reset.
+    /// Time from starting the watchdog until the reset.
     pub(super) timeout: Duration,
-    /// Whether it can be stopped once started.
+    /// Whether the watchdog can be stopped once started.
     pub(super) can_be_stopped: bool,
-    /// Whether a program has started it.
+    /// Whether a program has already started the watchdog.
     pub(super) is_running: bool,
-    /// The name of its driver.
+    /// The driver name.
     pub(super) driver: String,
-    /// Whether it caused the last reset; not every driver knows.
+    /// Whether the watchdog caused the last reset. Not every driver reports this.
     pub(super) has_reset: bool,
 }
 
@@ -94,14 +94,15 @@ fn describe(sysfs: &Path, number: (u64, u64)) -> Result<WatchdogInfo, &'static s
     info.ok_or("is not a watchdog, or its driver reports no timeout in sysfs")
 }
 
-fn describe_core(folder: &Path) -> Option<WatchdogInfo> {
+fn describe_core(directory: &Path) -> Option<WatchdogInfo> {
     const WDIOF_CARDRESET: u32 = 0x20;
     Some(WatchdogInfo {
-        timeout: Duration::from_secs(number(folder, "timeout")?.into()),
-        can_be_stopped: number(folder, "nowayout") == Some(0),
-        is_running: attribute(folder, "state")? == "active",
-        driver: attribute(folder, "identity").unwrap_or_default(),
-        has_reset: number(folder, "bootstatus").is_some_and(|status| status & WDIOF_CARDRESET != 0),
+        timeout: Duration::from_secs(number(directory, "timeout")?.into()),
+        can_be_stopped: number(directory, "nowayout") == Some(0),
+        is_running: attribute(directory, "state")? == "active",
+        driver: attribute(directory, "identity").unwrap_or_default(),
+        has_reset: number(directory, "bootstatus")
+            .is_some_and(|status| status & WDIOF_CARDRESET != 0),
     })
 }
 
@@ -116,17 +117,17 @@ fn describe_ipmi(module: &Path) -> Option<WatchdogInfo> {
     })
 }
 
-fn attribute(folder: &Path, name: &str) -> Option<String> {
+fn attribute(directory: &Path, name: &str) -> Option<String> {
     Some(
-        fs::read_to_string(folder.join(name))
+        fs::read_to_string(directory.join(name))
             .ok()?
             .trim()
             .to_owned(),
     )
 }
 
-fn number(folder: &Path, name: &str) -> Option<u32> {
-    attribute(folder, name)?.parse().ok()
+fn number(directory: &Path, name: &str) -> Option<u32> {
+    attribute(directory, name)?.parse().ok()
 }
 
 #[cfg(test)]

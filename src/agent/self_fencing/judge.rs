@@ -19,31 +19,31 @@
 
 use std::time::{Duration, Instant};
 
-/// How long after its storage was there last a node may lose its publishers. Beyond it the node was heard without
-/// its storage, and nothing resets it.
+/// Maximum time between the last successful storage probe and the loss of the publishers. After that, the node has been
+/// reporting its storage outage for a long time and does not reset itself.
 const APART_MAX: Duration = Duration::from_secs(600);
 
-/// What a look found.
+/// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Observation {
-    /// It is there.
-    There,
-    /// It is lost, and there is evidence for it.
+    /// The target responded.
+    Reachable,
+    /// There is positive evidence that the target is unreachable.
     Lost,
-    /// Nobody knows.
+    /// The probe was inconclusive.
     Unknown,
 }
 
-/// What is to be done, because something has changed.
+/// The action required by a state transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// All is lost; the time begins to count.
+    /// The node is isolated: start the `reset_after` timer.
     Count,
-    /// Long enough: the watchdog is to be opened, and not to be fed.
+    /// The timer has expired: open the watchdog and do not feed it.
     Open,
-    /// Not all is lost any more, or nobody knows: the watchdog is to be closed, if it was opened.
-    CallOff {
-        /// Whether it was.
+    /// The isolation has ended or is no longer certain: close the watchdog if it is open.
+    Cancel {
+        /// Whether the watchdog had been opened.
         was_open: bool,
     },
 }
@@ -56,26 +56,26 @@ enum FencingState {
     CountingDown,
 }
 
-/// Judges one node.
+/// The self-fencing state machine of one node.
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     reset_after: Duration,
     state: FencingState,
     storage: Option<Loss>,
-    storage_was_there: Option<Instant>,
+    storage_last_reachable: Option<Instant>,
     publishers: Option<Loss>,
 }
 
-/// A loss that every look has found since it began.
+/// A loss that every probe since `since` has confirmed.
 #[derive(Debug, Clone, Copy)]
 struct Loss {
     since: Instant,
-    /// The next look must have come by then.
+    /// The deadline for the next probe, after which the evidence expires.
     until: Instant,
 }
 
 impl Judge {
-    /// A judge that lets a node live for so long after it has lost everything.
+    /// Creates a judge that starts the watchdog after `reset_after` of continuous isolation.
     pub(super) fn new(reset_after: Duration) -> Self {
         Judge {
             reset_after,
@@ -83,30 +83,30 @@ impl Judge {
         }
     }
 
-    /// A look at the storage ended; the next one will within `good_for`.
-    pub(super) fn storage(&mut self, finding: Observation, now: Instant, good_for: Duration) {
-        if finding == Observation::There {
-            self.storage_was_there = Some(now);
+    /// Records a storage probe result, which expires after `valid_for`.
+    pub(super) fn storage(&mut self, finding: Observation, now: Instant, valid_for: Duration) {
+        if finding == Observation::Reachable {
+            self.storage_last_reachable = Some(now);
         }
-        self.storage = loss_after(self.storage, finding, now, good_for);
+        self.storage = loss_after(self.storage, finding, now, valid_for);
     }
 
-    /// From now on something else is probed: what was seen until here says nothing about it.
-    pub(super) fn storage_is_another(&mut self) {
-        self.storage_was_there = None;
+    /// Forgets that storage was reachable, because the probe targets have changed.
+    pub(super) fn storage_targets_changed(&mut self) {
+        self.storage_last_reachable = None;
     }
 
-    /// A look at the publishers ended: lost are they if all of them are. The next one will within `good_for`.
-    pub(super) fn publishers(&mut self, finding: Observation, now: Instant, good_for: Duration) {
-        self.publishers = loss_after(self.publishers, finding, now, good_for);
+    /// Records a publisher probe result, which expires after `valid_for`. `Lost` means that all publishers are lost.
+    pub(super) fn publishers(&mut self, finding: Observation, now: Instant, valid_for: Duration) {
+        self.publishers = loss_after(self.publishers, finding, now, valid_for);
     }
 
-    /// Whether the storage is lost now, so that the publishers are worth a close look.
+    /// Whether previously reachable storage is lost, so that the publishers need frequent probing.
     pub(super) fn is_alarmed(&self, now: Instant) -> bool {
-        self.storage_was_there.is_some() && lost_since(self.storage, now).is_some()
+        self.storage_last_reachable.is_some() && lost_since(self.storage, now).is_some()
     }
 
-    /// What is to be done now, if that is something else than before.
+    /// Advances the state machine, and returns an action if the state changed.
     pub(super) fn decide(&mut self, now: Instant) -> Option<Step> {
         let state = match self.all_lost_since(now) {
             None => FencingState::Watching,
@@ -116,22 +116,22 @@ impl Judge {
         match (std::mem::replace(&mut self.state, state), state) {
             (before, now) if before == now => None,
             (_, FencingState::CountingDown) => Some(Step::Open),
-            (FencingState::CountingDown, _) => Some(Step::CallOff { was_open: true }),
-            (_, FencingState::Watching) => Some(Step::CallOff { was_open: false }),
+            (FencingState::CountingDown, _) => Some(Step::Cancel { was_open: true }),
+            (_, FencingState::Watching) => Some(Step::Cancel { was_open: false }),
             (_, FencingState::Counting) => Some(Step::Count),
         }
     }
 
-    /// The watchdog couldn't be opened: the next decision asks for it again.
+    /// Records that the watchdog failed to open, so that the next decision retries.
     pub(super) fn not_opened(&mut self) {
         self.state = FencingState::Counting;
     }
 
-    /// Since when everything has been lost.
+    /// Returns the time since which both storage and all publishers have been lost.
     fn all_lost_since(&self, now: Instant) -> Option<Instant> {
         let storage = lost_since(self.storage, now)?;
         let publishers = lost_since(self.publishers, now)?;
-        let apart = publishers.saturating_duration_since(self.storage_was_there?);
+        let apart = publishers.saturating_duration_since(self.storage_last_reachable?);
         (apart <= APART_MAX).then(|| storage.max(publishers))
     }
 }
@@ -140,15 +140,15 @@ fn loss_after(
     before: Option<Loss>,
     finding: Observation,
     now: Instant,
-    good_for: Duration,
+    valid_for: Duration,
 ) -> Option<Loss> {
     (finding == Observation::Lost).then(|| Loss {
         since: lost_since(before, now).unwrap_or(now),
-        until: now + good_for,
+        until: now + valid_for,
     })
 }
 
-/// Since when it has been lost without a gap; None if it isn't, or that was too long ago.
+/// Returns the start of an uninterrupted loss; `None` if there is no loss or its evidence has expired.
 fn lost_since(loss: Option<Loss>, now: Instant) -> Option<Instant> {
     let loss = loss.filter(|loss| now <= loss.until)?;
     Some(loss.since)
@@ -156,93 +156,93 @@ fn lost_since(loss: Option<Loss>, now: Instant) -> Option<Instant> {
 
 #[cfg(test)]
 mod tests {
-    use super::Observation::{Lost, There, Unknown};
+    use super::Observation::{Lost, Reachable, Unknown};
     use super::*;
     use crate::clock;
     use proptest::prelude::*;
 
     const RESET_AFTER: Duration = Duration::from_secs(10);
-    /// How soon the next look must come, of either kind.
-    const GOOD_FOR: Duration = Duration::from_secs(2);
+    /// Validity period of both storage and publisher probe results.
+    const VALID_FOR: Duration = Duration::from_secs(2);
 
-    /// A judge, and a clock of its own.
+    /// A judge with a simulated clock.
     struct Case {
         judge: Judge,
         now: Instant,
     }
 
     impl Case {
-        /// A node that has seen its storage.
+        /// Creates a node whose storage has been reachable.
         fn new() -> Self {
             let mut case = Case {
                 judge: Judge::new(RESET_AFTER),
                 now: clock::now(),
             };
-            case.judge.storage(There, case.now, GOOD_FOR);
+            case.judge.storage(Reachable, case.now, VALID_FOR);
             case
         }
 
-        /// So many seconds in which every look finds the same; what was to be done, and after how many.
+        /// Simulates `seconds` of constant probe results. Returns each action with the second in which it occurred.
         fn pass(
             &mut self,
             seconds: u32,
             storage: Observation,
-            ways: Observation,
+            publishers: Observation,
         ) -> Vec<(u32, Step)> {
             let second = |at| {
                 self.now += Duration::from_secs(1);
-                self.judge.storage(storage, self.now, GOOD_FOR);
-                self.judge.publishers(ways, self.now, GOOD_FOR);
+                self.judge.storage(storage, self.now, VALID_FOR);
+                self.judge.publishers(publishers, self.now, VALID_FOR);
                 Some((at, self.judge.decide(self.now)?))
             };
             (1..=seconds).filter_map(second).collect()
         }
     }
 
-    const CALLED_OFF: Step = Step::CallOff { was_open: false };
-    const CLOSED: Step = Step::CallOff { was_open: true };
+    const CANCELLED: Step = Step::Cancel { was_open: false };
+    const CLOSED: Step = Step::Cancel { was_open: true };
 
     #[test]
-    fn a_node_that_has_lost_everything_is_reset_after_the_time_and_not_before() {
+    fn isolated_node_starts_the_watchdog_only_after_reset_after() {
         let mut case = Case::new();
-        assert_eq!(case.pass(700, There, There), []);
+        assert_eq!(case.pass(700, Reachable, Reachable), []);
         let steps = case.pass(60, Lost, Lost);
         assert_eq!(steps, [(1, Step::Count), (11, Step::Open)]);
     }
 
     #[test]
-    fn whatever_comes_back_calls_it_off_and_the_time_begins_anew() {
-        for (storage, ways) in [
-            (There, Lost),
-            (Lost, There),
+    fn recovery_or_uncertainty_cancels_and_restarts_the_timer() {
+        for (storage, publishers) in [
+            (Reachable, Lost),
+            (Lost, Reachable),
             (Unknown, Lost),
             (Lost, Unknown),
         ] {
             let mut case = Case::new();
             case.pass(10, Lost, Lost);
-            assert_eq!(case.pass(1, storage, ways), [(1, CALLED_OFF)]);
+            assert_eq!(case.pass(1, storage, publishers), [(1, CANCELLED)]);
             let steps = case.pass(11, Lost, Lost);
             assert_eq!(steps, [(1, Step::Count), (11, Step::Open)]);
-            assert_eq!(case.pass(1, storage, ways), [(1, CLOSED)]);
+            assert_eq!(case.pass(1, storage, publishers), [(1, CLOSED)]);
         }
     }
 
     #[test]
-    fn looks_that_do_not_come_are_no_loss() {
+    fn missing_probes_do_not_count_as_a_loss() {
         let mut case = Case::new();
         case.pass(10, Lost, Lost);
-        case.now += GOOD_FOR + Duration::from_millis(1);
-        assert_eq!(case.judge.decide(case.now), Some(CALLED_OFF));
-        // Nobody looked between, so that only what comes after counts.
+        case.now += VALID_FOR + Duration::from_millis(1);
+        assert_eq!(case.judge.decide(case.now), Some(CANCELLED));
+        // After a gap between probes, only the results that follow the gap count.
         let mut case = Case::new();
         case.pass(10, Lost, Lost);
-        case.now += GOOD_FOR;
-        assert_eq!(case.pass(10, Lost, Lost), [], "the count began anew");
+        case.now += VALID_FOR;
+        assert_eq!(case.pass(10, Lost, Lost), [], "the timer restarted");
         assert_eq!(case.pass(1, Lost, Lost), [(1, Step::Open)]);
     }
 
     #[test]
-    fn a_storage_that_never_was_there_is_no_loss() {
+    fn never_reachable_storage_does_not_count_as_lost() {
         let mut case = Case {
             judge: Judge::new(RESET_AFTER),
             now: clock::now(),
@@ -250,105 +250,105 @@ mod tests {
         assert_eq!(case.pass(60, Lost, Lost), []);
         assert!(!case.judge.is_alarmed(case.now));
         let mut case = Case::new();
-        case.judge.storage_is_another();
+        case.judge.storage_targets_changed();
         assert_eq!(case.pass(60, Lost, Lost), []);
     }
 
     #[test]
-    fn who_was_heard_without_his_storage_for_long_is_left_alive() {
+    fn node_reporting_a_long_storage_outage_is_not_reset() {
         let mut case = Case::new();
-        case.pass(599, Lost, There);
+        case.pass(599, Lost, Reachable);
         let steps = case.pass(60, Lost, Lost);
         assert_eq!(steps, [(1, Step::Count), (11, Step::Open)]);
-        // A round that found nothing out doesn't make the loss a new one.
+        // An inconclusive round does not restart the `APART_MAX` period.
         let mut case = Case::new();
-        case.pass(590, Lost, There);
-        case.pass(10, Unknown, There);
+        case.pass(590, Lost, Reachable);
+        case.pass(10, Unknown, Reachable);
         assert_eq!(case.pass(60, Lost, Lost), []);
     }
 
     #[test]
-    fn a_watchdog_that_is_not_opened_is_asked_for_again() {
+    fn failed_watchdog_open_is_retried() {
         let mut case = Case::new();
         case.pass(11, Lost, Lost);
         case.judge.not_opened();
         assert_eq!(case.pass(1, Lost, Lost), [(1, Step::Open)]);
         case.judge.not_opened();
-        assert_eq!(case.pass(1, There, Lost), [(1, CALLED_OFF)]);
+        assert_eq!(case.pass(1, Reachable, Lost), [(1, CANCELLED)]);
     }
 
-    /// What may happen to a node at a time.
+    /// An input to the judge.
     #[derive(Debug, Clone, Copy)]
     enum Event {
         Storage(Observation),
-        Ways(Observation),
-        Other,
-        Look,
+        Publishers(Observation),
+        TargetsChanged,
+        Decide,
     }
 
     fn events() -> impl Strategy<Value = Vec<(u64, Event)>> {
-        let finding = || prop_oneof![60 => Just(Lost), 1 => Just(There), 1 => Just(Unknown)];
+        let finding = || prop_oneof![60 => Just(Lost), 1 => Just(Reachable), 1 => Just(Unknown)];
         let event = prop_oneof![
             40 => finding().prop_map(Event::Storage),
-            40 => finding().prop_map(Event::Ways),
-            1 => Just(Event::Other),
-            40 => Just(Event::Look),
+            40 => finding().prop_map(Event::Publishers),
+            1 => Just(Event::TargetsChanged),
+            40 => Just(Event::Decide),
         ];
         prop::collection::vec((0..600u64, event), 1..300)
     }
 
-    /// Whether at every moment of the last ten seconds the newest look of this kind had found a loss, and
-    /// was new enough. That can change only just before a look, and at the end.
-    fn was_lost(looks: &[(Instant, Observation)], now: Instant) -> bool {
+    /// Whether, at every moment of the last ten seconds, the latest of these probes had found a loss and had not
+    /// expired. Checking just before each probe and at the end is sufficient.
+    fn was_lost(probes: &[(Instant, Observation)], now: Instant) -> bool {
         let from = now.checked_sub(RESET_AFTER).unwrap();
-        let Some(first) = looks.iter().rposition(|(at, _)| *at <= from) else {
+        let Some(first) = probes.iter().rposition(|(at, _)| *at <= from) else {
             return false;
         };
-        let ends = looks[first + 1..].iter().map(|(at, _)| *at).chain([now]);
-        let mut spells = looks[first..].iter().zip(ends);
-        spells.all(|((at, finding), end)| *finding == Lost && end - *at <= GOOD_FOR)
+        let ends = probes[first + 1..].iter().map(|(at, _)| *at).chain([now]);
+        let mut periods = probes[first..].iter().zip(ends);
+        periods.all(|((at, finding), end)| *finding == Lost && end - *at <= VALID_FOR)
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(300))]
-        /// Whatever happens: the watchdog is open after a look if and only if every moment of the time
-        /// before it was covered by evidence of both losses, and the storage had been there.
+        /// After each decision, the watchdog is open if and only if storage was once reachable and evidence of both
+        /// losses covers the whole preceding `RESET_AFTER` period.
         #[test]
-        fn it_is_open_exactly_when_nothing_but_loss_was_seen_for_the_time(events in events()) {
+        fn watchdog_is_open_exactly_after_continuous_isolation(events in events()) {
             let Case { mut judge, mut now } = Case::new();
-            let (mut storage, mut ways) = (vec![(now, There)], Vec::new());
-            let (mut was_there, mut is_open) = (true, false);
+            let (mut storage, mut publishers) = (vec![(now, Reachable)], Vec::new());
+            let (mut was_reachable, mut is_open) = (true, false);
             for (wait, event) in events {
                 now += Duration::from_millis(wait);
                 match event {
                     Event::Storage(finding) => {
-                        was_there |= finding == There;
+                        was_reachable |= finding == Reachable;
                         storage.push((now, finding));
-                        judge.storage(finding, now, GOOD_FOR);
+                        judge.storage(finding, now, VALID_FOR);
                     }
-                    Event::Ways(finding) => {
-                        ways.push((now, finding));
-                        judge.publishers(finding, now, GOOD_FOR);
+                    Event::Publishers(finding) => {
+                        publishers.push((now, finding));
+                        judge.publishers(finding, now, VALID_FOR);
                     }
-                    Event::Other => {
-                        was_there = false;
+                    Event::TargetsChanged => {
+                        was_reachable = false;
                         storage.push((now, Unknown));
-                        judge.storage_is_another();
+                        judge.storage_targets_changed();
                     }
-                    Event::Look => {
+                    Event::Decide => {
                         match judge.decide(now) {
                             Some(Step::Open) => {
                                 prop_assert!(!is_open);
                                 is_open = true;
                             }
-                            Some(Step::CallOff { was_open }) => {
+                            Some(Step::Cancel { was_open }) => {
                                 prop_assert_eq!(is_open, was_open);
                                 is_open = false;
                             }
                             Some(Step::Count) | None => {}
                         }
-                        let all_lost = was_lost(&storage, now) && was_lost(&ways, now);
-                        prop_assert_eq!(is_open, was_there && all_lost);
+                        let all_lost = was_lost(&storage, now) && was_lost(&publishers, now);
+                        prop_assert_eq!(is_open, was_reachable && all_lost);
                     }
                 }
             }

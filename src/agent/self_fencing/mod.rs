@@ -37,21 +37,21 @@ use crate::program::DaemonError;
 use crate::program::stop::Woken;
 use crate::program::workers::Workers;
 
-/// How often the destinations are looked at while the storage is there: often enough to know who answers.
-const SELDOM: Duration = Duration::from_secs(30);
-/// How often while the storage is there and a destination can't be judged: a single lost look, as at the start of a
-/// busy machine, doesn't keep the reset from being ready for long.
-const IN_DOUBT: Duration = Duration::from_secs(5);
-/// How often while it is lost.
-const OFTEN: Duration = Duration::from_secs(1);
-/// How long a look at the destinations counts: it takes 0.7 s where nobody answers, and one may be late.
-const LOOK_GOOD_FOR: Duration = Duration::from_secs(3);
-/// The longest interval at which the storage may be polled for this. Between two rounds nobody knows whether
-/// it is back; a source with a longer one never lets the node reset itself.
+/// Interval between destination probes while storage is reachable: enough to track which hosts answer.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval while storage is reachable but a destination's state is unknown. It is short, so that one failed probe, as
+/// on a busy machine at boot, does not disable self-fencing for long.
+const UNCERTAIN_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval while storage is lost.
+const ALARMED_INTERVAL: Duration = Duration::from_secs(1);
+/// Validity period of a destination probe. A probe without replies takes 0.7 s, and one may be late.
+const PROBE_VALID_FOR: Duration = Duration::from_secs(3);
+/// Maximum storage polling interval for self-fencing. A recovery goes unnoticed between rounds, so a source with a
+/// longer interval never triggers a reset.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 metrics! {
-    /// What there is where this is asked for.
+    /// Metrics that exist only if self-fencing is configured.
     METRICS:
     READY = Gauge::new("ceilometer_ha_self_fencing_ready", &[],
         "1 if self-fencing is ready, 0 if something prevents it; absent if it is not configured");
@@ -59,34 +59,34 @@ metrics! {
         "Self-fencing stage: 0 idle, 1 node isolated and waiting for reset_after, 2 watchdog counting down");
 }
 
-/// What lets a node reset itself.
+/// Runtime state of self-fencing.
 pub(super) struct SelfFencing {
     device: PathBuf,
-    /// From the loss to the reset.
+    /// Time from isolation until the reset.
     pub(super) total: Duration,
     reset_after: Duration,
     judge: Mutex<Judge>,
     watchdog: Mutex<Watchdog>,
     destinations: Shared<Vec<ReportDestination>>,
-    /// Wakes who looks at the destinations.
-    rung: AtomicBool,
-    /// Whether nothing of the configuration keeps the reset from happening, and whether every way can be judged.
+    /// Wakes the thread that probes the destinations.
+    wake_flag: AtomicBool,
+    /// The two conditions for readiness: the configuration permits a reset, and every destination can be monitored.
     conditions: Mutex<(bool, bool)>,
     common: Arc<Common>,
 }
 
-/// The watchdog's device. Opening it starts it. Closed without a word it goes on, and resets the machine when its time
-/// is over; closed after a `V` it stops, unless its driver was told `nowayout`.
+/// State of the watchdog device. Opening it starts the countdown, which resets the machine. Closing it stops the
+/// countdown only if `V` was written first and the driver does not have `nowayout`.
 #[derive(Debug)]
 enum Watchdog {
     Closed,
     Open(File),
-    /// The agent ends: it is never opened again.
+    /// The agent is shutting down, so the device is never opened again.
     Done,
 }
 
 impl SelfFencing {
-    /// Begins to watch, if that is asked for and can be had.
+    /// Starts the self-fencing thread if a watchdog is configured and usable.
     pub(super) fn start(
         settings: &SelfFencingSettings,
         common: &Arc<Common>,
@@ -94,21 +94,21 @@ impl SelfFencing {
         let Some(device) = &settings.watchdog_device else {
             return Ok(None);
         };
-        let about = match device::usable(device) {
-            Ok(about) => about,
+        let watchdog_info = match device::usable(device) {
+            Ok(watchdog_info) => watchdog_info,
             Err(why) => {
                 unusable(why, &common.health);
                 return Ok(None);
             }
         };
-        if about.has_reset {
+        if watchdog_info.has_reset {
             tracing::warn!("the last reboot of this node was caused by the watchdog");
         }
-        let total = settings.reset_after + about.timeout;
+        let total = settings.reset_after + watchdog_info.timeout;
         STAGE.set(&[], 0_u32);
         let (name, seconds) = (device.display(), total.as_secs());
         tracing::info!(device = %name, seconds, "self-fencing enabled: this node resets after {seconds} s without storage and without any reachable collector or broker");
-        if !about.can_be_stopped {
+        if !watchdog_info.can_be_stopped {
             tracing::warn!(device = %name, "the watchdog cannot be stopped once started (nowayout); a recovery during its countdown will not cancel the reset");
         }
         let fencing = Arc::new(SelfFencing {
@@ -118,12 +118,12 @@ impl SelfFencing {
             judge: Mutex::new(Judge::new(settings.reset_after)),
             watchdog: Mutex::new(Watchdog::Closed),
             destinations: Shared::new(Vec::new()),
-            rung: AtomicBool::new(false),
+            wake_flag: AtomicBool::new(false),
             conditions: Mutex::default(),
             common: Arc::clone(common),
         });
         let watching = Arc::clone(&fencing);
-        // Nobody waits for its end: it may be resolving a name.
+        // Shutdown does not join this thread, because it may be blocked in the resolver.
         Workers::default().spawn("self-fencing".into(), move || {
             watching.common.realtime.begin();
             watching.watch();
@@ -131,10 +131,10 @@ impl SelfFencing {
         Ok(Some(fencing))
     }
 
-    /// The node is watched and reports by this configuration from now on.
-    pub(super) fn arrange(&self, pipeline: &Pipeline, settings: &Settings) {
+    /// Applies a new configuration.
+    pub(super) fn reconcile(&self, pipeline: &Pipeline, settings: &Settings) {
         let obstacle = obstacle(pipeline, settings);
-        self.learn(|conditions| conditions.0 = obstacle.is_none());
+        self.update_conditions(|conditions| conditions.0 = obstacle.is_none());
         match obstacle {
             Some(why) => unusable(why, &self.common.health),
             None => self.common.health.readiness().self_fencing(None),
@@ -142,44 +142,44 @@ impl SelfFencing {
         let destinations = destinations(pipeline, settings);
         if *self.destinations.get() != destinations {
             self.destinations.set(destinations);
-            self.common.stop.ring(&self.rung);
+            self.common.stop.ring(&self.wake_flag);
         }
     }
 
-    /// A round of the storage's probes ended, which come at this interval.
+    /// Records a completed round of the storage pollster, which runs every `interval`.
     pub(super) fn storage(&self, samples: &[Sample], interval: Duration) {
         let (finding, now) = (finding(samples), clock::now());
         let mut judge = self.judge.lock();
         let was_alarmed = judge.is_alarmed(now);
-        // A round may end as late as the next one has to.
+        // Allow two intervals, because the next round may run until the end of its own.
         judge.storage(finding, now, interval.min(INTERVAL_MAX) * 2);
-        let is_news = judge.is_alarmed(now) != was_alarmed;
+        let has_changed = judge.is_alarmed(now) != was_alarmed;
         drop(judge);
-        if is_news {
-            self.common.stop.ring(&self.rung);
+        if has_changed {
+            self.common.stop.ring(&self.wake_flag);
         }
     }
 
-    /// A round that was due never began.
+    /// Records a skipped storage round.
     pub(super) fn storage_missed(&self) {
         self.storage(&[], Duration::ZERO);
     }
 
-    /// Something else is probed from now on.
-    pub(super) fn storage_is_another(&self) {
-        self.judge.lock().storage_is_another();
-        self.common.stop.ring(&self.rung);
+    /// Records that the storage probe targets have changed.
+    pub(super) fn storage_targets_changed(&self) {
+        self.judge.lock().storage_targets_changed();
+        self.common.stop.ring(&self.wake_flag);
     }
 
-    /// The agent ends in good order, which is no reason for a reset.
+    /// Disarms the watchdog for an orderly shutdown, which must not reset the node.
     pub(super) fn end(&self) {
         self.close(Watchdog::Done);
     }
 
     fn watch(&self) {
-        let (mut hosts, mut doubts) = (ReportHosts::default(), None::<Vec<String>>);
+        let (mut hosts, mut unmonitored) = (ReportHosts::default(), None::<Vec<String>>);
         loop {
-            // First, because what comes next may take its time.
+            // Act first, because resolving and probing can block.
             self.act();
             let now = clock::now();
             let is_alarmed = self.judge.lock().is_alarmed(now);
@@ -187,31 +187,33 @@ impl SelfFencing {
             if !is_alarmed {
                 hosts.prepare(&destinations);
             }
-            let is_away = |path: &str| self.common.health.readiness().is_away(path);
-            let reaches = hosts.check(&destinations, is_away);
-            // Nobody knows anything where all is told to this very machine.
+            let is_disconnected = |path: &str| self.common.health.readiness().is_away(path);
+            let reaches = hosts.check(&destinations, is_disconnected);
+            // The result is unknown if all publishers send to the local host.
             let finding = reach::any_of(&reaches).unwrap_or(Observation::Unknown);
             self.judge
                 .lock()
-                .publishers(finding, clock::now(), LOOK_GOOD_FOR);
+                .publishers(finding, clock::now(), PROBE_VALID_FOR);
             if !is_alarmed {
-                self.tell_doubts(&destinations, &reaches, &mut doubts);
+                self.log_unmonitored(&destinations, &reaches, &mut unmonitored);
             }
             self.act();
-            let has_doubts = doubts.as_ref().is_some_and(|doubts| !doubts.is_empty());
+            let has_unmonitored = unmonitored
+                .as_ref()
+                .is_some_and(|unmonitored| !unmonitored.is_empty());
             let next = now
                 + match is_alarmed {
-                    true => OFTEN,
-                    false if has_doubts => IN_DOUBT,
-                    false => SELDOM,
+                    true => ALARMED_INTERVAL,
+                    false if has_unmonitored => UNCERTAIN_INTERVAL,
+                    false => IDLE_INTERVAL,
                 };
-            if self.common.stop.wait_until_or(next, &self.rung) == Woken::Stop {
+            if self.common.stop.wait_until_or(next, &self.wake_flag) == Woken::Stop {
                 return;
             }
         }
     }
 
-    /// Does what the judge says.
+    /// Executes the judge's next action, if any.
     fn act(&self) {
         let step = self.judge.lock().decide(clock::now());
         match step {
@@ -225,7 +227,7 @@ impl SelfFencing {
                 );
             }
             Some(Step::Open) => self.open(),
-            Some(Step::CallOff { was_open }) => {
+            Some(Step::Cancel { was_open }) => {
                 STAGE.set(&[], 0_u32);
                 tracing::warn!(
                     was_open,
@@ -252,7 +254,7 @@ impl SelfFencing {
                 );
             }
             Err(error) => {
-                // It is tried every second.
+                // Retried every second.
                 self.judge.lock().not_opened();
                 STAGE.set(&[], 1_u32);
                 if let Some(kept_back) = now_and_then("watchdog", "", clock::now()) {
@@ -262,7 +264,7 @@ impl SelfFencing {
         }
     }
 
-    /// Stops it if it was opened; `next` holds from now on, unless the agent ends.
+    /// Stops the watchdog if it is open, and moves to state `next`. Does nothing after shutdown has begun.
     fn close(&self, next: Watchdog) {
         let mut watchdog = self.watchdog.lock();
         if let Watchdog::Done = *watchdog {
@@ -276,52 +278,52 @@ impl SelfFencing {
         }
     }
 
-    /// Says which publishers keep the node alive whatever happens, when that has changed.
-    fn tell_doubts(
+    /// Logs the destinations that cannot be monitored and therefore prevent a reset, whenever that list changes.
+    fn log_unmonitored(
         &self,
         destinations: &[ReportDestination],
         reaches: &[HostReach],
-        told: &mut Option<Vec<String>>,
+        logged: &mut Option<Vec<String>>,
     ) {
         let is_known =
-            |reach: &HostReach| matches!(reach, Some(Observation::There | Observation::Lost));
+            |reach: &HostReach| matches!(reach, Some(Observation::Reachable | Observation::Lost));
         let has_any = reaches.iter().any(is_known);
-        let is_doubtful = |reach: &HostReach| !is_known(reach) && (!has_any || reach.is_some());
-        let doubts: Vec<String> = destinations
+        let is_unmonitored = |reach: &HostReach| !is_known(reach) && (!has_any || reach.is_some());
+        let unmonitored: Vec<String> = destinations
             .iter()
             .zip(reaches)
-            .filter(|(_, reach)| is_doubtful(reach))
+            .filter(|(_, reach)| is_unmonitored(reach))
             .map(|(to, _)| to.path.clone())
             .collect();
-        if told.as_ref() != Some(&doubts) && !destinations.is_empty() {
-            self.learn(|conditions| conditions.1 = doubts.is_empty());
-            if doubts.is_empty() {
+        if logged.as_ref() != Some(&unmonitored) && !destinations.is_empty() {
+            self.update_conditions(|conditions| conditions.1 = unmonitored.is_empty());
+            if unmonitored.is_empty() {
                 tracing::info!("self-fencing can monitor all publisher destinations");
             } else {
                 tracing::warn!(
-                    ways = doubts.join(", "),
+                    ways = unmonitored.join(", "),
                     "self-fencing is inactive: these publisher destinations are local or do not answer pings"
                 );
             }
-            *told = Some(doubts);
+            *logged = Some(unmonitored);
         }
     }
 
-    fn learn(&self, change: impl FnOnce(&mut (bool, bool))) {
+    fn update_conditions(&self, change: impl FnOnce(&mut (bool, bool))) {
         let mut conditions = self.conditions.lock();
         change(&mut conditions);
         READY.set(&[], conditions.0 && conditions.1);
     }
 }
 
-/// This node can't reset itself, although it is asked to.
+/// Reports that self-fencing is configured but unavailable.
 fn unusable(why: String, health: &AgentHealth) {
     READY.set(&[], false);
     tracing::error!("self-fencing is unavailable: {why}");
     health.readiness().self_fencing(Some(why));
 }
 
-/// Why a node with this configuration would never reset itself, whatever it loses.
+/// Returns the reason why this configuration could never trigger a reset, if there is one.
 fn obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
     let is_polled = pipeline.sources.iter().any(|source| {
         let is_storage = |listed: PollsterEntry<'_>| listed.name() == VERDICT;
@@ -343,42 +345,42 @@ fn obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
         .then(|| "all publishers send to the local host".to_owned())
 }
 
-/// When the node would be reset, or why it wouldn't; None where nobody asks for it.
+/// Describes when the node would reset itself, or why it would not; `None` if self-fencing is not configured.
 pub(crate) fn plan(pipeline: &Pipeline, settings: &Settings) -> Option<Result<String, String>> {
     let SelfFencingSettings {
         watchdog_device,
         reset_after,
     } = &settings.self_fencing;
     let device = watchdog_device.as_ref()?;
-    let about = match device::usable(device) {
-        Ok(about) => about,
+    let watchdog_info = match device::usable(device) {
+        Ok(watchdog_info) => watchdog_info,
         Err(why) => return Some(Err(format!("self-fencing is unavailable: {why}"))),
     };
     if let Some(why) = obstacle(pipeline, settings) {
         return Some(Err(format!("self-fencing would never trigger: {why}")));
     }
-    let total = *reset_after + about.timeout;
-    let stopped = match about.can_be_stopped {
+    let total = *reset_after + watchdog_info.timeout;
+    let stopped = match watchdog_info.can_be_stopped {
         true => "",
         false => ", which cannot be stopped once started",
     };
     Some(Ok(format!(
         "self-fencing resets this node {total:?} after it loses storage and all publisher destinations: \
          {reset_after:?} of reset_after plus the {:?} timeout of {} ({}){stopped}",
-        about.timeout,
+        watchdog_info.timeout,
         device.display(),
-        about.driver
+        watchdog_info.driver
     )))
 }
 
-/// What a round of the storage's probes says.
+/// Extracts the storage verdict from a round's samples.
 fn finding(samples: &[Sample]) -> Observation {
     let verdict = samples
         .iter()
         .find(|sample| sample.meter == meters::STORAGE_CONNECTIVITY);
     match verdict.map(|verdict| verdict.volume) {
         Some(Volume::Int(0)) => Observation::Lost,
-        Some(Volume::Int(1)) => Observation::There,
+        Some(Volume::Int(1)) => Observation::Reachable,
         _ => Observation::Unknown,
     }
 }

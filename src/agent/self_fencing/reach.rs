@@ -10,50 +10,50 @@ use super::judge::Observation;
 use crate::pollsters::ping::path::PathState;
 use crate::pollsters::ping::round::ProbeTally;
 
-/// How things are with a host at the other end of a publisher, or with a whole publisher: None for this very machine,
-/// which dies with what it is told.
+/// Reachability of a destination host or a whole publisher. `None` stands for the local host, which does not count
+/// because it fails together with the agent.
 pub(super) type HostReach = Option<Observation>;
 
-/// What is known about another machine after a round of pings.
+/// The evidence about a remote host after a round of pings.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PingEvidence {
-    /// Our own side of the path.
+    /// State of the local end of the path.
     pub(super) path: PathState,
-    /// What became of the pings; None if there was no path to send on.
+    /// Ping results; `None` if there was no path to send on.
     pub(super) tally: Option<ProbeTally>,
-    /// Whether the next machine on the way to it answers no ARP or NDP.
+    /// Whether the next hop fails to answer ARP or NDP.
     pub(super) next_hop_is_silent: bool,
-    /// Whether it answered when all was well.
+    /// Whether the host answered before the outage.
     pub(super) answered_before: bool,
 }
 
-/// Judges a host that was sent `count` pings. Here every doubt keeps the node alive, so an answer counts
-/// however late and from wherever it comes, and an error that a filter may have made is no silence.
+/// Evaluates a host that was sent `count` pings. Any doubt prevents a reset: a reply counts however late it is and on
+/// whichever interface it arrives, and an ICMP error that a filter may have sent is not evidence of a loss.
 pub(super) fn host(evidence: &PingEvidence, count: u16) -> Observation {
     let tally = evidence.tally.unwrap_or_default();
     let refusals = tally.prohibited + tally.time_exceeded + tally.path_error;
-    let nothing_leaves = match evidence.tally {
+    let is_path_down = match evidence.tally {
         None => !evidence.path.can_send(),
         Some(_) if tally.local_path > 0 => true,
         Some(_) if tally.sent < u32::from(count) => false,
         Some(_) => evidence.path == PathState::LinkDown || evidence.next_hop_is_silent,
     };
     if tally.answered + tally.too_late > 0 {
-        Observation::There
+        Observation::Reachable
     } else if !evidence.answered_before || tally.fault.is_some() || refusals > 0 {
         Observation::Unknown
-    } else if nothing_leaves {
+    } else if is_path_down {
         Observation::Lost
     } else {
         Observation::Unknown
     }
 }
 
-/// Judges a publisher that ends at any of these hosts, or a node that has all of these publishers. Those to this very
-/// machine don't count; if there is no other, nobody could ever be told anything, and nothing is lost.
+/// Combines the results of a publisher's hosts, or of a node's publishers; one reachable entry is sufficient. Local
+/// entries are ignored. If all are local, the result is `None`, because there is no remote destination to lose.
 pub(super) fn any_of(reaches: &[HostReach]) -> HostReach {
-    if reaches.contains(&Some(Observation::There)) {
-        Some(Observation::There)
+    if reaches.contains(&Some(Observation::Reachable)) {
+        Some(Observation::Reachable)
     } else if reaches.is_empty() || reaches.contains(&Some(Observation::Unknown)) {
         Some(Observation::Unknown)
     } else {
@@ -63,11 +63,11 @@ pub(super) fn any_of(reaches: &[HostReach]) -> HostReach {
 
 #[cfg(test)]
 mod tests {
-    use super::Observation::{Lost, There, Unknown};
+    use super::Observation::{Lost, Reachable, Unknown};
     use super::*;
     use crate::model::FailReason;
 
-    /// A host that answered before, was sent three pings and is silent, and so is the next machine.
+    /// A host that answered before but ignores three pings, and whose next hop is also silent.
     const SILENT: PingEvidence = PingEvidence {
         path: PathState::Usable,
         tally: None,
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_lost_only_if_it_answered_and_nothing_gets_to_it() {
+    fn host_is_lost_only_if_it_answered_before_and_its_path_is_down() {
         let never = PingEvidence {
             answered_before: false,
             ..SILENT
@@ -102,7 +102,7 @@ mod tests {
         let answers: [fn(&mut ProbeTally); 2] =
             [|tally| tally.answered = 1, |tally| tally.too_late = 1];
         for answer in answers {
-            assert_eq!(seen(answer, never), There);
+            assert_eq!(seen(answer, never), Reachable);
         }
         let refusals: [fn(&mut ProbeTally); 3] = [
             |tally| tally.prohibited = 1,
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_that_are_filtered_are_no_loss_while_the_next_machine_answers() {
+    fn filtered_pings_are_not_a_loss_while_the_next_hop_answers() {
         let filtered = PingEvidence {
             next_hop_is_silent: false,
             ..SILENT
@@ -130,12 +130,12 @@ mod tests {
     }
 
     #[test]
-    fn without_a_path_a_host_is_lost_if_it_answered() {
+    fn previously_reachable_host_without_a_route_is_lost() {
         for (path, answered_before, expected) in [
             (PathState::NoRoute, true, Lost),
             (PathState::NoInterface, true, Lost),
             (PathState::NoRoute, false, Unknown),
-            // It could have been sent to, and for some reason wasn't.
+            // The path was usable, but no ping was sent.
             (PathState::Usable, true, Unknown),
         ] {
             let evidence = PingEvidence {
@@ -148,16 +148,16 @@ mod tests {
     }
 
     #[test]
-    fn one_host_that_may_be_there_keeps_a_publisher_and_one_publisher_the_node_alive() {
-        let [lost, unknown, there] = [Lost, Unknown, There].map(Some);
-        let here = None;
+    fn one_reachable_or_unknown_host_prevents_a_loss() {
+        let [lost, unknown, reachable] = [Lost, Unknown, Reachable].map(Some);
+        let local = None;
         for (hosts, expected) in [
             (&[lost, lost][..], lost),
-            (&[lost, here], lost),
-            (&[here, lost], lost),
+            (&[lost, local], lost),
+            (&[local, lost], lost),
             (&[lost, unknown], unknown),
-            (&[lost, unknown, there], there),
-            (&[here, here], here),
+            (&[lost, unknown, reachable], reachable),
+            (&[local, local], local),
             (&[], unknown),
         ] {
             assert_eq!(any_of(hosts), expected, "{hosts:?}");

@@ -22,10 +22,10 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const REPEATS: usize = 4;
 const REPEAT_SPACING: Duration = Duration::from_millis(25);
 
-/// What the configuration in force asks to announce.
+/// The shutdown announcement for the current configuration.
 #[derive(Default)]
 pub(super) struct Announcement {
-    pub(super) outlets: Vec<Arc<PublisherHandle>>,
+    pub(super) publisher_handles: Vec<Arc<PublisherHandle>>,
     /// Whether the agent polls instances; otherwise their count is unknown or outdated.
     pub(super) counts_instances: bool,
 }
@@ -33,7 +33,7 @@ pub(super) struct Announcement {
 impl Announcement {
     /// Sends the reading as soon as `polls` disconnects, which signals that the pollsters have stopped.
     pub(super) fn send(&self, host: &str, common: &Common, polls: &Receiver<()>) {
-        if self.outlets.is_empty() {
+        if self.publisher_handles.is_empty() {
             return;
         }
         let deadline = clock::now() + WAIT_LIMIT;
@@ -49,14 +49,18 @@ impl Announcement {
             metadata.insert("running_instances".to_owned(), count.into());
         }
         let batch = Batch::from([common.emitter.emit_last(INTERVAL, sample)]);
-        for outlet in &self.outlets {
-            outlet.push(Arc::clone(&batch), &common.health);
+        for publisher_handle in &self.publisher_handles {
+            publisher_handle.push(Arc::clone(&batch), &common.health);
         }
         for _ in 0..REPEATS {
             #[allow(clippy::disallowed_methods)] // the spacing lets a burst of loss pass
             std::thread::sleep(REPEAT_SPACING);
-            for outlet in self.outlets.iter().filter(|it| it.endpoints.is_some()) {
-                outlet.push(Arc::clone(&batch), &common.health);
+            for publisher_handle in self
+                .publisher_handles
+                .iter()
+                .filter(|it| it.endpoints.is_some())
+            {
+                publisher_handle.push(Arc::clone(&batch), &common.health);
             }
         }
     }

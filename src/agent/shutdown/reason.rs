@@ -31,7 +31,7 @@ impl Reason {
 
 /// The reason according to systemd; `Stop` if there is no systemd or no response by the deadline.
 pub(super) fn from_systemd(deadline: Instant) -> Reason {
-    // The test that sd_booted(3) makes.
+    // The same check as in sd_booted(3).
     if !Path::new("/run/systemd/system").is_dir() {
         return Reason::Stop;
     }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_final_target_gives_the_reason() {
+    fn shutdown_reason_is_derived_from_the_systemd_target() {
         for (job, expected) in [
             ("90  reboot.target     start waiting", Reason::Reboot),
             ("90 kexec.target start waiting", Reason::Reboot),

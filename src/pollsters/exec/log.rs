@@ -2,8 +2,9 @@
 
 use crate::model::FailReason;
 
-/// A command printed this to standard error, in a round that failed or didn't.
-pub(crate) fn said(
+/// Logs a command's stderr output: as a warning if `failure` differs from the previous round's, otherwise at debug
+/// level.
+pub(crate) fn log_stderr(
     command: &str,
     errors: &str,
     failure: Option<FailReason>,

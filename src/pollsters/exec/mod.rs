@@ -27,71 +27,70 @@ use crate::clock;
 use crate::config::CommandLine;
 use crate::model::{FailReason, Secret};
 
-/// What is kept of standard error for the log; the rest is read and forgotten.
+/// Bytes of stderr that are kept for the log. The rest is read and discarded.
 const ERRORS_KEPT_MAX: usize = 2048;
 
-/// The most that a command may print to standard error. It is never used but for the log, and a
-/// command that prints more is killed like one that floods standard output.
+/// Maximum stderr output in bytes. It is only logged, and a command that prints more is killed like one that floods
+/// stdout.
 const ERRORS_BYTES_MAX: usize = 1 << 20;
 
-/// The longest sleep of whoever watches a command: the kernel tells of output at once, of an end
-/// only whoever asks.
-const LOOK_MAX: Duration = Duration::from_millis(10);
+/// Maximum sleep while supervising a command. Output wakes the thread at once, but an exit must be polled for.
+const EXIT_POLL_MAX: Duration = Duration::from_millis(10);
 
-/// How much is read at a time, and how often before the clock is looked at.
+/// Bytes per read, and the number of reads between deadline checks.
 const CHUNK: usize = 8192;
 const CHUNKS_AT_ONCE: usize = 32;
 
-/// Everything that a command finds in its environment, with `LANG=C`.
+/// The command's `PATH`. The only other environment variable is `LANG=C`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Exit codes by which util-linux, shells and `env` say that there was nothing to start.
+/// Exit codes with which util-linux, shells and `env` report that a program could not be executed.
 const NOT_STARTED: [i32; 2] = [126, 127];
 
-/// A command to be run.
+/// A request to run a command.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandOrder<'a> {
-    /// What to run.
+    /// The program and its configured arguments.
     pub command: &'a CommandLine,
-    /// What comes after its own arguments.
+    /// Additional arguments, appended to the configured ones.
     pub more: &'a [&'a str],
-    /// The user whose privileges it has, if we are root; else our own, without capabilities. It can't gain any
-    /// either. None if it keeps those of this process, all of them.
+    /// The user to run as if the agent is root; otherwise the command runs as the agent's user without capabilities. In
+    /// both cases it cannot gain privileges. With `None` it keeps all privileges of the agent.
     pub user: Option<&'a str>,
-    /// How much of what it may use.
+    /// Resource limits.
     pub limits: CommandLimits,
 }
 
-/// How much a command may use.
+/// Resource limits of a command.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandLimits {
-    /// When it is killed.
+    /// Timeout after which the command is killed.
     pub time: Duration,
-    /// What it may print to standard output.
+    /// Maximum size of stdout.
     pub output_bytes: usize,
-    /// The address space of each of its processes.
+    /// Address space limit for each of the command's processes.
     pub memory_bytes: u64,
 }
 
-/// How a command ended.
+/// The way in which a command terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommandEnd {
-    /// By itself, with this status.
+    /// The command exited with this status.
     Exited(i32),
-    /// By this signal, and not by our hand.
+    /// The command was killed by this signal, which the agent did not send.
     Died(i32),
-    /// It ran into its deadline and was killed.
+    /// The command exceeded its timeout and was killed.
     TimedOut,
-    /// It printed too much and was killed.
+    /// The command exceeded an output limit and was killed.
     Flooded,
-    /// It was killed because the agent ends.
+    /// The command was killed because the agent is shutting down.
     Ended,
-    /// It couldn't be started, or not within its limits.
+    /// The command could not be started, or its limits could not be applied.
     NotStarted,
 }
 
 impl CommandEnd {
-    /// Why it has nothing to say that counts; None if it ended by itself, or because the agent ends.
+    /// Returns the failure reason; `None` for a normal exit or an agent shutdown.
     pub fn failure(self) -> Option<FailReason> {
         match self {
             CommandEnd::Exited(_) | CommandEnd::Ended => None,
@@ -103,20 +102,20 @@ impl CommandEnd {
     }
 }
 
-/// What became of a command.
+/// The result of running a command.
 #[derive(Debug)]
 pub struct CommandReport {
-    /// How it ended.
+    /// How the command ended.
     pub end: CommandEnd,
-    /// What it printed to standard output, unless it printed too much.
+    /// The command's stdout; empty if it exceeded an output limit.
     pub output: Vec<u8>,
-    /// The head of what it, or whatever was to start it, printed to standard error; fit for a log.
+    /// The beginning of the stderr output of the command or its wrappers, sanitized for logging.
     pub errors: String,
-    /// Whether everything that it started is gone.
+    /// Whether all of the command's descendants have terminated.
     pub is_clean: bool,
 }
 
-/// Runs it and waits for its end, but no longer than its limits say, or until `ending`.
+/// Runs a command and waits until it exits, it exceeds a limit, or `ending` is set.
 pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
     let deadline = clock::now() + order.limits.time;
     let report = match RunningCommand::start(order) {
@@ -138,7 +137,6 @@ pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
     report
 }
 
-/// A command that was started.
 struct RunningCommand {
     pid: Pid,
     output: Pipe<ChildStdout>,
@@ -147,8 +145,8 @@ struct RunningCommand {
 
 impl RunningCommand {
     fn start(order: &CommandOrder<'_>) -> io::Result<Self> {
-        let before = wrap::before(privileges(order.user)?, order.limits.memory_bytes);
-        let (first, others) = before.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let prefix = wrap::command_prefix(privileges(order.user)?, order.limits.memory_bytes);
+        let (first, others) = prefix.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let arguments = order.command.arguments.iter().map(Secret::expose);
         let (mut child, pid) = orphans::start(
             Command::new(first)
@@ -166,7 +164,7 @@ impl RunningCommand {
         )?;
         Ok(RunningCommand {
             pid,
-            // A little more than is allowed, to know of it.
+            // Keep one byte more than the limit, to detect an overflow.
             output: Pipe::new(
                 child.stdout.take(),
                 order.limits.output_bytes.saturating_add(1),
@@ -191,7 +189,7 @@ impl RunningCommand {
             self.wait(deadline.saturating_duration_since(now));
         };
         let is_clean = orphans::end(self.pid);
-        // What it had printed before it ended may still be in the pipe, and nobody writes any more.
+        // All writers have exited, but output may remain in the pipes.
         self.read();
         let end = match end {
             CommandEnd::Exited(_) if self.is_flood() => CommandEnd::Flooded,
@@ -204,7 +202,7 @@ impl RunningCommand {
         CommandReport {
             end,
             output: self.output.kept,
-            errors: for_the_log(&self.errors.kept),
+            errors: sanitize(&self.errors.kept),
             is_clean,
         }
     }
@@ -218,43 +216,43 @@ impl RunningCommand {
         self.output.bytes >= self.output.kept_max || self.errors.bytes > ERRORS_BYTES_MAX
     }
 
-    /// How it ended, if it has. It is left unreaped, so that its number stays its own until its
-    /// group is killed.
+    /// Returns how the command ended, or `None` if it is still running. The process is not reaped, so that its pid
+    /// cannot be reused before its group is killed.
     fn ended(&self) -> Option<CommandEnd> {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         match waitid(Id::Pid(self.pid), flags) {
             Ok(WaitStatus::Exited(_, status)) => Some(CommandEnd::Exited(status)),
             Ok(WaitStatus::Signaled(_, signal, _)) => Some(CommandEnd::Died(signal as i32)),
             Ok(_) => None,
-            // Nobody else waits for it; but if somebody had, it would have ended.
+            // Only this code reaps the process, so an error means that it no longer exists.
             Err(_) => Some(CommandEnd::NotStarted),
         }
     }
 
-    /// Sleeps until there is something to read, or for a moment.
+    /// Sleeps until output is available, or for at most [`EXIT_POLL_MAX`].
     fn wait(&self, left: Duration) {
         let output = self.output.pipe.as_ref().map(AsFd::as_fd);
         let errors = self.errors.pipe.as_ref().map(AsFd::as_fd);
         let open = output.into_iter().chain(errors);
         let mut waiting: Vec<_> = open.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        let timeout = PollTimeout::try_from(left.min(LOOK_MAX)).unwrap_or(PollTimeout::ZERO);
+        let timeout = PollTimeout::try_from(left.min(EXIT_POLL_MAX)).unwrap_or(PollTimeout::ZERO);
         let _ = poll(&mut waiting, timeout);
     }
 }
 
-/// The end of a pipe that is ours, and what came through it.
+/// The read end of a pipe, and the data read from it.
 struct Pipe<R> {
-    /// None once nobody can write any more.
+    /// `None` after end-of-file or an error.
     pipe: Option<R>,
     kept: Vec<u8>,
     kept_max: usize,
-    /// How much came, with what wasn't kept.
+    /// Total bytes read, including discarded ones.
     bytes: usize,
 }
 
 impl<R: Read + AsFd> Pipe<R> {
     fn new(pipe: Option<R>, kept_max: usize) -> Self {
-        // A read that may block could block for ever.
+        // Use only a non-blocking pipe, because a blocking read could hang forever.
         let pipe = pipe.filter(|pipe| fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).is_ok());
         Pipe {
             pipe,
@@ -264,7 +262,7 @@ impl<R: Read + AsFd> Pipe<R> {
         }
     }
 
-    /// Reads what is there, and keeps the first bytes of all.
+    /// Reads the available data, keeping the first `kept_max` bytes of the stream.
     fn read(&mut self) {
         let mut chunk = [0; CHUNK];
         for _ in 0..CHUNKS_AT_ONCE {
@@ -302,8 +300,8 @@ fn privileges(user: Option<&str>) -> io::Result<Privileges> {
     Ok(Privileges::Of(found.uid.as_raw(), found.gid.as_raw()))
 }
 
-/// One line without anything that a terminal would obey.
-fn for_the_log(bytes: &[u8]) -> String {
+/// Converts output to a single line without control characters.
+fn sanitize(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let words: Vec<&str> = text.split_whitespace().collect();
     words.join(" ").replace(char::is_control, "")
@@ -314,11 +312,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_line_obeys_nobody() {
-        assert_eq!(
-            for_the_log(b"a\x1b[2Jb\n\tc \xff\x07\r\n"),
-            "a[2Jb c \u{fffd}"
-        );
-        assert_eq!(for_the_log(b""), "");
+    fn logged_stderr_has_no_control_characters() {
+        assert_eq!(sanitize(b"a\x1b[2Jb\n\tc \xff\x07\r\n"), "a[2Jb c \u{fffd}");
+        assert_eq!(sanitize(b""), "");
     }
 }

@@ -18,24 +18,23 @@ use parking_lot::Mutex;
 
 use crate::clock;
 
-/// How long to go on killing what a command left behind. Killing takes a millisecond; what takes
-/// longer hangs in the kernel, or forks faster than it is found. It is looked for again after the
-/// next run.
+/// Time limit for killing a command's leftover processes. Killing takes a millisecond, unless a process is blocked in
+/// the kernel or forks faster than it is found. Survivors are swept again after the next run.
 const SWEEP_MAX: Duration = Duration::from_millis(500);
-/// The time between two looks.
+/// Pause between scans for orphans.
 const SWEEP_PAUSE_MS: u8 = 2;
-/// The first descriptor that a command must not inherit: the three before it are the command's own.
+/// The first file descriptor that a command must not inherit, after stdin, stdout and stderr.
 const FIRST_FOREIGN_DESCRIPTOR: i32 = 3;
 
-/// The commands that run, by pid, which is their session's too. Nobody but a sweep reaps, and only
-/// while it holds this lock: so no number is anybody else's between a look and a kill.
+/// Pids of the running commands, which are also their session IDs. Children are reaped only under this lock, so a pid
+/// cannot be reused between a scan and a kill.
 static RUNNING: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
-/// Starts a command that makes a session of its own before anything else.
+/// Spawns a command, whose first action must be to create its own session.
 pub(super) fn start(command: &mut Command) -> io::Result<(Child, Pid)> {
     let mut running = RUNNING.lock();
     prctl::set_child_subreaper(true)?;
-    // Ours are all marked already; what whoever started us left open without a mark is not.
+    // The agent's own descriptors are already close-on-exec, but inherited ones may not be.
     close_fds::set_fds_cloexec_threadsafe(FIRST_FOREIGN_DESCRIPTOR, &[]);
     let child = command.spawn()?;
     let pid = i32::try_from(child.id()).map_err(io::Error::other)?;
@@ -43,26 +42,25 @@ pub(super) fn start(command: &mut Command) -> io::Result<(Child, Pid)> {
     Ok((child, Pid::from_raw(pid)))
 }
 
-/// Ends a command, if it hasn't ended, with everything that it started and left; false if something
-/// is still there. Its status is gone afterwards.
+/// Kills a command and all its descendants, and discards its exit status. Returns false if a process survives.
 pub(super) fn end(command: Pid) -> bool {
     let mut running = RUNNING.lock();
-    // Its group and, in case it hadn't got as far as making one, itself.
+    // Kill the group, and also the process in case it has not yet created its group.
     let _ = killpg(command, Signal::SIGKILL);
     let _ = kill(command, Signal::SIGKILL);
     running.remove(&command.as_raw());
     drop(running);
-    // Until it has made its session, it can't be told from the agent's other children.
+    // Reap the command by pid: before it creates its session, it looks like any other child of the agent.
     reap_from(command, clock::now() + SWEEP_MAX) && sweep(clock::now() + SWEEP_MAX)
 }
 
-/// Waits for the end of a process that was killed; false if it takes too long.
+/// Reaps a killed process. Returns false on timeout.
 fn reap_from(killed: Pid, deadline: Instant) -> bool {
     loop {
         let guard = RUNNING.lock();
         match waitpid(killed, Some(WaitPidFlag::WNOHANG)) {
             Ok(status) if status.pid().is_none() => {}
-            // Gone, or another sweep was faster.
+            // Reaped, here or by another sweep.
             Ok(_) | Err(_) => return true,
         }
         drop(guard);
@@ -73,29 +71,29 @@ fn reap_from(killed: Pid, deadline: Instant) -> bool {
     }
 }
 
-/// Kills and reaps orphans until there are none; false if some are left at the deadline.
+/// Kills and reaps all orphans. Returns false if some remain at the deadline.
 fn sweep(deadline: Instant) -> bool {
     let mut before = None;
     loop {
         let running = RUNNING.lock();
         let found = orphans(&running);
         for (pid, group) in &found {
-            // Its whole group at once, so that two that start each other again are both gone.
+            // Kill the whole group at once, in case two processes keep restarting each other.
             let _ = killpg(*group, Signal::SIGKILL);
             let _ = kill(*pid, Signal::SIGKILL);
             let _ = waitpid(*pid, Some(WaitPidFlag::WNOHANG));
         }
         drop(running);
         let is_same = before.as_ref() == Some(&found);
-        // Twice, because a list that is read while it changes may lack one.
+        // Require two empty scans, because a scan can miss a process while the list changes.
         if found.is_empty() && is_same {
             return true;
         }
         if clock::now() >= deadline {
             return false;
         }
-        // Others than before: something forks and exits again and again, and is caught only by
-        // whoever is faster.
+        // Pause only if the list is unchanged. A process that repeatedly forks and exits is caught only by rescanning
+        // at once.
         if is_same {
             pause();
         }
@@ -103,7 +101,8 @@ fn sweep(deadline: Instant) -> bool {
     }
 }
 
-/// Children of ours in another session than ours and in none of a command that still runs, each with its group.
+/// Returns the pid and process group of each child that is neither in the agent's session nor in that of a running
+/// command.
 fn orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
     let runs = |pid: Pid| running.contains(&pid.as_raw());
     let orphan = |pid: Pid| {
@@ -116,7 +115,7 @@ fn orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
 
 fn children() -> Vec<Pid> {
     let tasks = fs::read_dir("/proc/self/task").into_iter().flatten();
-    // A thread that has just ended has no children any more.
+    // Ignore threads that have just exited; they have no children.
     let lists =
         tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("children")).ok());
     let lists: String = lists.collect();

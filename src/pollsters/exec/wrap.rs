@@ -4,49 +4,49 @@
 //!
 //! `setsid`, `nice`, `setpriv` and `prlimit` each exec the next, so the result is a single process.
 
-/// The most bytes that a file may have which a command writes. A plug-in that keeps a note of its last
-/// round needs kilobytes; one that writes more is killed by SIGXFSZ.
+/// Maximum size of a file that a command writes. A plug-in that saves state between rounds needs only kilobytes; one
+/// that exceeds the limit is killed by `SIGXFSZ`.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// The most files that a command may have open. What would be the next fails inside the command.
+/// Maximum number of open files. Beyond it, `open` fails inside the command.
 const OPEN_FILES_MAX: u64 = 256;
 
-/// The most processes and threads that the user of a command may have before the command can't start
-/// another. It counts all that user's processes, so that it is for fork bombs and for nothing finer;
-/// inside the command, the next fork fails.
+/// Maximum number of processes and threads of the command's user; beyond it, `fork` fails inside the command. All of
+/// that user's processes count, so this guards only against fork bombs.
 const PROCESSES_MAX: u64 = 512;
 
-/// How much a command steps back for others, the agent's probes above all, when the CPU is short.
+/// Nice value of a command, so that it yields the CPU to other work, especially the agent's probes.
 const NICENESS: &str = "10";
 
-/// Whose privileges a command has.
+/// The privileges that a command runs with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Privileges {
-    /// The agent's, all of them.
+    /// All of the agent's privileges.
     Kept,
-    /// The agent's, which is not root, without its capabilities.
+    /// The agent's non-root user, without capabilities.
     WithoutCapabilities,
-    /// Those of this user and this group, by their numbers, and nobody else's; the agent is root.
+    /// This uid and gid, without supplementary groups. Used when the agent is root.
     Of(u32, u32),
 }
 
-/// Everything before the program itself. The first word is what is started.
-pub(super) fn before(privileges: Privileges, memory_bytes: u64) -> Vec<String> {
-    let (mut fewer, mut processes) = (String::new(), String::new());
+/// Returns the wrapper command line that precedes the program. Its first element is the executable to spawn.
+pub(super) fn command_prefix(privileges: Privileges, memory_bytes: u64) -> Vec<String> {
+    let (mut setpriv_options, mut processes) = (String::new(), String::new());
     if privileges != Privileges::Kept {
-        fewer.push_str("--no-new-privs --inh-caps=-all --ambient-caps=-all");
+        setpriv_options.push_str("--no-new-privs --inh-caps=-all --ambient-caps=-all");
         processes = format!("--nproc={PROCESSES_MAX}");
     }
     if let Privileges::Of(uid, gid) = privileges {
-        fewer += &format!(" --reuid={uid} --regid={gid} --clear-groups --bounding-set=-all");
+        setpriv_options +=
+            &format!(" --reuid={uid} --regid={gid} --clear-groups --bounding-set=-all");
     }
-    // A session of its own is what tells its processes from the agent's other children later. The kernel kills it when
-    // the thread that started it goes, and with it when the agent dies.
-    let words = format!(
-        "setsid -- nice -n {NICENESS} setpriv --pdeathsig=KILL {fewer} -- prlimit \
+    // The new session distinguishes the command's processes from the agent's other children. `--pdeathsig` kills the
+    // command when the spawning thread exits, and therefore when the agent dies.
+    let line = format!(
+        "setsid -- nice -n {NICENESS} setpriv --pdeathsig=KILL {setpriv_options} -- prlimit \
          --as={memory_bytes} --core=0 --fsize={FILE_BYTES_MAX} --nofile={OPEN_FILES_MAX} {processes} --"
     );
-    words.split_whitespace().map(str::to_owned).collect()
+    line.split_whitespace().map(str::to_owned).collect()
 }
 
 #[cfg(test)]
@@ -54,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_becomes_the_other_user_and_loses_everything() {
-        let words = before(Privileges::Of(7, 8), 1024).join(" ");
+    fn root_switches_user_and_drops_all_capabilities() {
+        let line = command_prefix(Privileges::Of(7, 8), 1024).join(" ");
         assert_eq!(
-            words,
+            line,
             "setsid -- nice -n 10 setpriv --pdeathsig=KILL --no-new-privs --inh-caps=-all --ambient-caps=-all \
              --reuid=7 --regid=8 --clear-groups --bounding-set=-all -- prlimit --as=1024 --core=0 \
              --fsize=16777216 --nofile=256 --nproc=512 --"
@@ -65,12 +65,12 @@ mod tests {
     }
 
     #[test]
-    fn only_root_can_change_users_and_kept_privileges_are_kept() {
-        let words = before(Privileges::WithoutCapabilities, 1024).join(" ");
-        assert!(words.contains("--no-new-privs") && words.contains("--nproc="));
-        assert!(!words.contains("--reuid") && !words.contains("--bounding-set"));
-        let words = before(Privileges::Kept, 1024).join(" ");
-        assert!(words.contains("--as=1024") && words.contains("--pdeathsig=KILL"));
-        assert!(!words.contains("priv=") && !words.contains("caps") && !words.contains("nproc"));
+    fn wrapper_does_not_switch_user_for_non_root_or_kept_privileges() {
+        let line = command_prefix(Privileges::WithoutCapabilities, 1024).join(" ");
+        assert!(line.contains("--no-new-privs") && line.contains("--nproc="));
+        assert!(!line.contains("--reuid") && !line.contains("--bounding-set"));
+        let line = command_prefix(Privileges::Kept, 1024).join(" ");
+        assert!(line.contains("--as=1024") && line.contains("--pdeathsig=KILL"));
+        assert!(!line.contains("priv=") && !line.contains("caps") && !line.contains("nproc"));
     }
 }

@@ -11,7 +11,7 @@ use nix::net::if_::if_indextoname;
 use crate::pollsters::ping::netlink::KernelAddress;
 use crate::pollsters::ping::routes::{LOOPBACK, Routes};
 
-/// The most addresses reported, so that the reading fits a small datagram. IPv4 addresses are kept first.
+/// Maximum number of reported addresses, so that the reading fits a small datagram. IPv4 addresses are kept first.
 const ADDRESSES_MAX: usize = 16;
 
 /// Name prefixes of NAT bridges, which have the same address on every host.

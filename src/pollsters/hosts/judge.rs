@@ -7,9 +7,9 @@ use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::{PingResult, PingVerdict, weigh};
 use crate::model::{FailReason, GatewayStatus};
 
-/// What one address's probes say by themselves, of which `count` were asked for: up when lost/sent is at most
-/// `accepted_loss`. There is no tally where there was no path to send on; the path was looked at once more if
-/// anything was lost.
+/// Evaluates the `count` probes of one address in isolation: the address is up if lost/sent is at most `accepted_loss`.
+/// `tally` is `None` if there was no path to send on. If any probe was lost, `path` is the state rechecked after
+/// probing.
 pub fn address(
     path: PathState,
     tally: Option<&ProbeTally>,
@@ -34,8 +34,8 @@ pub(super) fn any_reply(path: PathState, tally: Option<&ProbeTally>, count: u16)
     }
 }
 
-/// The single-round witness rule of earlier releases, which the pollster no longer uses: a loss stands only if most
-/// other responding addresses on its interface answered every probe.
+/// The single-round witness rule, kept as released API but unused by the pollster: a loss stands only if most other
+/// responding addresses on its interface answered every probe.
 #[doc(hidden)]
 pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
     let checked = verdicts.iter().map(|(interface, verdict)| match verdict {
@@ -47,29 +47,32 @@ pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
     checked.collect()
 }
 
-/// What is missing of a network and why: of the host at this place or, where there is none, of the network as a
-/// whole, which is said once.
+/// Returns the reasons for a network's missing readings. Each has the index of the affected host, or `None` for the
+/// whole network, which is reported once.
 pub fn missing(verdicts: &[PingVerdict]) -> Vec<(Option<usize>, FailReason)> {
     let failures = || {
         let numbered = verdicts.iter().enumerate();
         numbered.filter_map(|(index, verdict)| Some((Some(index), verdict.err()?)))
     };
-    let is_ours = |failure: &(Option<usize>, FailReason)| failure.1 != FailReason::NoWitness;
-    let unwitnessed = failures().find(|failure| !is_ours(failure));
+    let is_local_fault = |failure: &(Option<usize>, FailReason)| failure.1 != FailReason::NoWitness;
+    let unwitnessed = failures().find(|failure| !is_local_fault(failure));
     if verdicts.iter().all(Result::is_err) {
-        // A fault that we know to be ours says more than that nobody answered.
-        let told = failures().find(is_ours).or(unwitnessed);
-        return told.map(|(_, reason)| (None, reason)).into_iter().collect();
+        // Prefer a known local fault to the mere absence of witnesses.
+        let reported = failures().find(is_local_fault).or(unwitnessed);
+        return reported
+            .map(|(_, reason)| (None, reason))
+            .into_iter()
+            .collect();
     }
     let whole = unwitnessed.map(|(_, reason)| (None, reason));
     whole
         .into_iter()
-        .chain(failures().filter(is_ours))
+        .chain(failures().filter(is_local_fault))
         .collect()
 }
 
-/// The verdict about a host from all of its networks: true if it answers on one, false if it is
-/// known not to answer on any, otherwise none.
+/// Combines a host's verdicts from all its networks: true if it answers on any, false if it is known to be silent on
+/// all, and otherwise `None`.
 pub fn host(networks: &[PingVerdict]) -> Option<bool> {
     let is_up = |verdict: &PingVerdict| verdict.is_ok_and(|result| result.is_up());
     if networks.iter().any(is_up) {
@@ -79,14 +82,14 @@ pub fn host(networks: &[PingVerdict]) -> Option<bool> {
     is_known.then_some(false)
 }
 
-/// Whether most of the others that answered by this interface answered everything.
+/// Whether most other responding addresses on this interface answered every probe.
 fn is_witnessed(
     lost: &PingResult,
     interface: Option<u32>,
     verdicts: &[(Option<u32>, PingVerdict)],
 ) -> bool {
-    let by_it = verdicts.iter().filter(|(by, _)| *by == interface);
-    let answering = by_it
+    let same_interface = verdicts.iter().filter(|(by, _)| *by == interface);
+    let answering = same_interface
         .filter_map(|(_, verdict)| verdict.ok())
         .filter(|result| result.loss_ratio < 1.0);
     let itself = usize::from(lost.loss_ratio < 1.0);
@@ -116,7 +119,7 @@ mod tests {
         (interface, verdict)
     }
 
-    /// A network of hosts that answered so many of four probes each: 1, 0, or x for no reading.
+    /// Evaluates hosts that each answered the given number of four probes. Returns 1, 0 or x (no reading) per host.
     fn read(answered: &[u32]) -> String {
         let seen: Vec<_> = answered
             .iter()
@@ -134,9 +137,9 @@ mod tests {
     }
 
     #[test]
-    fn what_the_probes_of_one_address_say() {
+    fn address_verdict_depends_on_replies_path_and_local_faults() {
         use PathState::{LinkDown, NoRoute, Usable};
-        let ours = ProbeTally {
+        let local_fault = ProbeTally {
             fault: Some(OutputBlocked),
             ..tally(4)
         };
@@ -204,7 +207,12 @@ mod tests {
                 Usable,
                 Err(ProbesNotSent),
             ),
-            ("our own firewall", Some(ours), Usable, Err(OutputBlocked)),
+            (
+                "our own firewall",
+                Some(local_fault),
+                Usable,
+                Err(OutputBlocked),
+            ),
             ("too few sent", Some(few), Usable, Err(ProbesNotSent)),
         ] {
             let status = address(path, tally.as_ref(), (4, 0.5)).map(|result| result.status);
@@ -245,14 +253,14 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_answers_by_the_same_interface() {
+    fn witness_must_reply_on_the_same_interface() {
         let seen = [of(0, Some(2)), of(4, Some(3)), of(0, Some(3))];
         let letters: String = network(&seen).iter().map(letter).collect();
         assert_eq!(letters, "x10");
     }
 
     #[test]
-    fn what_is_missing_is_said_once_where_all_of_it_is() {
+    fn network_wide_failure_is_reported_once() {
         let up = of(4, USED).1;
         let lost = of(0, USED).1;
         for (verdicts, expected) in [
@@ -279,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_lost_only_when_every_network_says_so() {
+    fn host_is_lost_only_if_silent_on_every_network() {
         let up = of(4, USED).1;
         let lost = of(0, USED).1;
         let none = Err(NoWitness);
@@ -298,10 +306,9 @@ mod tests {
     }
 
     proptest! {
-        /// An outage of the observer's own that lasts for any stretch of the round, however it falls
-        /// among the hosts, makes nobody lost.
+        /// A local outage of the observer marks no host as lost, whichever part of the round it covers.
         #[test]
-        fn no_outage_of_our_own_makes_a_host_lost(hosts in 1usize..400, from in 0usize..1600, length in 0usize..1600) {
+        fn local_outage_marks_no_host_as_lost(hosts in 1usize..400, from in 0usize..1600, length in 0usize..1600) {
             let answers = |host: usize| {
                 let probes = (0..4).map(|phase| phase * hosts + host);
                 probes.filter(|probe| !(from..from + length).contains(probe)).count()

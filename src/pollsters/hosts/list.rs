@@ -16,18 +16,17 @@ use std::path::Path;
 use crate::config::{FILE_BYTES_MAX, Problem, Severity, is_dns_name};
 use crate::pipeline::quoted;
 
-/// The most addresses that one observer looks at in a round: what the probe was measured with. A
-/// longer list is refused; divide it among observers.
+/// Maximum number of addresses that one observer probes in a round; the prober was benchmarked at this size. A longer
+/// list is rejected and must be split among observers.
 pub const ADDRESSES_MAX: usize = 1_000;
-/// The most networks. A real cloud has a handful; more of them is a list with its columns swapped,
-/// and is refused.
+/// Maximum number of networks. A real cloud has a handful; more suggests swapped columns, so the list is rejected.
 const NETWORKS_MAX: usize = 32;
-/// The longest name of a host or network, which is Linux's own bound for a host's. Both together
-/// are a resource's id, which has 255 characters in the database; a longer one is refused.
+/// Maximum length of a host or network name, equal to Linux's host name limit. Both names form a resource ID, which the
+/// database limits to 255 characters. A longer name is rejected.
 const NAME_CHARS_MAX: usize = 64;
-/// The longest line, its comment included; a longer one is refused.
+/// Maximum line length, including any comment. A longer line is rejected.
 const LINE_BYTES_MAX: usize = 1024;
-/// Problems told of one list. Whoever mistook the file needs no thousand lines to see it.
+/// Maximum number of problems reported for one list, which keeps the output short if the wrong file was given.
 const PROBLEMS_MAX: usize = 100;
 const SCHEME: &str = "icmp://";
 const EXPECTED_LINE: &str = "HOST NETWORK ADDRESS";
@@ -40,12 +39,12 @@ pub struct HostAddress {
     pub host: String,
     /// The network that the address is in.
     pub network: String,
-    /// Where it is probed.
+    /// The address to probe.
     pub address: IpAddr,
 }
 
 impl HostAddress {
-    /// Reads a resource. Every message says what is wrong with it.
+    /// Parses a resource URL. Returns one message for each error.
     pub fn from_url(url: &str) -> Result<Self, Vec<String>> {
         let malformed = || vec![format!("found {}, expected {EXPECTED_URL}", quoted(url))];
         let rest = url.strip_prefix(SCHEME).ok_or_else(malformed)?;
@@ -68,7 +67,7 @@ impl HostAddress {
         }
     }
 
-    /// Reads a line of the file without its comment.
+    /// Parses a line of the hosts file whose comment has been stripped.
     fn from_line(line: &str) -> Result<Self, Vec<String>> {
         let fields: Vec<&str> = line.split_whitespace().collect();
         match fields[..] {
@@ -81,36 +80,36 @@ impl HostAddress {
     }
 
     fn new(host: &str, network: &str, address: &str) -> Result<Self, Vec<String>> {
-        let mut wrong = Vec::new();
+        let mut errors = Vec::new();
         if host.chars().count() > NAME_CHARS_MAX || !is_dns_name(host) {
-            wrong.push(format!(
+            errors.push(format!(
                 "invalid host {}: expected its Nova host name, at most {NAME_CHARS_MAX} letters, digits, '-', \
                  '_' and '.'",
                 quoted(host)
             ));
         }
         if !is_network(network) {
-            wrong.push(format!(
+            errors.push(format!(
                 "invalid network name {}: expected at most {NAME_CHARS_MAX} letters, digits, '-', '_' and '.'",
                 quoted(network)
             ));
         }
         match usable(address) {
-            Ok(address) if wrong.is_empty() => Ok(HostAddress {
+            Ok(address) if errors.is_empty() => Ok(HostAddress {
                 host: host.to_owned(),
                 network: network.to_owned(),
                 address,
             }),
             address => {
-                wrong.extend(address.err());
-                Err(wrong)
+                errors.extend(address.err());
+                Err(errors)
             }
         }
     }
 }
 
 impl fmt::Display for HostAddress {
-    /// As a resource.
+    /// Formats the entry as a resource URL.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (host, network) = (&self.host, &self.network);
         match self.address {
@@ -120,12 +119,12 @@ impl fmt::Display for HostAddress {
     }
 }
 
-/// Targets that fit together, each with the words for where it is named.
+/// A conflict-free list of targets, each with a description of where it is defined.
 #[derive(Debug, Clone, Default)]
 pub struct List(Vec<(HostAddress, String)>);
 
 impl List {
-    /// Reads the file; `path` is for the messages.
+    /// Parses the text of a hosts file. `path` is used only in messages.
     pub fn read_file(&mut self, path: &Path, text: &str) -> Vec<Problem> {
         let problem = |line, severity, message| Problem::new(severity, message).in_file(path, line);
         let found = text.len();
@@ -136,21 +135,21 @@ impl List {
             return vec![problem(None, Severity::Error, message)];
         }
         let targets = (1..).zip(text.lines()).filter_map(|(number, line)| {
-            let said = line.split('#').next()?.trim();
+            let content = line.split('#').next()?.trim();
             let origin = format!("line {number} of {}", path.display());
             let target = match line.len() {
                 found if found > LINE_BYTES_MAX => Err(vec![format!(
                     "line too long: {found} bytes, the limit is {LINE_BYTES_MAX}"
                 )]),
-                _ if said.is_empty() => return None,
-                _ => HostAddress::from_line(said),
+                _ if content.is_empty() => return None,
+                _ => HostAddress::from_line(content),
             };
             Some((Some(number), origin, target))
         });
         self.read(targets, problem)
     }
 
-    /// Reads the resources that a source of the pipeline names.
+    /// Parses the resources of a pipeline source.
     pub fn read_resources(
         &mut self,
         pipeline: &Path,
@@ -167,12 +166,12 @@ impl List {
         })
     }
 
-    /// All of them, in the order in which they were read.
+    /// Returns all targets in the order in which they were read.
     pub fn targets(&self) -> impl Iterator<Item = &HostAddress> {
         self.0.iter().map(|(target, _)| target)
     }
 
-    /// Takes in what was read, each with its line, if it has one, and the words for where it is named.
+    /// Adds parsed entries, each given with its optional line number and a description of its origin.
     fn read(
         &mut self,
         targets: impl Iterator<Item = (Option<usize>, String, Result<HostAddress, Vec<String>>)>,
@@ -203,7 +202,7 @@ impl List {
         problems
     }
 
-    /// What of the list so far this target contradicts.
+    /// Returns the conflict between `new` and the existing entries, if any.
     fn conflict(&self, new: &HostAddress) -> Option<(Severity, String)> {
         let (host, network, address) = (&new.host, &new.network, new.address);
         for (old, origin) in &self.0 {
@@ -236,14 +235,14 @@ impl List {
         }
         let mut networks: BTreeSet<&String> = self.targets().map(|old| &old.network).collect();
         networks.insert(network);
-        let (what, most) = if self.0.len() >= ADDRESSES_MAX {
+        let (what, limit) = if self.0.len() >= ADDRESSES_MAX {
             ("addresses", ADDRESSES_MAX)
         } else if networks.len() > NETWORKS_MAX {
             ("networks", NETWORKS_MAX)
         } else {
             return None;
         };
-        let message = format!("too many {what}: the limit is {most}");
+        let message = format!("too many {what}: the limit is {limit}");
         Some((Severity::Error, message))
     }
 }
@@ -255,7 +254,7 @@ fn is_network(name: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
-/// An address that another host can have, in its one spelling.
+/// Parses a unicast address that another host can have, and returns its canonical form.
 pub(super) fn usable(text: &str) -> Result<IpAddr, String> {
     let Ok(address) = text.parse::<IpAddr>() else {
         let found = quoted(text);
@@ -292,11 +291,11 @@ mod tests {
     fn read(text: &str) -> (List, Vec<String>) {
         let mut list = List::default();
         let problems = list.read_file(Path::new("hosts"), text);
-        let told = problems
+        let messages = problems
             .iter()
             .map(|problem| format!("{}: {problem}", problem.severity))
             .collect();
-        (list, told)
+        (list, messages)
     }
 
     fn targets(list: &List) -> Vec<String> {
@@ -333,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn every_wrong_line_is_told_at_once_with_what_would_be_right() {
+    fn all_invalid_lines_are_reported_with_the_expected_format() {
         let (list, problems) = read(
             "compute-1 10.0.0.1\n\
              compute-1 management compute-1.example\n\
@@ -375,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_resources_are_told_with_their_source() {
+    fn invalid_resources_are_reported_with_their_source() {
         for url in [
             "10.0.0.1",
             "http://10.0.0.1?host=a&network=b",
@@ -448,7 +447,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_target_reads_its_own_url(host in "[a-z][a-z0-9]{0,9}", network in "[a-z0-9._-]{1,9}", address: u128, v4: bool) {
+        fn target_url_round_trips(host in "[a-z][a-z0-9]{0,9}", network in "[a-z0-9._-]{1,9}", address: u128, v4: bool) {
             let address = if v4 { IpAddr::from(u32::try_from(address % (1 << 32)).unwrap().to_be_bytes()) } else { IpAddr::from(address.to_be_bytes()) };
             if let Ok(target) = HostAddress::new(&host, &network, &address.to_string()) {
                 prop_assert_eq!(HostAddress::from_url(&target.to_string()), Ok(target));
@@ -456,7 +455,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_is_too_strange(text in any::<String>(), url in "icmp://[\\[\\]:a-f0-9?&=.]{0,30}") {
+        fn arbitrary_input_does_not_panic(text in any::<String>(), url in "icmp://[\\[\\]:a-f0-9?&=.]{0,30}") {
             let _ = read(&text);
             let _ = HostAddress::from_url(&url);
         }

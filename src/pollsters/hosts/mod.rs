@@ -38,9 +38,9 @@ use crate::model::{FailReason, Sample, UtcTime, Volume, metadata, meters};
 #[deprecated(note = "renamed to `settle`")]
 pub use self::settle as sight;
 
-/// The pollster's name, and the name under which a whole round fails.
+/// The pollster's name, also used in `pollster.failed` when a whole round fails.
 pub const NAME: &str = "host.connectivity";
-/// Before a network, or a host and a network: the name under which its readings fail.
+/// Prefix of the `pollster.failed` resource ID for a network, or for one host on a network.
 const NETWORK: &str = "host_network";
 
 /// Probes other hosts.
@@ -54,8 +54,8 @@ pub struct HostsPollster {
 }
 
 impl HostsPollster {
-    /// A pollster for the hosts that the resources name and those that the local collector lists. Invalid resources
-    /// were reported when the configuration was read.
+    /// Creates a pollster for the hosts in the source's resources and in the local collector's list. Invalid resources
+    /// are skipped; they were reported when the configuration was read.
     pub fn new(context: &Context) -> Self {
         let (settings, compute) = (&context.settings, &context.settings.compute);
         let resources = context.resources.iter();
@@ -139,7 +139,7 @@ impl Pollster for HostsPollster {
         let void = probe(
             &mut attempts,
             |address| self.networks.is_lossless(address),
-            |aims| prober::probe(self.plan, aims, &[]),
+            |probe_targets| prober::probe(self.plan, probe_targets, &[]),
         );
         let tallies = attempts.iter().map(|attempt| attempt.tally);
         self.probes = count_probes(self.plan.count, tallies, void.is_some());
@@ -173,9 +173,9 @@ fn attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
         let path = path_to(&mut routes, target);
         Attempt::new(target, target.address, path)
     });
-    let is_ours = |path: LocalPath| path.interface == Some(LOOPBACK);
+    let is_local = |path: LocalPath| path.interface == Some(LOOPBACK);
     attempts
-        .filter(|attempt| !attempt.path.is_ok_and(is_ours))
+        .filter(|attempt| !attempt.path.is_ok_and(is_local))
         .collect()
 }
 
@@ -211,8 +211,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_lost_something_has_our_own_path_looked_at_again() {
-        // By now its route leads by the loopback, as it does on every host.
+    fn local_path_is_rechecked_after_probe_loss() {
+        // A loopback address, so the second route lookup finds another interface on any test machine.
         let target = Target {
             host: Some("a".into()),
             network: "m".into(),
@@ -246,6 +246,6 @@ mod tests {
         let ups: Vec<_> = attempts.iter().map(is_up).collect();
         assert_eq!(ups, [Err(FailReason::NoWitness), Ok(true), Ok(true)]);
         let interface = attempts[0].path.unwrap().interface;
-        assert_eq!(interface, Some(7), "it was probed by this one");
+        assert_eq!(interface, Some(7), "the interface used for probing is kept");
     }
 }

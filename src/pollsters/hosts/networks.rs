@@ -43,7 +43,7 @@ pub(super) struct Networks {
 
 #[derive(Debug, Default)]
 struct Network {
-    /// When it was first and last probed.
+    /// When the network was first and last probed.
     probed: Option<(Instant, Instant)>,
     /// Up to two machines that have replied; `None` is a router or storage gateway.
     responders: BTreeSet<Option<String>>,
@@ -77,7 +77,7 @@ impl Networks {
         self.lossless.contains(&address)
     }
 
-    /// Records the replies of a round whose silences say nothing.
+    /// Records only the replies of a void round, whose missing replies are not evidence.
     pub(super) fn void_round(&mut self, attempts: &[Attempt<&Target>]) {
         let has_reply = |one: &&Attempt<_>| one.tally.is_some_and(|tally| tally.answered > 0);
         for attempt in attempts.iter().filter(has_reply) {
@@ -88,7 +88,7 @@ impl Networks {
         }
     }
 
-    /// Records a round of `count` probes per address, and returns the findings that matter, by network.
+    /// Records a round of `count` probes per address, and returns the reportable findings by network.
     pub(super) fn round<'t>(
         &mut self,
         attempts: &[Attempt<&'t Target>],
@@ -116,7 +116,7 @@ impl Networks {
         findings
     }
 
-    /// Why nothing has ever replied on any network, if that is so.
+    /// Returns the failure reason if no address has ever replied on any network.
     pub(super) fn unreachable(&self) -> Option<FailReason> {
         let mut networks = self.networks.values();
         let is_unreached = |network: &Network| network.responders.is_empty();
@@ -159,7 +159,7 @@ impl Network {
         verdicts
     }
 
-    /// One finding per host, from the address that is furthest from being down.
+    /// Returns one finding per host, using the best verdict among its addresses.
     fn findings(&self, verdicts: Verdicts<'_>) -> Vec<Finding> {
         const UP: u8 = 3;
         let rank = |verdict: Option<PingVerdict>| match verdict {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learned_network_matters_once_another_host_has_replied_on_it() {
+    fn learned_network_is_reported_once_another_host_replies_on_it() {
         let targets = learned(&[("a", "m"), ("b", "m"), ("a", "s"), ("b", "s")]);
         let mut networks = Networks::default();
         assert_eq!(rounds(&mut networks, &targets, &[]), [""; 0]);

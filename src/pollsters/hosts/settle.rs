@@ -16,18 +16,18 @@ use crate::model::FailReason;
 #[deprecated(note = "renamed to `SettleTimer`")]
 pub use self::SettleTimer as Sight;
 
-/// How long Linux asks for a neighbour before it gives up: three requests, a second apart.
+/// Duration of Linux's neighbour resolution before it fails: three requests, one second apart.
 pub const SETTLE: Duration = Duration::from_secs(3);
 
-/// What an observer knows of its own sight.
+/// Tracks since when the observer has had a working view of each network.
 #[derive(Debug, Clone, Default)]
 pub struct SettleTimer {
     clear_since: BTreeMap<String, Instant>,
 }
 
 impl SettleTimer {
-    /// Takes in one network's verdicts of the round that was due `now`, and gives them back without
-    /// the losses that come too soon.
+    /// Filters one network's verdicts for the round due at `now`. Losses within [`SETTLE`] of the network becoming
+    /// observable are replaced by `NoWitness`.
     pub fn settled(
         &mut self,
         network: &str,
@@ -59,7 +59,7 @@ mod tests {
     use crate::model::GatewayStatus;
 
     #[test]
-    fn a_loss_counts_once_the_network_has_been_seen_clearly_for_a_while() {
+    fn loss_counts_only_after_the_settle_time() {
         let of = |status| {
             Ok(PingResult {
                 status,
@@ -68,27 +68,38 @@ mod tests {
             })
         };
         let (up, lost) = (of(GatewayStatus::Answered), of(GatewayStatus::Silent));
-        let blind = Err(FailReason::NoWitness);
+        let no_witness = Err(FailReason::NoWitness);
         let start = clock::now();
-        let mut sight = SettleTimer::default();
+        let mut timer = SettleTimer::default();
         let mut see = |second, verdicts: &[PingVerdict]| {
             let now = start + Duration::from_secs(second);
-            sight.settled("m", verdicts.to_vec(), now)
+            timer.settled("m", verdicts.to_vec(), now)
         };
         for second in 0..3 {
-            assert_eq!(see(second, &[up, lost]), [up, blind], "a start, {second} s");
+            assert_eq!(
+                see(second, &[up, lost]),
+                [up, no_witness],
+                "a start, {second} s"
+            );
         }
         assert_eq!(see(3, &[up, lost]), [up, lost]);
         assert_eq!(see(4, &[up, lost]), [up, lost]);
-        assert_eq!(see(5, &[blind, blind]), [blind, blind]);
+        assert_eq!(see(5, &[no_witness, no_witness]), [no_witness, no_witness]);
         for second in 6..9 {
-            assert_eq!(see(second, &[up, lost]), [up, blind], "{second} s");
+            assert_eq!(see(second, &[up, lost]), [up, no_witness], "{second} s");
         }
         assert_eq!(see(9, &[up, lost]), [up, lost]);
-        let ours = Err(FailReason::NoBuffers);
-        assert_eq!(see(10, &[up, ours]), [up, ours], "of one host alone");
+        let local_fault = Err(FailReason::NoBuffers);
+        assert_eq!(
+            see(10, &[up, local_fault]),
+            [up, local_fault],
+            "of one host alone"
+        );
         assert_eq!(see(11, &[up, lost]), [up, lost]);
-        assert_eq!(see(12, &[ours, ours]), [ours, ours]);
-        assert_eq!(see(13, &[up, lost]), [up, blind]);
+        assert_eq!(
+            see(12, &[local_fault, local_fault]),
+            [local_fault, local_fault]
+        );
+        assert_eq!(see(13, &[up, lost]), [up, no_witness]);
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct SilenceTracker {
     loss: f64,
     /// The addresses that replied in the last round with any reply; 0 while the network is unreachable.
     witnesses: u32,
-    /// The probes that they have missed since.
+    /// The probes that those witnesses have missed since that round.
     missed_by_witnesses: u32,
     silent: BTreeMap<IpAddr, Silence>,
 }
@@ -166,9 +166,9 @@ mod tests {
 
     #[test]
     fn silence_needs_witnesses_and_a_reply_resets_it() {
-        let (well, dead, blind): (&[u32], &[u32], &[u32]) = (&[4, 4], &[0, 4], &[0, 0]);
+        let (healthy, dead, blind): (&[u32], &[u32], &[u32]) = (&[4, 4], &[0, 4], &[0, 0]);
         for (rounds, expected) in [
-            (vec![well, dead, dead, dead, dead], "1..00"),
+            (vec![healthy, dead, dead, dead, dead], "1..00"),
             (vec![dead, dead, dead, &[1, 4], dead], "..01."),
             (vec![blind, blind, blind, blind], "xxxx"),
             (vec![&[4], &[0], &[0], &[0], &[0]], "1..xx"),
@@ -181,7 +181,7 @@ mod tests {
         ] {
             assert_eq!(history(&rounds, SECOND), expected, "{rounds:?}");
         }
-        assert_eq!(history(&[well, dead, dead], SECOND * 30), "1.0");
+        assert_eq!(history(&[healthy, dead, dead], SECOND * 30), "1.0");
     }
 
     /// Replies to one round's probes with 30 % loss in each direction.

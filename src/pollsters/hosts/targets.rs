@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use super::list::{HostAddress, usable};
 use crate::model::is_host_name;
 
-/// The most learned addresses that one observer probes. Further hosts are left out whole, because a host that is probed
-/// on only some of its networks could be reported as down while it is running.
+/// Maximum number of learned addresses that one observer probes. Further hosts are skipped entirely, because a host
+/// that is probed on only some of its networks could be reported as down while it is running.
 pub(super) const LEARNED_ADDRESSES_MAX: usize = 5_000;
 /// The longest learned host name that leaves room for the observer and the network in a resource ID.
 const HOST_BYTES_MAX: usize = 128;
@@ -27,7 +27,7 @@ pub(super) struct Target {
     pub(super) is_configured: bool,
 }
 
-/// What to probe.
+/// The result of target selection.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Selection {
     pub(super) targets: Vec<Target>,
@@ -39,7 +39,7 @@ pub(super) struct Selection {
 pub(super) struct Observer {
     pub(super) host: String,
     pub(super) configured: Vec<HostAddress>,
-    /// The most addresses that fit into one round.
+    /// Maximum number of addresses that fit into one round.
     pub(super) capacity: usize,
 }
 
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_beyond_the_limit_are_left_out_whole() {
+    fn hosts_beyond_the_limit_are_skipped_entirely() {
         let reported = [
             ("a", "10.1.0.1/24 10.2.0.1/24"),
             ("b", "10.1.0.2/24 10.2.0.2/24"),

@@ -17,7 +17,7 @@ use crate::model::{ProbeTargets, Shared};
 const READ_EVERY: Duration = Duration::from_secs(1);
 /// How long the start waits for the first read, so that the first round normally has all targets.
 const FIRST_READ_WAIT: Duration = Duration::from_millis(500);
-/// Ample for ten thousand hosts. A longer file is reported as invalid.
+/// Maximum size of the targets file, ample for ten thousand hosts. A longer file is reported as invalid.
 const TARGETS_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The number of skipped hosts that the log names.
 const NAMED: usize = 10;
@@ -30,14 +30,14 @@ pub(super) struct TargetList {
     pub(super) is_learning: bool,
 }
 
-/// The thread ends when this is dropped.
+/// Handle of the watcher thread, which exits when this is dropped.
 pub(super) struct Watcher {
     pub(super) list: Shared<TargetList>,
     _running: Sender<()>,
 }
 
 impl Watcher {
-    /// `gateways` are the storage gateways, which serve as witnesses.
+    /// Starts the watcher thread. `gateways` are the storage gateways, which serve as witnesses.
     pub(super) fn start(observer: Observer, state_path: &Path, gateways: BTreeSet<IpAddr>) -> Self {
         let configured = select(&observer, &BTreeMap::new(), &BTreeSet::new(), |_| false);
         let list = Shared::new(TargetList {
@@ -149,14 +149,14 @@ mod tests {
 
     #[test]
     fn an_invalid_or_newer_file_keeps_the_previous_targets() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut reader = Reader {
             observer: Observer {
                 host: "controller".into(),
                 configured: Vec::new(),
                 capacity: 10,
             },
-            path: folder.path().join(ProbeTargets::FILE),
+            path: directory.path().join(ProbeTargets::FILE),
             gateways: BTreeSet::new(),
             list: Shared::new(TargetList {
                 targets: Vec::new(),

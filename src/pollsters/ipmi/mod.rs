@@ -17,34 +17,34 @@ use crate::clock;
 use crate::config::IpmiSettings;
 use crate::model::{FailReason, Sample, UtcTime, metadata, meters};
 
-/// The name under which it fails.
+/// The pollster's name, also used in `pollster.failed`.
 pub const NAME: &str = "hardware.ipmi";
 
-/// What ipmitool may print in one run: a thousand sensors are 60 KB; with more it is killed.
+/// Maximum output of one ipmitool run; beyond it, ipmitool is killed. A thousand sensors produce 60 KB.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
-/// What ipmitool may allocate. It needs ten; with less than it wants it fails.
+/// Address space limit for ipmitool, which needs about 10 MB and fails if it hits the limit.
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
 
-/// The devices at which ipmitool finds the kernel's driver.
+/// The device paths at which ipmitool looks for the kernel driver.
 const DEVICES: [&str; 3] = ["/dev/ipmi0", "/dev/ipmi/0", "/dev/ipmidev/0"];
-/// What ipmitool says if it finds none of them.
+/// ipmitool's error message when it cannot open any of [`DEVICES`].
 const NO_DEVICE: &str = "Could not open device";
 
-/// Asks one BMC.
+/// Polls the local BMC.
 pub struct Ipmi {
     host: String,
     settings: IpmiSettings,
     time: Duration,
     ending: Arc<AtomicBool>,
-    /// How the last round failed, so that the log hears of each failure once.
+    /// The previous round's failure, so that each failure is logged only once.
     last: Option<FailReason>,
 }
 
-/// Why there is no answer, or None if the agent ends; and what ipmitool said to it.
+/// The failure reason (`None` on agent shutdown) and ipmitool's stderr output.
 type IpmiFailure = (Option<FailReason>, String);
 
 impl Ipmi {
-    /// A pollster of this node's BMC.
+    /// Creates a pollster for this node's BMC.
     pub fn new(context: &Context) -> Self {
         let settings = &context.settings.ipmi;
         Ipmi {
@@ -56,16 +56,16 @@ impl Ipmi {
         }
     }
 
-    /// Both questions; the second has what time the first left. What was found out before something
-    /// failed is kept.
-    fn ask(&mut self, deadline: Instant, samples: &mut Vec<Sample>) -> Result<(), IpmiFailure> {
+    /// Queries chassis power and then the sensors, under one shared deadline. Samples collected before a failure are
+    /// kept.
+    fn query(&mut self, deadline: Instant, samples: &mut Vec<Sample>) -> Result<(), IpmiFailure> {
         let power = self.ipmitool(&["chassis", "power", "status"], deadline);
-        let is_on = answer(&power, read::power)?;
+        let is_on = parse_report(&power, read::power)?;
         let now = clock::utc();
         let meter = meters::IPMI_CHASSIS_POWER;
         samples.push(Sample::of_host(meter, is_on.into(), &self.host, now));
         let sensors = self.ipmitool(&["sdr", "elist", "full"], deadline);
-        let list = answer(&sensors, read::sensors)?;
+        let list = parse_report(&sensors, read::sensors)?;
         let now = clock::utc();
         let measured = list.measured.into_iter();
         samples.extend(measured.map(|sensor| self.sensor(sensor, now)));
@@ -73,10 +73,10 @@ impl Ipmi {
         Ok(())
     }
 
-    fn ipmitool(&self, words: &[&str], deadline: Instant) -> CommandReport {
+    fn ipmitool(&self, arguments: &[&str], deadline: Instant) -> CommandReport {
         let order = CommandOrder {
             command: &self.settings.command,
-            more: words,
+            more: arguments,
             user: None,
             limits: CommandLimits {
                 time: deadline.saturating_duration_since(clock::now()),
@@ -100,11 +100,11 @@ impl Ipmi {
 impl Pollster for Ipmi {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         let mut samples = Vec::new();
-        let asked = self.ask(clock::now() + self.time, &mut samples);
-        let (failure, errors) = asked.err().unwrap_or_default();
+        let result = self.query(clock::now() + self.time, &mut samples);
+        let (failure, errors) = result.err().unwrap_or_default();
         if is_absent(&errors) {
-            static SAID: Once = Once::new();
-            SAID.call_once(|| {
+            static LOGGED: Once = Once::new();
+            LOGGED.call_once(|| {
                 tracing::info!(
                     errors,
                     "no BMC found on this node; IPMI meters are not reported"
@@ -112,16 +112,19 @@ impl Pollster for Ipmi {
             });
             return samples;
         }
-        log::said(NAME, &errors, failure, self.last);
+        log::log_stderr(NAME, &errors, failure, self.last);
         self.last = failure;
         samples.extend(failure.map(|reason| failed(&self.host, NAME, reason, clock::utc())));
         samples
     }
 }
 
-/// What a report says. An answer counts even if ipmitool ends with an error behind it: many BMCs deny
-/// one sensor of a hundred.
-fn answer<T>(report: &CommandReport, read: impl Fn(&str) -> Option<T>) -> Result<T, IpmiFailure> {
+/// Parses the output of an ipmitool run. Valid output is accepted despite a non-zero exit status, because many BMCs
+/// fail on an occasional sensor.
+fn parse_report<T>(
+    report: &CommandReport,
+    read: impl Fn(&str) -> Option<T>,
+) -> Result<T, IpmiFailure> {
     let failure = match report.end {
         CommandEnd::Exited(status) => match read(&String::from_utf8_lossy(&report.output)) {
             Some(found) if status == 0 || !report.output.is_empty() => return Ok(found),
@@ -134,7 +137,7 @@ fn answer<T>(report: &CommandReport, read: impl Fn(&str) -> Option<T>) -> Result
     Err((failure, report.errors.clone()))
 }
 
-/// Whether there is no device at all; one that is there and can't be opened is a failure.
+/// Whether the node has no IPMI device. A device that exists but cannot be opened is a failure instead.
 fn is_absent(errors: &str) -> bool {
     errors.contains(NO_DEVICE) && !DEVICES.iter().any(|device| Path::new(device).exists())
 }

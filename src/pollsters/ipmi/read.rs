@@ -6,53 +6,56 @@ use std::collections::BTreeSet;
 
 use crate::model::{Meter, Volume, meters};
 
-/// The most sensors of one chassis. Big ones have three hundred; the rest of the list is left out.
+/// Maximum number of sensors per chassis; the rest are skipped. Large servers have about three hundred.
 const SENSORS_MAX: usize = 1024;
 
-/// The longest name of a sensor. The BMC's records have room for 16 characters, ipmitool may add some;
-/// a sensor with a longer one is left out.
+/// Maximum length of a sensor name; a sensor with a longer one is skipped. BMC records hold 16 characters, and ipmitool
+/// may add some.
 const SENSOR_NAME_CHARS_MAX: usize = 64;
 
-/// A sensor that measures something.
+/// A sensor with a numeric reading.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Sensor {
-    /// Its name as the BMC has it.
+    /// The name reported by the BMC.
     pub(super) name: String,
-    /// What tells it from others: its name and number, as Ceilometer makes them a part of the resource.
+    /// The sensor's name and number, formatted as in Ceilometer's resource IDs.
     pub(super) id: String,
-    /// What it measures.
+    /// The meter that matches the sensor's unit.
     pub(super) meter: Meter,
-    /// How much.
+    /// The measured value.
     pub(super) volume: Volume,
 }
 
-/// Reads `ipmitool chassis power status`.
+/// Parses the output of `ipmitool chassis power status`.
 pub(super) fn power(text: &str) -> Option<bool> {
-    let says = |words: &str| text.lines().any(|line| line.trim() == words);
-    match (says("Chassis Power is on"), says("Chassis Power is off")) {
+    let has_line = |expected_line: &str| text.lines().any(|line| line.trim() == expected_line);
+    match (
+        has_line("Chassis Power is on"),
+        has_line("Chassis Power is off"),
+    ) {
         (true, false) => Some(true),
         (false, true) => Some(false),
         _ => None,
     }
 }
 
-/// What a list of sensors holds.
+/// A parsed sensor list.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Sensors {
-    /// Those that have a meter.
+    /// Sensors that map to a meter.
     pub(super) measured: Vec<Sensor>,
-    /// Those that measure something and have none, each with the reason.
+    /// Sensors that have a value but were skipped, each with the reason.
     pub(super) left_out: Vec<String>,
 }
 
-/// Reads `ipmitool sdr elist full`, of which each line is `name | number | status | entity | reading`.
-/// Sensors that are off, or have states alone, are no measurement; None if not one line is a sensor's.
+/// Parses the output of `ipmitool sdr elist full`, whose lines are `name | number | status | entity | reading`.
+/// Disabled and discrete sensors are ignored. Returns `None` for non-empty output without any sensor line.
 pub(super) fn sensors(text: &str) -> Option<Sensors> {
     let mut is_list = text.trim().is_empty();
     let mut seen = BTreeSet::new();
     let mut sensors = Sensors::default();
     for line in text.lines() {
-        // From the right, because a name may hold anything.
+        // Split from the right, because a name may contain `|`.
         let fields: Vec<&str> = line.rsplitn(5, '|').map(str::trim).collect();
         let [reading, _entity, _status, number, name] = fields[..] else {
             continue;
@@ -87,8 +90,7 @@ fn is_number(hex: &str) -> bool {
     (1..=4).contains(&hex.len()) && hex.chars().all(|c| c.is_ascii_hexdigit())
 }
 
-/// Value and unit of a reading. Behind them, divided by commas, ipmitool puts the states that the sensor
-/// is in.
+/// Extracts the value and unit of a reading. ipmitool appends the sensor's states after commas.
 fn measured(reading: &str) -> Option<(f64, &str)> {
     let (value, unit) = reading.split(',').next()?.split_once(' ')?;
     Some((value.parse().ok()?, unit.trim()))
@@ -111,8 +113,8 @@ fn sensor(name: &str, number: &str, value: f64, unit: &str) -> Result<Sensor, &'
     })
 }
 
-/// The meter of a unit, and the value in the meter's own. Fans in per cent have none: one meter has one
-/// unit.
+/// Returns the meter for a unit, and the value converted to the meter's unit. Fan speeds in percent are unsupported,
+/// because a meter has only one unit.
 fn meter(unit: &str, value: f64) -> Option<(Meter, f64)> {
     let celsius = |degrees: f64| (degrees * 1000.0).round() / 1000.0;
     match unit {
@@ -133,7 +135,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn power_is_on_off_or_not_said() {
+    fn power_status_parses_as_on_off_or_unknown() {
         for (text, expected) in [
             ("Chassis Power is on\n", Some(true)),
             ("Chassis Power is off\n", Some(false)),
@@ -145,8 +147,8 @@ mod tests {
         }
     }
 
-    /// Printed by ipmitool 1.8.19 for a simulated BMC (the first six), and lines of the same shape
-    /// with what real boards have: long names, states without a value, other units.
+    /// The first six lines are ipmitool 1.8.19's output for a simulated BMC. The rest imitate real boards: long names,
+    /// states without a value, other units.
     const LIST: &str = "\
 CPU Temp         | 01h | ok  |  3.1 | 41 degrees C
 12V              | 02h | ok  |  7.1 | 12 Volts
@@ -167,7 +169,7 @@ Power Supplies   | 05h | ok  | 10.4 | Fully Redundant
 ";
 
     #[test]
-    fn sensors_with_a_value_have_a_meter_and_the_ids_that_ceilometer_gives_them() {
+    fn numeric_sensors_get_meters_and_ceilometer_ids() {
         let sensors = sensors(LIST).unwrap();
         let short: Vec<(&str, &str, &str, f64)> = sensors
             .measured
@@ -202,7 +204,7 @@ Power Supplies   | 05h | ok  | 10.4 | Fully Redundant
     }
 
     #[test]
-    fn what_is_no_list_of_sensors_is_not_taken_for_an_empty_one() {
+    fn invalid_output_is_not_an_empty_sensor_list() {
         assert_eq!(sensors(""), Some(Sensors::default()));
         assert_eq!(
             sensors("VBAT | 33h | ns | 7.1 | No Reading\n"),
@@ -218,7 +220,7 @@ Power Supplies   | 05h | ok  | 10.4 | Fully Redundant
 
     proptest! {
         #[test]
-        fn no_text_is_too_strange(text in any::<String>()) {
+        fn arbitrary_input_does_not_panic(text in any::<String>()) {
             power(&text);
             sensors(&text);
             sensors(&format!("a | 01h | ok | 7.1 | {text}"));

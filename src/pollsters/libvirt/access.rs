@@ -53,7 +53,7 @@ impl AccessProblem {
         }
     }
 
-    /// What the operator should do.
+    /// Returns the remedy to show to the operator.
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::Polkit => {

@@ -41,7 +41,7 @@ pub const METERS: &[Meter] = &[
     Meter::new("network.outgoing.packets.drop", Cumulative, "packet"),
 ];
 
-/// libvirt's counters of a disk, by meter; the names stand behind `block.N.`.
+/// Maps disk meters to libvirt's counter names, without the `block.N.` prefix.
 const DISK_COUNTERS: &[(&str, &str)] = &[
     ("disk.device.capacity", "capacity"),
     ("disk.device.read.requests", "rd.reqs"),
@@ -54,7 +54,7 @@ const DISK_COUNTERS: &[(&str, &str)] = &[
     ("disk.device.usage", "physical"),
 ];
 
-/// libvirt's counters of an interface, by meter; the names stand behind `net.N.`.
+/// Maps interface meters to libvirt's counter names, without the `net.N.` prefix.
 const INTERFACE_COUNTERS: &[(&str, &str)] = &[
     ("network.incoming.bytes", "rx.bytes"),
     ("network.incoming.packets", "rx.pkts"),
@@ -66,10 +66,10 @@ const INTERFACE_COUNTERS: &[(&str, &str)] = &[
     ("network.outgoing.packets.drop", "tx.drop"),
 ];
 
-/// The most disks, interfaces or processors that are read of one domain; QEMU has fewer.
+/// Maximum number of disks, interfaces or vCPUs read per domain. QEMU supports fewer.
 const DEVICES_MAX: i64 = 1024;
 
-/// The samples of one domain. `metadata` is what its `instance` sample carries.
+/// Builds the samples of one domain. `metadata` is the metadata of its `instance` sample.
 pub fn samples(
     domain: &Domain,
     counters: &Counters,
@@ -95,7 +95,7 @@ pub fn samples(
         let device = ("net", interface.name.as_str());
         guest.device(device, INTERFACE_COUNTERS, resource, &interface.metadata);
     }
-    // What the flavor says, which only Nova's instances have.
+    // Flavor sizes exist only for Nova instances.
     if let Some(nova) = &domain.nova {
         guest.number("disk.root.size", Some(nova.root_disk));
         guest.number("disk.ephemeral.size", Some(nova.ephemeral));
@@ -103,7 +103,7 @@ pub fn samples(
     guest.samples
 }
 
-/// One domain whose samples are being made.
+/// Builder for the samples of one domain.
 struct Guest<'a> {
     domain: &'a Domain,
     counters: &'a Counters,
@@ -135,13 +135,13 @@ impl Guest<'_> {
         self.add("cpu", self.cpu_time().map(Volume::Int), uuid, cpu_number);
         self.number("vcpus", vcpus);
         for (meter, kibibytes) in memory {
-            #[allow(clippy::cast_precision_loss)] // memory has no 2^53 KiB
+            #[allow(clippy::cast_precision_loss)] // memory sizes are far below 2^53 KiB
             let mebibytes = kibibytes.map(|kibibytes| Volume::ratio(kibibytes as f64 / 1024.0));
             self.add(meter, mebibytes, uuid, Metadata::new());
         }
     }
 
-    /// Nanoseconds of processor time: what the vCPUs ran and waited, where all of them say so.
+    /// CPU time in nanoseconds: the sum of the vCPUs' run and wait times if all report them, otherwise `cpu.time`.
     fn cpu_time(&self) -> Option<i64> {
         let number = |name: &str| self.counters.number(name);
         let maximum = number("vcpu.maximum").unwrap_or(0).min(DEVICES_MAX);
@@ -157,7 +157,7 @@ impl Guest<'_> {
         }
     }
 
-    /// Adds what libvirt counted of the device of this kind and name; nothing if there is none.
+    /// Adds the counters of the device with this kind and name, if libvirt reports it.
     fn device(
         &mut self,
         (kind, name): (&str, &str),
@@ -168,14 +168,14 @@ impl Guest<'_> {
         let counters = self.counters;
         let count = counters.number(&format!("{kind}.count")).unwrap_or(0);
         let mut devices = (0..count.min(DEVICES_MAX)).map(|device| format!("{kind}.{device}"));
-        let is_it = |device: &String| counters.text(&format!("{device}.name")) == Some(name);
-        let Some(device) = devices.find(is_it) else {
+        let has_name = |device: &String| counters.text(&format!("{device}.name")) == Some(name);
+        let Some(device) = devices.find(has_name) else {
             return;
         };
         for (meter, counter) in meters {
             let number = |counter: &str| counters.number(&format!("{device}.{counter}"));
             let volume = match *counter {
-                // A CD-ROM's capacity is aligned downwards by libvirt, its physical size is not.
+                // libvirt rounds a CD-ROM's capacity down, but not its physical size.
                 "capacity" => number("capacity").max(number("physical")),
                 counter => number(counter),
             };
@@ -183,7 +183,7 @@ impl Guest<'_> {
         }
     }
 
-    /// Adds a whole number about the instance itself, if there is one.
+    /// Adds an integer sample for the instance itself, if the value is present.
     fn number(&mut self, meter: &str, number: Option<i64>) {
         let uuid = &self.domain.uuid;
         self.add(meter, number.map(Volume::Int), uuid, Metadata::new());

@@ -12,37 +12,36 @@ use sha2::{Digest, Sha224};
 
 use crate::model::{Metadata, Value, metadata as entries};
 
-/// The longest XML that is read, in bytes. A guest with a hundred disks has 60 KB; a longer one is
-/// refused, and its instance is known by what libvirt says elsewhere.
+/// Maximum XML size in bytes. A guest with a hundred disks has 60 KB. Larger XML is rejected, and the instance is
+/// reported with only the data from other libvirt calls.
 const XML_BYTES_MAX: usize = 1 << 20;
 
-/// The most elements, texts and comments in one XML. A guest with a hundred disks has 4,000; beyond
-/// it the XML is refused as one that is too long.
+/// Maximum number of elements, texts and comments in one document; beyond it the XML is rejected. A guest with a
+/// hundred disks has 4,000.
 const NODES_MAX: u32 = 65_536;
 
-/// The most equals signs from one `<` to the next, which bounds the attributes of an element. A guest has
-/// 20 of them at most. The parser compares each attribute with each other, which would take minutes for
-/// what fits into [`XML_BYTES_MAX`]; an XML with more is refused.
+/// Maximum number of equals signs between one `<` and the next, which bounds an element's attributes; beyond it the XML
+/// is rejected. A real guest has at most 20. Parsing is quadratic in the number of attributes, and could take minutes
+/// within [`XML_BYTES_MAX`].
 const ATTRIBUTES_MAX: usize = 512;
 
-/// The most times that an XML may say `xmlns`. A guest's says it twice. The parser compares each namespace
-/// with all that hold around it; an XML with more is refused.
+/// Maximum occurrences of `xmlns`; beyond it the XML is rejected. A real guest has two. The parser compares each
+/// namespace with all those in scope.
 const NAMESPACES_MAX: usize = 256;
 
-/// The longest name, id or property that is kept, in characters: Nova's own columns hold as many. The
-/// rest of a longer text is cut off; a property whose name is longer, or an id, is left out.
+/// Maximum length in characters of a name, ID or property, matching Nova's columns. Longer text is truncated; a longer
+/// ID, or a property with a longer name, is dropped.
 const TEXT_CHARS_MAX: usize = 255;
 
-/// The most properties of an image or of a flavor that are kept, as many as Nova lets one have. The
-/// rest, in the order of the XML, is left out.
+/// Maximum number of image or flavor properties, matching Nova's limit. The rest, in document order, are dropped.
 const PROPERTIES_MAX: usize = 128;
 
-/// The most bytes that the properties of an image or of a flavor may have together, so that a
-/// message with both fits into a datagram. What would go beyond is left out.
+/// Maximum total size of an image's or a flavor's properties, so that a message with both fits into a datagram.
+/// Properties that do not fit are dropped.
 const PROPERTIES_BYTES_MAX: usize = 12 * 1024;
 
-/// The most disks, and the most interfaces, of one domain that are kept; QEMU's PCI buses and Nova's
-/// quotas end earlier. The rest is left out, and has no statistics.
+/// Maximum number of disks, and of interfaces, per domain; QEMU's PCI buses and Nova's quotas allow fewer. Further
+/// devices are dropped and have no statistics.
 const DEVICES_MAX: usize = 1024;
 
 /// The namespaces of Nova's metadata, the newest first.
@@ -51,34 +50,35 @@ const NOVA_NAMESPACES: [&str; 2] = [
     "http://openstack.org/xmlns/libvirt/nova/1.0",
 ];
 
-/// What libvirt knows about one domain.
+/// A parsed libvirt domain definition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Domain {
-    /// Its UUID, which is Nova's id of the instance.
+    /// The domain UUID, which is also the Nova instance ID.
     pub uuid: String,
-    /// Its name on this host, such as `instance-0000002a`.
+    /// The libvirt domain name, such as `instance-0000002a`.
     pub name: String,
-    /// What Nova wrote about it; None for a guest that isn't Nova's, or whose metadata lacks what
-    /// Nova always writes (flavor, owner, name), as Ceilometer skips both.
+    /// Nova's metadata. `None` for a non-Nova guest or if a mandatory field (flavor, owner, name) is missing;
+    /// Ceilometer skips both cases.
     pub nova: Option<Nova>,
-    /// The names in the guest of the disks that have something in them, such as `vda`. libvirt gives their
-    /// statistics by these names, and an empty drive has none.
+    /// Target names, such as `vda`, of the disks that have a source. libvirt reports statistics under these names, and
+    /// none for an empty drive.
     pub disks: Vec<String>,
-    /// Its interfaces that have a name and an address.
+    /// The interfaces that have a device name and a MAC address.
     pub interfaces: Vec<Interface>,
-    /// Its writable disks, without the config drive.
+    /// The writable disks, without the config drive.
     pub(super) disk_sources: Vec<DiskSource>,
-    /// Those of them that are neither Cinder volumes nor swap. Nova rebuilds them on a host that does not have them.
+    /// The writable disks that are neither Cinder volumes nor swap. Nova rebuilds them on a host that does not have
+    /// them.
     pub(super) nova_disks: Vec<DiskSource>,
-    /// How many of them are Cinder volumes.
+    /// The number of Cinder volumes.
     pub(super) volumes: usize,
     pub(super) has_encrypted_volume: bool,
     pub(super) has_tpm: bool,
-    /// What is said about it wherever it runs, in whichever state.
+    /// The sample metadata that is independent of host and state.
     metadata: Metadata,
 }
 
-/// Where libvirt finds a disk.
+/// The source of a disk in the domain XML.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum DiskSource {
     File(String),
@@ -86,7 +86,7 @@ pub(super) enum DiskSource {
     Network {
         protocol: String,
         host: Option<String>,
-        /// All its hosts, each with its port if it has one.
+        /// All servers of the disk, each with its port if specified.
         servers: Vec<String>,
         name: String,
     },
@@ -95,7 +95,7 @@ pub(super) enum DiskSource {
 }
 
 impl DiskSource {
-    /// Its path or name.
+    /// Returns the disk's path or network name.
     pub(super) fn location(&self) -> &str {
         match self {
             DiskSource::File(path) | DiskSource::Block(path) => path,
@@ -104,60 +104,60 @@ impl DiskSource {
         }
     }
 
-    /// Whether it is the swap disk that a flavor adds, which holds nothing that survives a reboot.
+    /// Whether this is a flavor's swap disk, which holds nothing that survives a reboot.
     pub(super) fn is_swap(&self) -> bool {
         self.location().ends_with("disk.swap")
     }
 }
 
-/// What Nova wrote into the domain about its instance, beside what is metadata alone.
+/// The fields of Nova's domain metadata that are needed outside the sample metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Nova {
-    /// The name that its owner gave it.
+    /// The instance name chosen by its owner.
     pub display_name: Option<String>,
-    /// Who owns it.
+    /// The owner's user ID.
     pub user_id: String,
     /// The owner's project.
     pub project_id: String,
-    /// The flavor's root disk in GiB, as Ceilometer reckons it.
+    /// The flavor's root disk size in GiB, computed as in Ceilometer.
     pub root_disk: i64,
-    /// Its ephemeral disks.
+    /// The flavor's ephemeral disk size in GiB.
     pub ephemeral: i64,
 }
 
 /// An interface of a domain.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Interface {
-    /// Its name on this host, such as `tap0d1e2f3a-4b`, by which libvirt gives its statistics.
+    /// The host device name, such as `tap0d1e2f3a-4b`, under which libvirt reports statistics.
     pub name: String,
-    /// The filter that it runs through.
+    /// The name of the interface's network filter.
     pub fref: Option<String>,
-    /// What Ceilometer's meters of an interface say about it: `name`, `mac`, `fref` and
-    /// `parameters`, among them `interfaceid` and `bridge`.
+    /// Metadata for Ceilometer's interface meters: `name`, `mac`, `fref` and `parameters`, which include `interfaceid`
+    /// and `bridge`.
     pub metadata: Metadata,
 }
 
-/// Why a text is no domain.
+/// An error from parsing domain XML.
 #[derive(Debug, thiserror::Error)]
 pub enum DomainError {
-    /// Longer than is read.
+    /// The XML exceeds the size limit.
     #[error("failed to parse the domain XML: {0} bytes exceed the limit of {XML_BYTES_MAX}")]
     TooLong(usize),
-    /// With more attributes or namespaces than can be compared in time.
+    /// The XML has too many attributes or namespaces to parse in reasonable time.
     #[error(
         "failed to parse the domain XML: more than {ATTRIBUTES_MAX} attributes in an element or \
          {NAMESPACES_MAX} namespaces"
     )]
     TooIntricate,
-    /// Not well formed, with a document type, or with too many elements.
+    /// The XML is malformed, has a DTD, or has too many nodes.
     #[error("failed to parse the domain XML")]
     Unreadable(#[source] roxmltree::Error),
-    /// An element that every domain has is missing, empty or too long.
+    /// A mandatory element is missing, empty or too long.
     #[error("failed to parse the domain XML: <{0}> is missing or invalid")]
     Lacks(&'static str),
 }
 
-/// Reads what `virDomainGetXMLDesc` gives.
+/// Parses the output of `virDomainGetXMLDesc`.
 pub fn parse(xml: &str) -> Result<Domain, DomainError> {
     if xml.len() > XML_BYTES_MAX {
         return Err(DomainError::TooLong(xml.len()));
@@ -208,14 +208,15 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
 }
 
 impl Domain {
-    /// The metadata of the instance in Ceilometer's own meters (`instance`, `power.state` and the
-    /// statistics), as current Ceilometer has it with `instance_discovery_method =
-    /// libvirt_metadata`: `host` is the name of this node, `state` a `virDomainState`.
+    /// Returns the instance metadata for Ceilometer's own meters (`instance`, `power.state` and the statistics), as
+    /// current Ceilometer does with `instance_discovery_method = libvirt_metadata`. `host` is this node's name, and
+    /// `state` a `virDomainState`.
     ///
-    /// Two things differ. A state that only a later libvirt knows is null in `state` and in `status`;
-    /// Ceilometer fails. And of a guest that isn't Nova's, which Ceilometer skips, there is what can be
-    /// known: `display_name` and `name` (both the domain's name), `instance_id`, `instance_host`,
-    /// `status`, `state`, `os_type` and `architecture`. `host`, a hash of the project, is not.
+    /// There are two differences from Ceilometer:
+    /// - An unknown state from a newer libvirt gives null in `state` and `status`, where Ceilometer fails.
+    /// - A non-Nova guest, which Ceilometer skips, gets `display_name` and `name` (both the domain name),
+    ///   `instance_id`, `instance_host`, `status`, `state`, `os_type` and `architecture`. It has no `host`, which is a
+    ///   hash of the project.
     pub fn instance_metadata(&self, host: &str, state: i64) -> Metadata {
         let (status, power_state) = match state {
             0 => (Some("building"), Some("pending")),
@@ -233,7 +234,7 @@ impl Domain {
             ("state", or_null(power_state)),
         ]));
         if let Some(nova) = &self.nova {
-            // Nova's `hostId`: the same for all of a project's instances on a host, and telling it nothing else.
+            // Nova's `hostId`: equal for all of a project's instances on a host, without revealing the host name.
             let digest = Sha224::digest(format!("{}{host}", nova.project_id));
             metadata.insert(
                 "host".to_owned(),
@@ -252,7 +253,7 @@ fn map(entries: Metadata) -> Value {
     Value::Map(entries.into_iter().collect())
 }
 
-/// Nova's element, whatever it is called: libvirt finds metadata by its namespace alone.
+/// Finds Nova's metadata element by namespace only, as libvirt does.
 fn nova_element<'a>(root: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
     let metadata = child(root, "metadata")?;
     let within = |namespace: &str| {
@@ -264,7 +265,7 @@ fn nova_element<'a>(root: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
 
 fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
     let nova_flavor = child(instance, "flavor")?;
-    // 0 if there is no such element; None if it holds no number.
+    // A missing element counts as 0; a non-numeric one gives `None`.
     let number = |name| match child(nova_flavor, name) {
         Some(element) => element.text()?.trim().parse::<i64>().ok(),
         None => Some(0),
@@ -282,7 +283,7 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
     let name = attribute(nova_flavor, "name")?;
     let flavor_id = attribute(nova_flavor, "id").filter(|id| !id.is_empty());
     let mut flavor = entries([
-        // Before 2025.2 Nova wrote no id.
+        // Nova writes the flavor ID only since 2025.2.
         ("id", flavor_id.unwrap_or_else(|| name.clone()).into()),
         ("name", name.as_str().into()),
         ("vcpus", integer(vcpus)),
@@ -295,7 +296,7 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
         let specs = bounded(named(children(specs, "extraSpec")));
         flavor.insert("extra_specs".to_owned(), map(specs));
     }
-    // Who booted from a volume has no image.
+    // An instance that boots from a volume has no image.
     let mut roots = children(instance, "root");
     let image = roots.find(|root| root.attribute("type") == Some("image"));
     let image = image.and_then(id);
@@ -338,14 +339,14 @@ fn image_meta(image: Node<'_, '_>) -> Metadata {
     bounded(base.into_iter().chain(about).chain(own))
 }
 
-/// The texts of elements by their attribute `name`.
+/// Pairs each element's `name` attribute with its text.
 fn named<'a>(
     nodes: impl Iterator<Item = Node<'a, 'a>>,
 ) -> impl Iterator<Item = (&'a str, Option<&'a str>)> {
     nodes.filter_map(|node| Some((node.attribute("name")?, node.text())))
 }
 
-/// What fits of these, the last of several with one name.
+/// Collects the properties that fit the limits. For duplicate names, the last one wins.
 fn bounded<'a>(pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>) -> Metadata {
     let mut kept = Metadata::new();
     let mut bytes = 0;
@@ -456,14 +457,14 @@ fn interface(node: Node<'_, '_>) -> Option<Interface> {
     })
 }
 
-/// Children of this name, in the namespace of their parent or in none: libvirt takes Nova's
-/// namespace away before Ceilometer looks.
+/// Returns the children with this name, in their parent's namespace or in none. libvirt strips Nova's namespace before
+/// Ceilometer parses the metadata.
 fn children<'a>(node: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = Node<'a, 'a>> {
     let namespace = node.tag_name().namespace();
     node.children().filter(move |child| {
         let tag = child.tag_name();
-        let is_near = tag.namespace().is_none() || tag.namespace() == namespace;
-        child.is_element() && tag.name() == name && is_near
+        let is_same_namespace = tag.namespace().is_none() || tag.namespace() == namespace;
+        child.is_element() && tag.name() == name && is_same_namespace
     })
 }
 
@@ -471,7 +472,7 @@ fn child<'a>(node: Node<'a, 'a>, name: &'static str) -> Option<Node<'a, 'a>> {
     children(node, name).next()
 }
 
-/// The first grandchild of these names, whichever child it is in.
+/// Returns the first `inner` element within any `outer` child.
 fn path<'a>(node: Node<'a, 'a>, [outer, inner]: [&'static str; 2]) -> Option<Node<'a, 'a>> {
     children(node, outer).find_map(|outer| child(outer, inner))
 }
@@ -484,7 +485,7 @@ fn attribute(node: Node<'_, '_>, name: &str) -> Option<String> {
     node.attribute(name).map(cut)
 }
 
-/// The id in `uuid`. A part of one would be another one, so a long one is none.
+/// Returns the `uuid` attribute. An overlong ID gives `None`, because truncating it would yield a different ID.
 fn id(node: Node<'_, '_>) -> Option<String> {
     let id = node.attribute("uuid").filter(|id| is_short(id));
     id.map(str::to_owned)
@@ -522,11 +523,11 @@ mod tests {
         ))
     }
 
-    /// What Nova always writes, with this inside of the flavor and this behind it.
-    fn complete(in_flavor: &str, behind: &str) -> String {
+    /// Builds a domain with Nova's mandatory metadata, plus extra XML inside the flavor and after the owner.
+    fn complete(in_flavor: &str, trailing: &str) -> String {
         of_nova(&format!(
             "<nova:name>n</nova:name><nova:flavor name='f'>{in_flavor}</nova:flavor><nova:owner>\
-             <nova:user uuid='u'/><nova:project uuid='p'/></nova:owner>{behind}"
+             <nova:user uuid='u'/><nova:project uuid='p'/></nova:owner>{trailing}"
         ))
     }
 
@@ -535,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_of_nobody_says_what_can_be_known() {
+    fn non_nova_guest_has_basic_metadata() {
         let xml = document("<os><type arch='x86_64'>hvm</type></os>");
         let domain = parse(&xml).unwrap();
         assert_eq!(domain.nova, None);
@@ -554,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_the_future_is_null() {
+    fn unknown_domain_state_is_null() {
         let domain = parse(&document("")).unwrap();
         for state in [-1, 8, i64::MAX] {
             let metadata = domain.instance_metadata("n", state);
@@ -564,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_domain_is_refused() {
+    fn invalid_domain_xml_is_rejected() {
         let refusals = [
             ("", "failed to parse the domain XML"),
             ("<domain>", "failed to parse the domain XML"),
@@ -591,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_metadata_is_none() {
+    fn incomplete_nova_metadata_is_ignored() {
         let whole = complete("", "");
         assert!(nova_of(&whole).is_some());
         let damaged = [
@@ -615,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_xml_is_bounded() {
+    fn xml_size_and_node_count_are_bounded() {
         let with = |count: usize| document(&" ".repeat(count));
         let empty = with(0).len();
         assert!(parse(&with(XML_BYTES_MAX - empty)).is_ok());
@@ -624,7 +625,7 @@ mod tests {
             too_long.to_string(),
             "failed to parse the domain XML: 1048577 bytes exceed the limit of 1048576"
         );
-        // The root, the domain, name and uuid with their texts.
+        // Six nodes are fixed: the root, `domain`, and `name` and `uuid` with their texts.
         let with = |count: usize| parse(&document(&"<a/>".repeat(count)));
         let most = usize::try_from(NODES_MAX).unwrap() - 6;
         assert!(with(most).is_ok());
@@ -636,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_needs_no_stack() {
+    fn deeply_nested_xml_does_not_overflow_the_stack() {
         let read = || {
             let deep = "<a>".repeat(30_000) + &"</a>".repeat(30_000);
             let plain = parse(&document(&deep)).is_ok();
@@ -674,7 +675,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_hides_attributes_and_namespaces() {
+    fn quoting_and_comments_cannot_bypass_the_namespace_limit() {
         let much = " xmlns:a='=' ".repeat(200);
         for harmless in [
             format!("<x>{much}</x>"),
@@ -691,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_cut_and_ids_are_whole() {
+    fn long_texts_are_truncated_and_long_ids_rejected() {
         let long = "ż".repeat(TEXT_CHARS_MAX + 1);
         let xml = complete("", "").replace(">n<", &format!(">{long}<"));
         let name = nova_of(&xml).unwrap().display_name.unwrap();
@@ -708,7 +709,7 @@ mod tests {
         );
     }
 
-    /// The names of the extra specs that are kept of these.
+    /// Returns the names of the extra specs that survive parsing.
     fn specs(pairs: impl Iterator<Item = (String, String)>) -> Vec<String> {
         let specs: String = pairs
             .map(|(name, text)| format!("<nova:extraSpec name='{name}'>{text}</nova:extraSpec>"))
@@ -767,7 +768,7 @@ mod tests {
         assert!(bytes < 40_000, "{bytes}");
     }
 
-    /// More than msgpack takes.
+    /// An upper bound of the value's MessagePack size.
     fn size(value: &Value) -> usize {
         9 + match value {
             Value::Text(text) => text.len(),

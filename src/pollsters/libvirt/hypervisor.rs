@@ -13,19 +13,19 @@ use crate::model::{FailReason, Sample, meters};
 /// The pollster's name.
 pub const NAME: &str = "hypervisor";
 
-/// The share of an interval that a round may wait.
-const PATIENCE: f64 = 0.8;
+/// The fraction of the polling interval for which a round waits for a response.
+const WAIT_FRACTION: f64 = 0.8;
 
-/// Asks libvirt whether it lives.
+/// Checks whether libvirtd responds.
 pub struct Hypervisor {
     host: String,
     link: LibvirtLink,
     pending: Option<Pending<()>>,
-    patience: Duration,
+    max_wait: Duration,
 }
 
 impl Hypervisor {
-    /// A pollster for the libvirt of `[compute] libvirt_uri`.
+    /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
     pub fn new(context: &Context) -> Self {
         let settings = &context.settings.libvirt;
         let memory = context.memory.clone();
@@ -33,13 +33,13 @@ impl Hypervisor {
             host: context.settings.host.clone(),
             link: LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory),
             pending: None,
-            patience: context.interval.mul_f64(PATIENCE),
+            max_wait: context.interval.mul_f64(WAIT_FRACTION),
         }
     }
 
-    /// Whether it answers; None while the question is open.
-    fn ask(&mut self) -> Option<Result<(), FailReason>> {
-        let until = clock::now() + self.patience;
+    /// Pings libvirtd. Returns `None` while the request is still pending.
+    fn check(&mut self) -> Option<Result<(), FailReason>> {
+        let until = clock::now() + self.max_wait;
         let open = self.pending.take().map(Ok);
         let pending = match open.unwrap_or_else(|| self.link.begin(LibvirtConnection::ping)) {
             Ok(pending) => pending,
@@ -54,7 +54,7 @@ impl Hypervisor {
 impl Pollster for Hypervisor {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         let meter = meters::HYPERVISOR_CONNECTIVITY;
-        let volume = match self.ask() {
+        let volume = match self.check() {
             None => return Vec::new(),
             Some(Ok(())) => 1,
             Some(Err(FailReason::HypervisorSilent)) => 0,

@@ -24,42 +24,42 @@ use crate::model::{FailReason, Sample, meters};
 /// The pollster's name.
 pub const NAME: &str = "instances";
 
-/// Events that may wait. A thousand guests that start at once make some thousand; what is beyond is
-/// made good by a complete round right after.
+/// Capacity of the event queue. A thousand guests starting at once produce a few thousand events. After an overflow, an
+/// immediate complete round restores the state.
 pub const EVENTS_MAX: usize = 4096;
 
-/// Definitions that are read with one question.
+/// Number of domain definitions read per request.
 const CHUNK: usize = 64;
-/// The least time between two complete rounds that events ask for.
+/// Minimum time between two complete rounds that are triggered by events.
 const SPACING: Duration = Duration::from_millis(250);
-/// When to ask again for an instance that has migrated away: libvirt tells that it has stopped, removes it a
-/// moment later if it is not to stay defined, and doesn't tell that.
-const REMOVAL: Duration = Duration::from_secs(2);
+/// Delay before re-querying an instance that has migrated away. libvirt reports it as stopped, and may remove its
+/// definition a moment later without an event.
+const REMOVAL_DELAY: Duration = Duration::from_secs(2);
 
-/// Looks at the instances.
+/// Polls the states of this node's instances.
 pub struct Instances {
     host: String,
     timeout: Duration,
     inventory: Inventory,
     link: LibvirtLink,
     events: Receiver<Event>,
-    /// Some events found no place.
+    /// Set when the event queue has overflowed.
     has_gap: Arc<AtomicBool>,
-    /// Who has migrated away, and when to ask again.
+    /// Instances that have migrated away, and when to re-query each.
     leaving: BTreeMap<Uuid, Instant>,
-    /// When a complete round is wanted before the next one is due.
+    /// The time of an extra complete round, if one is needed before the next scheduled round.
     round_at: Option<Instant>,
     last_round: Option<Instant>,
     failed: Option<FailReason>,
 }
 
 impl Instances {
-    /// A pollster for the libvirt of `[compute] libvirt_uri`.
+    /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
     pub fn new(context: &Context) -> Self {
         let (sender, events) = sync_channel(EVENTS_MAX);
         let has_gap = Arc::new(AtomicBool::new(false));
         let (gap, bell) = (Arc::clone(&has_gap), context.bell.clone());
-        // Keeps events for the pollster's thread, and wakes it.
+        // Queues events for the pollster's thread, and wakes it.
         let listener: Arc<EventListener> = Arc::new(move |event| {
             if let Err(TrySendError::Full(_)) = sender.try_send(event) {
                 gap.store(true, Ordering::SeqCst);
@@ -84,7 +84,7 @@ impl Instances {
         }
     }
 
-    /// A complete round, or why there is none.
+    /// Runs a complete round over all instances.
     fn round(&mut self) -> Result<Vec<Sample>, FailReason> {
         let now = clock::now();
         self.last_round = Some(now);
@@ -99,7 +99,7 @@ impl Instances {
         Ok(self.inventory.round(now, clock::utc()))
     }
 
-    /// Reads the definitions that are due, as long as the round has time and libvirt answers.
+    /// Reads the domain definitions that are due, until the round times out or a request fails.
     fn read_definitions(&mut self, now: Instant) {
         let resolver = Resolver::new();
         while clock::now().saturating_duration_since(now) < self.timeout {
@@ -117,11 +117,11 @@ impl Instances {
                 read.collect::<Result<Vec<_>, _>>()
             });
             let Ok(definitions) = definitions else {
-                // Whoever lost the connection hears no events until it is open again.
+                // No events arrive until a lost connection is reopened, so schedule a round that reconnects.
                 self.round_at = self.round_at.or(self.link.retry_at);
                 return;
             };
-            // Who has none has vanished meanwhile.
+            // A domain without XML has vanished in the meantime.
             for (uuid, xml, autostart) in definitions {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
                     self.inventory.set_disks(uuid, resolver.report(&definition));
@@ -132,21 +132,21 @@ impl Instances {
         }
     }
 
-    /// What events say, and what libvirt says about those they concern.
+    /// Converts queued events into samples, and re-queries libvirt for the affected instances.
     fn take_events(&mut self) -> Vec<Sample> {
         let (mut samples, now) = (Vec::new(), clock::now());
         let due = self.leaving.iter().filter(|(_, at)| **at <= now);
         let mut touched: BTreeSet<Uuid> = due.map(|(uuid, _)| *uuid).collect();
         self.leaving.retain(|uuid, _| !touched.contains(uuid));
-        let heard: Vec<Event> = self.events.try_iter().take(EVENTS_MAX).collect();
-        for event in heard {
+        let received: Vec<Event> = self.events.try_iter().take(EVENTS_MAX).collect();
+        for event in received {
             let Event::Domain(uuid, name, event) = event else {
-                // The connection is gone, and with it what happened until the next one is open.
+                // The connection has closed, so events are lost until it is reopened.
                 self.want_round();
                 continue;
             };
             if event == DomainEvent::MIGRATED_AWAY {
-                self.leaving.insert(uuid, now + REMOVAL);
+                self.leaving.insert(uuid, now + REMOVAL_DELAY);
             }
             samples.extend(self.inventory.happened(uuid, &name, event, clock::utc()));
             touched.insert(uuid);
@@ -166,7 +166,7 @@ impl Instances {
         };
         states.retain(|seen| touched.contains(&seen.uuid));
         if states.len() < touched.len() {
-            // An instance that is gone is told by a complete round that lacks it.
+            // Only a complete round can report that an instance is gone.
             self.want_round();
         }
         let now = clock::now();
@@ -180,7 +180,7 @@ impl Instances {
         samples
     }
 
-    /// Asks for a complete round as soon as the last one is old enough.
+    /// Schedules a complete round, at least [`SPACING`] after the previous one.
     fn want_round(&mut self) {
         let now = clock::now();
         let earliest = self.last_round.map_or(now, |last| now.max(last + SPACING));
@@ -209,7 +209,7 @@ impl Pollster for Instances {
         if self.round_at.is_some_and(|at| at <= clock::now()) {
             match self.round() {
                 Ok(round) => samples.extend(round),
-                // Said once; the rounds that are due repeat it.
+                // Report a failure once here; the scheduled rounds repeat it.
                 Err(reason) if self.failed != Some(reason) => samples.push(self.failure(reason)),
                 Err(_) => {}
             }

@@ -17,9 +17,9 @@ use super::report::{DomainEvent, DomainState};
 use super::state::{lifecycle, reason_name};
 use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters};
 
-/// How often `instance` and `power.state` are told although nothing changed.
+/// Interval at which unchanged `instance` and `power.state` samples are repeated.
 const REPEAT: Duration = Duration::from_secs(600);
-/// How often a definition is read again although no event said that it changed: events can be lost.
+/// Interval at which a domain definition is re-read without a change event, because events can be lost.
 const REREAD: Duration = Duration::from_secs(600);
 
 /// How long after its latest I/O error a guest is still reported as having them: two polls at the default interval.
@@ -33,31 +33,32 @@ pub struct Inventory {
     storage: HostStorage,
 }
 
-/// One of them.
+/// The tracked state of one instance.
 #[derive(Debug, Default)]
 struct Instance {
     uuid: Uuid,
-    /// Its name in libvirt, once an event told it.
+    /// The libvirt domain name, once an event has supplied it.
     name: Option<String>,
-    /// State and reason; None until libvirt was asked.
+    /// State and reason codes; `None` until libvirt has reported them.
     state: Option<(i64, i64)>,
     definition: Option<Domain>,
-    /// What its disks are stored on, once its definition was read.
+    /// The backing storage of the disks, once the definition has been read.
     disks: Option<DiskReport>,
     /// Whether `disks` changed since it was last reported.
     has_new_disks: bool,
-    /// When a disk last failed, unless it has been started or resumed since. Nova's guests keep running then.
+    /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running
+    /// after such errors.
     io_error_at: Option<UtcTime>,
-    /// Whether libvirt starts it when the host boots.
+    /// Whether libvirt starts the instance when the host boots.
     autostart: bool,
-    /// When its definition was last asked for.
+    /// When the definition was last requested.
     read_at: Option<Instant>,
-    /// When `instance` and `power.state` were last told, with which state and metadata.
-    told: Option<(Instant, i64, Metadata)>,
+    /// The time, state and metadata of the last `instance` and `power.state` samples.
+    reported: Option<(Instant, i64, Metadata)>,
 }
 
 impl Inventory {
-    /// The instances of `host`, which are looked at every `interval`.
+    /// Creates an empty inventory for `host`, which is polled every `interval`.
     pub fn new(host: &str, interval: Duration) -> Self {
         Inventory {
             host: host.to_owned(),
@@ -67,7 +68,7 @@ impl Inventory {
         }
     }
 
-    /// Takes over what a complete round saw: who isn't in it is gone.
+    /// Applies the result of a complete round, removing the instances that it does not list.
     pub fn replace(&mut self, states: &[DomainState]) {
         let mut before = std::mem::take(&mut self.instances);
         for seen in states {
@@ -78,7 +79,7 @@ impl Inventory {
         }
     }
 
-    /// The readings of the round that was last taken over.
+    /// Returns the samples of the round last passed to [`Self::replace`].
     pub fn round(&mut self, now: Instant, at: UtcTime) -> Vec<Sample> {
         let uuids: Vec<Uuid> = self.instances.keys().copied().collect();
         let mut samples = self.changes(uuids, now, at);
@@ -101,7 +102,7 @@ impl Inventory {
         samples
     }
 
-    /// Those whose definitions should be read now, at most `count`; they count as read.
+    /// Returns up to `count` instances whose definitions are due to be read, and marks them as read.
     pub fn to_read(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
         let is_old = |at: Instant| now.saturating_duration_since(at) >= REREAD;
         let instances = self.instances.values_mut();
@@ -113,14 +114,14 @@ impl Inventory {
         read.collect()
     }
 
-    /// A definition was read.
+    /// Stores an instance's parsed definition.
     pub fn define(&mut self, uuid: Uuid, definition: Domain) {
         if let Some(instance) = self.instances.get_mut(&uuid) {
             instance.definition = Some(definition);
         }
     }
 
-    /// Records what an instance's disks are stored on.
+    /// Records the backing storage of an instance's disks.
     pub(super) fn set_disks(&mut self, uuid: Uuid, disks: DiskReport) {
         if let Some(instance) = self.instances.get_mut(&uuid) {
             instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
@@ -128,7 +129,7 @@ impl Inventory {
         }
     }
 
-    /// Where the disks are that Nova created for the instances.
+    /// Returns the locations of the disks that Nova created for the instances.
     pub(super) fn stores(&self) -> impl Iterator<Item = &String> {
         let reports = self.instances.values().flat_map(|instance| &instance.disks);
         reports.flat_map(|report| &report.host_storage)
@@ -144,7 +145,7 @@ impl Inventory {
         }
     }
 
-    /// Something happened to an instance: the reading about it, if its state can be told.
+    /// Applies a domain event. Returns an `instance.state` sample if the instance's state is known.
     pub fn happened(
         &mut self,
         uuid: Uuid,
@@ -154,7 +155,7 @@ impl Inventory {
     ) -> Option<Sample> {
         let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
         instance.name = Some(name.to_owned());
-        let words = match event {
+        let names = match event {
             DomainEvent::Lifecycle(event, detail) => {
                 let (name, detail, state) = lifecycle(event, detail);
                 // A start applies pending changes, and its volumes are attached only then.
@@ -170,36 +171,35 @@ impl Inventory {
                 return None;
             }
         };
-        match words.0 {
+        match names.0 {
             "io_error" => instance.io_error_at = Some(at),
             "started" | "resumed" | "stopped" => instance.io_error_at = None,
             _ => {}
         }
-        instance.state_sample(&self.host, Some(words), at)
+        instance.state_sample(&self.host, Some(names), at)
     }
 
-    /// What libvirt says about one instance when asked after an event: the reading about it, if it
-    /// has another state or other disks than last reported.
+    /// Applies the state that libvirt reported for an instance after an event. Returns a sample if the state or the
+    /// disks differ from those last reported.
     pub fn verify(&mut self, seen: &DomainState, at: UtcTime) -> Option<Sample> {
         let uuid = seen.uuid;
         let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
         let state = Some((seen.state, seen.reason));
-        let is_news = std::mem::take(&mut instance.has_new_disks) || instance.state != state;
+        let has_changed = std::mem::take(&mut instance.has_new_disks) || instance.state != state;
         instance.state = state;
         let sample = instance.state_sample(&self.host, None, at);
-        sample.filter(|_| is_news)
+        sample.filter(|_| has_changed)
     }
 
-    /// `instance` and `power.state` of those that changed since they were last told, or that were
-    /// not told for long.
+    /// Returns `instance` and `power.state` samples for the instances that have changed or are due for a repeat.
     pub fn changes(
         &mut self,
         uuids: impl IntoIterator<Item = Uuid>,
         now: Instant,
         at: UtcTime,
     ) -> Vec<Sample> {
-        // What is not repeated now would be too late in the next round. Rounds that are far apart
-        // repeat everything anyway, and are no reason to repeat it at every event between them.
+        // Repeat early if the next round would be too late. The margin is capped: long intervals repeat everything in
+        // each round anyway, and must not cause a repeat at every event in between.
         let ahead = self.interval.min(REPEAT / 2);
         let mut samples = Vec::new();
         for uuid in uuids {
@@ -210,16 +210,20 @@ impl Inventory {
                 continue;
             };
             let metadata = instance.metadata(&self.host, state);
-            let is_known = instance.told.as_ref().is_some_and(|(told_at, told, with)| {
-                let is_old = now.saturating_duration_since(*told_at) + ahead > REPEAT;
-                !is_old && *told == state && *with == metadata
-            });
+            let is_known =
+                instance
+                    .reported
+                    .as_ref()
+                    .is_some_and(|(reported_at, reported, with)| {
+                        let is_old = now.saturating_duration_since(*reported_at) + ahead > REPEAT;
+                        !is_old && *reported == state && *with == metadata
+                    });
             if !is_known {
                 samples.extend([
                     instance.sample(meters::INSTANCE, 1, metadata.clone(), at),
                     instance.sample(meters::POWER_STATE, state, metadata.clone(), at),
                 ]);
-                instance.told = Some((now, state, metadata));
+                instance.reported = Some((now, state, metadata));
             }
         }
         samples
@@ -245,7 +249,8 @@ impl Instance {
         }
     }
 
-    /// Its state, with the event and its detail if one led to it; None as long as it isn't known.
+    /// Builds the `instance.state` sample, with the triggering event and its detail if any; `None` if the state is
+    /// unknown.
     fn state_sample(&self, host: &str, event: Option<(&str, &str)>, at: UtcTime) -> Option<Sample> {
         let (state, reason) = self.state?;
         let nova = self.definition.as_ref().and_then(|of| of.nova.as_ref());
@@ -299,7 +304,7 @@ impl Instance {
         }
     }
 
-    /// Its name in libvirt; its UUID as long as nobody told.
+    /// Returns the libvirt domain name, or the UUID while the name is unknown.
     fn name(&self) -> String {
         let defined = self.definition.as_ref().map(|definition| &definition.name);
         let name = defined.or(self.name.as_ref());
@@ -365,7 +370,7 @@ mod tests {
     }
 
     /// Meter and resource of each sample, in order.
-    fn told(samples: &[Sample]) -> Vec<(&str, &str)> {
+    fn reported(samples: &[Sample]) -> Vec<(&str, &str)> {
         samples
             .iter()
             .map(|sample| (&*sample.meter.name, sample.resource_id.as_str()))
@@ -373,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_ends_with_the_count_of_the_states_right_before_it() {
+    fn round_ends_with_the_count_of_its_state_samples() {
         let (mut inventory, now) = (inventory(), clock::now());
         inventory.replace(&[seen(A, RUNNING), seen(B, SHUTOFF)]);
         let samples = inventory.round(now, at());
@@ -386,7 +391,7 @@ mod tests {
             ("instance.state", B_TEXT),
             ("instance.round", "node-1"),
         ];
-        assert_eq!(told(&samples), expected);
+        assert_eq!(reported(&samples), expected);
         let volumes: Vec<f64> = samples[4..].iter().map(|one| one.volume.as_f64()).collect();
         assert_eq!(volumes, [1.0, 5.0, 2.0]);
         assert_eq!(text(&samples[4], "reason"), "booted");
@@ -395,11 +400,15 @@ mod tests {
         inventory.replace(&[seen(B, SHUTOFF)]);
         let samples = inventory.round(now + HALF_A_MINUTE, at());
         let expected = [("instance.state", B_TEXT), ("instance.round", "node-1")];
-        assert_eq!(told(&samples), expected, "A is gone, and B is no news");
+        assert_eq!(
+            reported(&samples),
+            expected,
+            "A is gone, and B is unchanged"
+        );
 
         inventory.replace(&[]);
         let samples = inventory.round(now + HALF_A_MINUTE * 2, at());
-        assert_eq!(told(&samples), [("instance.round", "node-1")]);
+        assert_eq!(reported(&samples), [("instance.round", "node-1")]);
         assert_eq!(
             samples[0].volume,
             Volume::Int(0),
@@ -410,41 +419,48 @@ mod tests {
     #[test]
     fn instance_and_power_state_come_on_change_and_every_ten_minutes() {
         let (mut inventory, start) = (inventory(), clock::now());
-        let mut told_at = Vec::new();
+        let mut reported_at = Vec::new();
         for round in 0..200 {
             let now = start + HALF_A_MINUTE * round;
             let state = if round < 150 { RUNNING } else { SHUTOFF };
             inventory.replace(&[seen(A, state)]);
             let samples = inventory.round(now, at());
-            let told = |meter: Meter| samples.iter().any(|sample| sample.meter == meter);
-            assert_eq!(told(meters::INSTANCE), told(meters::POWER_STATE));
-            assert!(told(meters::INSTANCE_STATE));
-            if told(meters::INSTANCE) {
-                told_at.push(now - start);
+            let reported = |meter: Meter| samples.iter().any(|sample| sample.meter == meter);
+            assert_eq!(reported(meters::INSTANCE), reported(meters::POWER_STATE));
+            assert!(reported(meters::INSTANCE_STATE));
+            if reported(meters::INSTANCE) {
+                reported_at.push(now - start);
             }
         }
-        assert!(told_at.contains(&(HALF_A_MINUTE * 150)), "the change");
-        assert!(told_at.windows(2).all(|two| two[1] - two[0] <= REPEAT));
+        assert!(reported_at.contains(&(HALF_A_MINUTE * 150)), "the change");
+        assert!(reported_at.windows(2).all(|two| two[1] - two[0] <= REPEAT));
         let few = 200 * 30 / 600 + 2;
-        assert!(told_at.len() <= few, "told {} times", told_at.len());
+        assert!(
+            reported_at.len() <= few,
+            "reported {} times",
+            reported_at.len()
+        );
     }
 
     #[test]
-    fn rounds_that_are_far_apart_repeat_all_and_events_between_them_nothing() {
+    fn long_intervals_repeat_samples_in_rounds_but_not_on_events() {
         let (mut inventory, start) = (inventory(), clock::now());
         inventory.interval = Duration::from_secs(3600);
         for round in 0..3 {
             let now = start + inventory.interval * round;
             inventory.replace(&[seen(A, RUNNING)]);
             let samples = inventory.round(now, at());
-            assert!(told(&samples).contains(&("instance", A_TEXT)), "{round}");
+            assert!(
+                reported(&samples).contains(&("instance", A_TEXT)),
+                "{round}"
+            );
             let soon = now + HALF_A_MINUTE;
             assert!(inventory.changes([A], soon, at()).is_empty());
         }
     }
 
     #[test]
-    fn what_happens_is_told_with_its_reason() {
+    fn events_are_reported_with_state_reason_and_detail() {
         let on = |event: u32, detail: u32| lifecycle_of(event, detail);
         for (what, volume, reason, event, detail) in [
             (
@@ -516,8 +532,8 @@ mod tests {
             let sample = inventory.happened(A, "instance-a", what, at()).unwrap();
             assert_eq!(sample.meter, meters::INSTANCE_STATE);
             assert_eq!(sample.volume, Volume::Int(volume), "{what:?}");
-            let words = ["reason", "event", "detail"].map(|key| text(&sample, key));
-            assert_eq!(words, [reason, event, detail], "{what:?}");
+            let names = ["reason", "event", "detail"].map(|key| text(&sample, key));
+            assert_eq!(names, [reason, event, detail], "{what:?}");
         }
     }
 
@@ -546,16 +562,16 @@ mod tests {
     }
 
     #[test]
-    fn an_event_about_an_unknown_instance_waits_for_libvirts_word() {
+    fn event_for_an_unknown_instance_waits_for_a_state_query() {
         let mut inventory = inventory();
         assert_eq!(inventory.happened(A, "instance-a", REBOOT, at()), None);
         let sample = inventory.verify(&seen(A, RUNNING), at()).unwrap();
         assert_eq!(sample.volume, Volume::Int(1));
-        assert_eq!(inventory.verify(&seen(A, RUNNING), at()), None, "no news");
+        assert_eq!(inventory.verify(&seen(A, RUNNING), at()), None, "unchanged");
     }
 
     #[test]
-    fn a_changed_definition_is_read_again_and_every_one_now_and_then() {
+    fn definitions_are_reread_on_change_and_periodically() {
         let (mut inventory, now) = (inventory(), clock::now());
         inventory.replace(&[seen(A, RUNNING), seen(B, RUNNING)]);
         assert_eq!(inventory.to_read(now, 1), [A]);
@@ -572,7 +588,7 @@ mod tests {
         assert_eq!(inventory.to_read(now + REREAD, 9), [A, B]);
     }
 
-    /// Keeps the last state that was told of each instance.
+    /// Records the last reported state of each instance.
     fn note(last: &mut BTreeMap<String, f64>, samples: impl IntoIterator<Item = Sample>) {
         for sample in samples {
             if sample.meter == meters::INSTANCE_STATE {
@@ -582,32 +598,31 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever happens in whatever order, the last reading of an instance says what libvirt
-        /// said last when it was asked.
+        /// For any sequence of events, an instance's last reading matches libvirt's response to the latest query.
         #[test]
-        fn the_last_word_is_libvirts(
+        fn last_reading_matches_the_latest_libvirt_query(
             steps in prop::collection::vec((0..2usize, 0..3u8, 0..12i32, 0..9i32, 0..8i64, 0..4i64), 1..60),
         ) {
             let (mut inventory, now) = (inventory(), clock::now());
             let mut last = BTreeMap::new();
-            let mut asked = BTreeMap::new();
+            let mut queried = BTreeMap::new();
             for (which, kind, event, detail, state, reason) in steps {
                 let uuid = [A, B][which];
-                let word = seen(uuid, (state, reason));
-                // Whoever something happens to is asked for right after it.
+                let response = seen(uuid, (state, reason));
+                // Each event is followed by a query for the same instance.
                 if kind == 0 {
                     note(&mut last, inventory.happened(uuid, "instance", DomainEvent::Lifecycle(event, detail), at()));
                 }
                 if kind == 2 {
-                    inventory.replace(std::slice::from_ref(&word));
-                    asked.clear();
+                    inventory.replace(std::slice::from_ref(&response));
+                    queried.clear();
                     note(&mut last, inventory.round(now, at()));
                 } else {
-                    note(&mut last, inventory.verify(&word, at()));
+                    note(&mut last, inventory.verify(&response, at()));
                 }
                 #[allow(clippy::cast_precision_loss)]
-                asked.insert(uuid.to_string(), state as f64);
-                for (uuid, state) in &asked {
+                queried.insert(uuid.to_string(), state as f64);
+                for (uuid, state) in &queried {
                     prop_assert_eq!(last.get(uuid), Some(state));
                 }
             }

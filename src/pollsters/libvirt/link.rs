@@ -22,17 +22,17 @@ use crate::metrics::metrics;
 use crate::model::FailReason;
 use crate::pollsters::storage::SharedMemory;
 
-/// The most threads of one link: the one in use, and those that hang in a call. Nothing is lost
-/// beyond it but the attempt to reconnect.
+/// Maximum number of threads per link: the active one and those blocked in a call. At the limit, only the reconnection
+/// attempt is skipped.
 pub const THREADS_MAX: usize = 4;
 
-/// How long an answer is still waited for once its time is over.
+/// Extra time to wait for a response after its timeout.
 const GRACE: Duration = Duration::from_millis(500);
-/// The pause before another attempt to connect: how much later than libvirt a node may be well again.
+/// Delay between connection attempts, which bounds how late a recovery of libvirt is noticed.
 const PAUSE: Duration = Duration::from_millis(500);
 
 metrics! {
-    /// What pollsters that ask libvirt have.
+    /// Metrics of the pollsters that query libvirt.
     METRICS:
     ANSWER = Histogram::new("ceilometer_ha_libvirt_answer_seconds", &["source", "pollster"],
         "Slowest libvirt response time in each polling round")
@@ -45,46 +45,47 @@ metrics! {
         "Threads connected to libvirt, including those blocked in a call");
 }
 
-/// A question, and the way back for its answer. It is told whether it may be asked once more over another
-/// connection; false is returned if it has to be.
+/// A request that sends its own response. The flag allows a retry on a new connection, and the job returns false if it
+/// needs one.
 type Job = Box<dyn FnMut(&Result<LibvirtConnection, LibvirtFailure>, bool) -> bool + Send>;
 
-/// Asks one libvirt.
+/// A client for one libvirt URI that reconnects and enforces timeouts.
 #[derive(Default)]
 pub struct LibvirtLink {
     uri: String,
     timeout: Duration,
     memory: SharedMemory,
-    /// Where events go; those of a thread that was left behind as well, as long as libvirt holds it.
+    /// Receives events, including those from an abandoned thread's connection while libvirt keeps it open.
     pub(super) listener: Option<Arc<EventListener>>,
-    /// The way to the thread that is in use.
+    /// The job channel of the active worker thread.
     jobs: Option<Sender<Job>>,
-    /// When the next attempt to connect may be made; None while there is a connection.
+    /// Earliest time of the next connection attempt; `None` while connected.
     pub(super) retry_at: Option<Instant>,
     last_failure: Option<LibvirtFailure>,
-    /// Questions since the last round that were given up.
+    /// Requests abandoned since the last round.
     abandoned: u32,
-    /// The longest that an answer took since then.
+    /// The longest response time since the last round.
     slowest: Option<Duration>,
-    /// Attempts to connect that weren't counted yet. Each thread that lives keeps a reference.
+    /// Connection attempts not yet added to the metric. Each live thread holds a reference, so the `Arc` also counts
+    /// threads.
     connects: Arc<AtomicU64>,
 }
 
-/// A question that was asked and not answered yet.
+/// A request that awaits its response.
 pub struct Pending<T> {
     answer: Receiver<Result<T, LibvirtFailure>>,
-    asked: Instant,
+    sent_at: Instant,
 }
 
 impl<T> Pending<T> {
-    /// Whether the answer is still to come; one that came is thrown away.
+    /// Whether the response is still outstanding. A response that has arrived is discarded.
     pub fn is_open(&self) -> bool {
         matches!(self.answer.try_recv(), Err(TryRecvError::Empty))
     }
 }
 
 impl LibvirtLink {
-    /// A link that opens its connection when it is first asked.
+    /// Creates a link that connects on its first request.
     pub fn new(uri: &str, timeout: Duration, memory: SharedMemory) -> Self {
         LibvirtLink {
             uri: uri.to_owned(),
@@ -94,7 +95,7 @@ impl LibvirtLink {
         }
     }
 
-    /// Shows what it counted since it was asked last.
+    /// Adds the counts accumulated since the previous call to the metrics.
     pub fn record(&mut self, labels: [&str; 2]) {
         CONNECTS.add(&labels, self.connects.swap(0, Ordering::Relaxed));
         ABANDONED.add(&labels, std::mem::take(&mut self.abandoned));
@@ -104,39 +105,40 @@ impl LibvirtLink {
         }
     }
 
-    /// Asks, and waits for the answer until the timeout.
+    /// Sends a request and waits for the response, up to the timeout.
     pub fn ask<T: Send + 'static>(
         &mut self,
-        question: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
+        request: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
     ) -> Result<T, FailReason> {
-        let pending = self.begin(question)?;
-        let answer = self.finish(&pending, pending.asked + self.timeout);
+        let pending = self.begin(request)?;
+        let answer = self.finish(&pending, pending.sent_at + self.timeout);
         answer.unwrap_or(Err(FailReason::HypervisorSilent))
     }
 
-    /// Asks without waiting.
+    /// Sends a request without waiting for the response.
     pub fn begin<T: Send + 'static>(
         &mut self,
-        mut question: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
+        mut request: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
     ) -> Result<Pending<T>, FailReason> {
         let (sender, answer) = channel();
         let job: Job = Box::new(move |connection, may_be_repeated| {
             let connection = connection.as_ref().map_err(Clone::clone);
-            let result = connection.and_then(&mut question);
-            let is_cut = |failure: &LibvirtFailure| failure.reason == FailReason::HypervisorSilent;
-            if may_be_repeated && result.as_ref().is_err_and(is_cut) {
+            let result = connection.and_then(&mut request);
+            let is_disconnect =
+                |failure: &LibvirtFailure| failure.reason == FailReason::HypervisorSilent;
+            if may_be_repeated && result.as_ref().is_err_and(is_disconnect) {
                 return false;
             }
-            // Nobody listens any more when the time was over.
+            // The receiver is gone if the request has timed out.
             let _ = sender.send(result);
             true
         });
-        let asked = clock::now();
-        let pending = Pending { answer, asked };
+        let sent_at = clock::now();
+        let pending = Pending { answer, sent_at };
         let job = match &self.jobs {
             Some(jobs) => match jobs.send(job) {
                 Ok(()) => return Ok(pending),
-                // That thread has ended; another gets the job.
+                // The worker thread has exited; start a new one for the job.
                 Err(returned) => returned.0,
             },
             None => job,
@@ -145,27 +147,28 @@ impl LibvirtLink {
         Ok(pending)
     }
 
-    /// Waits for the answer, at most until `until` or its own deadline; None while there is time left.
+    /// Waits for the response until `until` or the request's timeout, whichever is earlier. Returns `None` if the
+    /// request is still pending and has not timed out.
     pub fn finish<T>(
         &mut self,
         pending: &Pending<T>,
         until: Instant,
     ) -> Option<Result<T, FailReason>> {
-        let deadline = pending.asked + self.timeout;
+        let deadline = pending.sent_at + self.timeout;
         let limit = until.min(deadline).saturating_duration_since(clock::now());
         let mut answer = pending.answer.recv_timeout(limit);
         if matches!(answer, Err(RecvTimeoutError::Timeout)) && clock::now() >= deadline {
-            // Where it was this process that was stopped, the answer is on its way.
+            // If this process was paused rather than libvirtd, the response is about to arrive.
             answer = pending.answer.recv_timeout(GRACE);
         }
         let failure = match answer {
             Ok(Ok(answer)) => {
-                self.answered(pending.asked);
+                self.answered(pending.sent_at);
                 return Some(Ok(answer));
             }
             Ok(Err(failure)) => failure,
             Err(RecvTimeoutError::Timeout) if clock::now() < deadline => return None,
-            // It hangs, or the thread ended without an answer because its question panicked.
+            // The call hangs, or the request panicked and the thread exited without a response.
             Err(_) => {
                 self.abandoned += 1;
                 let text = format!("no response within {:?}", self.timeout);
@@ -175,13 +178,13 @@ impl LibvirtLink {
         Some(Err(self.failed(failure)))
     }
 
-    /// libvirt's own words for the last failure; empty once it answers.
+    /// Returns libvirt's message for the last failure; empty after a successful request.
     pub fn last_words(&self) -> &str {
         let last = self.last_failure.as_ref();
         last.map_or("", |failure| &failure.text)
     }
 
-    /// Leaves a question without an answer, and its connection with it.
+    /// Abandons the pending request together with its connection.
     pub fn abandon(&mut self) {
         self.abandoned += 1;
         self.jobs = None;
@@ -197,7 +200,7 @@ impl LibvirtLink {
             return Err(self.failed(LibvirtFailure::new(FailReason::HypervisorSilent, text)));
         }
         let (jobs, its_jobs) = channel();
-        // The receiver is right here.
+        // Cannot fail, because the receiver is still in scope.
         let _ = jobs.send(job);
         let listener = self.listener.as_ref().map(Arc::downgrade);
         let (uri, connects) = (self.uri.clone(), Arc::clone(&self.connects));
@@ -212,8 +215,8 @@ impl LibvirtLink {
         Ok(())
     }
 
-    fn answered(&mut self, asked: Instant) {
-        let took = clock::now().saturating_duration_since(asked);
+    fn answered(&mut self, sent_at: Instant) {
+        let took = clock::now().saturating_duration_since(sent_at);
         self.slowest = self.slowest.max(Some(took));
         self.memory.hypervisor_answers(&self.uri);
         let last = self.last_failure.take();
@@ -222,17 +225,17 @@ impl LibvirtLink {
         }
     }
 
-    /// Says what is wrong once, and not again while it stays the same.
+    /// Records a failure, and logs it unless it repeats the previous one.
     fn failed(&mut self, failure: LibvirtFailure) -> FailReason {
         let reason = match failure.reason {
-            // One that has answered this node and whose socket is gone is dead; one that never has may never
-            // have been installed.
+            // A missing socket means that libvirtd is dead only if it has responded on this node before. Otherwise it
+            // may not be installed.
             FailReason::HypervisorNeverSeen if self.memory.hypervisor_answered(&self.uri) => {
                 FailReason::HypervisorSilent
             }
             reason => reason,
         };
-        // With an error for an answer the connection is good: only that question failed.
+        // An error response fails only that request; the connection is still usable.
         if reason != FailReason::HypervisorError {
             self.jobs = None;
             self.retry_at = Some(clock::now() + PAUSE);
@@ -249,7 +252,7 @@ impl LibvirtLink {
     }
 }
 
-/// The thread: opens the connection, and answers until nobody asks any more.
+/// The worker thread: opens the connection and runs jobs until the channel closes.
 fn serve(
     uri: &str,
     listener: Option<&Weak<EventListener>>,
@@ -264,8 +267,7 @@ fn serve(
     };
     let (mut connection, mut has_answered) = (open(), false);
     while let Ok(mut job) = jobs.recv() {
-        // A connection that had answered and has ended says that libvirtd ended, and nothing about the
-        // one that may have been started since.
+        // Retry on a new connection if one that worked before has closed, because libvirtd may have been restarted.
         if !job(&connection, has_answered) {
             connection = open();
             job(&connection, false);
@@ -282,29 +284,33 @@ mod tests {
     use super::*;
     use std::sync::Mutex;
 
-    /// libvirt's own driver for tests, which lives in the process that asks and has one domain.
+    /// libvirt's in-process test driver, which has one domain.
     const URI: &str = "test:///default";
 
     fn link(timeout: Duration) -> LibvirtLink {
         LibvirtLink::new(URI, timeout, SharedMemory::default())
     }
 
-    /// Threads of the link that live.
-    fn living(link: &LibvirtLink) -> usize {
+    /// Returns the number of live worker threads.
+    fn live_threads(link: &LibvirtLink) -> usize {
         Arc::strong_count(&link.connects) - 1
     }
 
-    /// Waits for threads to end, which they do by themselves.
+    /// Waits until at most `count` worker threads remain.
     fn wait_for_threads(link: &LibvirtLink, count: usize) {
         let deadline = clock::now() + Duration::from_secs(30);
-        while living(link) > count {
-            assert!(clock::now() < deadline, "{} threads live", living(link));
+        while live_threads(link) > count {
+            assert!(
+                clock::now() < deadline,
+                "{} threads live",
+                live_threads(link)
+            );
             std::thread::yield_now();
         }
     }
 
     #[test]
-    fn it_answers() {
+    fn one_connection_serves_all_requests() {
         let mut link = link(Duration::from_secs(10));
         let states = link.ask(LibvirtConnection::states).unwrap();
         let seen: Vec<(String, i64)> = states
@@ -316,21 +322,21 @@ mod tests {
             [("6695eb01-f6a4-8304-79aa-97f2502e193f".to_owned(), 1)]
         );
         assert_eq!(link.ask(LibvirtConnection::ping), Ok(()));
-        assert_eq!(living(&link), 1, "one connection serves all questions");
+        assert_eq!(live_threads(&link), 1, "one connection serves all requests");
     }
 
     #[test]
-    fn what_hangs_costs_the_timeout_and_never_more_threads_than_stated() {
+    fn hung_calls_time_out_and_threads_are_bounded() {
         let timeout = Duration::from_millis(20);
         let mut link = link(timeout);
         let (release, hold) = channel::<()>();
         let hold = Arc::new(Mutex::new(hold));
         for hanging in 0..THREADS_MAX {
-            assert_eq!(living(&link), hanging);
+            assert_eq!(live_threads(&link), hanging);
             link.retry_at = None;
             let hold = Arc::clone(&hold);
             let answer = link.ask(move |_| {
-                // Ends with the test's own end of the channel.
+                // Returns when the test drops `release`.
                 let _ = hold.lock().unwrap().recv();
                 Ok(())
             });
@@ -341,16 +347,24 @@ mod tests {
             link.ask(LibvirtConnection::ping),
             Err(FailReason::HypervisorSilent)
         );
-        assert_eq!(living(&link), THREADS_MAX, "no thread too many was started");
+        assert_eq!(
+            live_threads(&link),
+            THREADS_MAX,
+            "no thread too many was started"
+        );
         drop(release);
         wait_for_threads(&link, 0);
         link.retry_at = None;
         link.timeout = Duration::from_secs(10);
-        assert_eq!(link.ask(LibvirtConnection::ping), Ok(()), "it heals");
+        assert_eq!(
+            link.ask(LibvirtConnection::ping),
+            Ok(()),
+            "the link recovers"
+        );
     }
 
     #[test]
-    fn attempts_are_put_off_and_an_answer_forgets_that() {
+    fn reconnects_are_delayed_and_success_clears_the_failure() {
         let unusable = Err(FailReason::HypervisorUnusable);
         let timeout = Duration::from_secs(10);
         let memory = SharedMemory::default();
@@ -370,34 +384,34 @@ mod tests {
     }
 
     #[test]
-    fn a_question_that_fails_leaves_the_connection_alone() {
+    fn failed_request_keeps_the_connection() {
         let mut link = link(Duration::from_secs(10));
         let failure = LibvirtFailure::new(FailReason::HypervisorError, "no");
         let answer = link.ask(move |_| Err::<(), _>(failure.clone()));
         assert_eq!(answer, Err(FailReason::HypervisorError));
         assert_eq!(link.retry_at, None);
         assert_eq!(link.ask(LibvirtConnection::ping), Ok(()));
-        assert_eq!(living(&link), 1);
+        assert_eq!(live_threads(&link), 1);
     }
 
     #[test]
-    fn a_question_that_a_cut_connection_failed_is_asked_over_another_one() {
+    fn request_is_retried_on_a_new_connection_after_a_disconnect() {
         let mut link = link(Duration::from_secs(10));
         let cut = || Err::<u32, _>(LibvirtFailure::new(FailReason::HypervisorSilent, "cut"));
         assert_eq!(link.ask(move |_| cut()), Err(FailReason::HypervisorSilent));
         link.retry_at = None;
         assert_eq!(link.ask(LibvirtConnection::ping), Ok(()));
-        let mut asked = 0;
+        let mut attempts = 0;
         let second = link.ask(move |_| {
-            asked += 1;
-            if asked == 1 { cut() } else { Ok(asked) }
+            attempts += 1;
+            if attempts == 1 { cut() } else { Ok(attempts) }
         });
         assert_eq!(second, Ok(2));
         assert_eq!(link.connects.load(Ordering::Relaxed), 3);
     }
 
     #[test]
-    fn failures_are_told_apart() {
+    fn connection_failures_map_to_distinct_reasons() {
         for (uri, was_known, expected) in [
             (
                 "test:///no/such/file.xml",
@@ -428,29 +442,29 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_comes_right_after_its_time_counts() {
+    fn response_within_the_grace_period_is_accepted() {
         let mut link = link(Duration::from_secs(10));
         let (release, hold) = channel::<()>();
-        let question = move |_: &LibvirtConnection| {
+        let request = move |_: &LibvirtConnection| {
             let _ = hold.recv();
             Ok(7)
         };
-        let mut pending = link.begin(question).ok().unwrap();
+        let mut pending = link.begin(request).ok().unwrap();
         // As if this process had been stopped for a minute.
-        pending.asked = clock::now().checked_sub(Duration::from_secs(60)).unwrap();
+        pending.sent_at = clock::now().checked_sub(Duration::from_secs(60)).unwrap();
         drop(release);
         assert_eq!(link.finish(&pending, clock::now()), Some(Ok(7)));
     }
 
     #[test]
-    fn a_question_may_outlast_a_wait() {
+    fn request_stays_pending_across_waits() {
         let mut link = link(Duration::from_secs(10));
         let (release, hold) = channel::<()>();
-        let question = move |_: &LibvirtConnection| {
+        let request = move |_: &LibvirtConnection| {
             let _ = hold.recv();
             Ok(7)
         };
-        let pending = link.begin(question).ok().unwrap();
+        let pending = link.begin(request).ok().unwrap();
         assert_eq!(link.finish(&pending, clock::now()), None);
         drop(release);
         let until = clock::now() + Duration::from_secs(10);

@@ -23,10 +23,10 @@ use uuid::Uuid;
 #[deprecated(note = "renamed to `conversion`")]
 pub use self::conversion as figures;
 
-/// The names of the pollsters that ask libvirt.
+/// The names of the pollsters that query libvirt.
 pub const POLLSTERS: [&str; 3] = [hypervisor::NAME, instances::NAME, statistics::NAME];
 
-/// Reads a domain's definition; the log has it if that can't be done.
+/// Parses a domain's XML, and logs a warning if that fails.
 fn read_definition(uuid: Uuid, xml: &str) -> Option<domain::Domain> {
     let definition = domain::parse(xml);
     if let Err(error) = &definition {

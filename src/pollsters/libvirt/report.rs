@@ -11,36 +11,36 @@ use crate::model::Value;
 /// A domain's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DomainState {
-    /// Its UUID.
+    /// The domain UUID.
     pub uuid: Uuid,
     /// The `virDomainState`.
     pub state: i64,
-    /// The reason; what it means depends on the state.
+    /// The reason code, whose meaning depends on the state.
     pub reason: i64,
 }
 
-/// Something that happened.
+/// An event from libvirt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// To the domain with this UUID and this name in libvirt.
+    /// An event for the domain with this UUID and libvirt name.
     Domain(Uuid, String, DomainEvent),
-    /// To the connection: it is gone.
+    /// The connection was closed.
     Closed,
 }
 
-/// What happened to a domain.
+/// An event that concerns one domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DomainEvent {
     /// A `virDomainEventType` with its detail.
     Lifecycle(i32, i32),
-    /// Something that has no number, by its name, with a detail that may be empty.
+    /// A non-lifecycle event, as its name and a possibly empty detail.
     Named(&'static str, &'static str),
-    /// Its metadata was edited, or a device was added or removed.
+    /// The domain's metadata was edited, or a device was added or removed.
     MetadataChanged,
 }
 
 impl DomainEvent {
-    /// It stopped here and runs elsewhere from now on (`VIR_DOMAIN_EVENT_STOPPED_MIGRATED`).
+    /// The domain stopped because it migrated to another host (`VIR_DOMAIN_EVENT_STOPPED_MIGRATED`).
     pub const MIGRATED_AWAY: DomainEvent = DomainEvent::Lifecycle(5, 3);
 }
 
@@ -49,7 +49,7 @@ impl DomainEvent {
 pub struct Counters(pub BTreeMap<String, Value>);
 
 impl Counters {
-    /// A whole number.
+    /// Returns the integer statistic with this name.
     pub fn number(&self, name: &str) -> Option<i64> {
         match self.0.get(name)? {
             Value::Int(number) => i64::try_from(*number).ok(),
@@ -57,7 +57,7 @@ impl Counters {
         }
     }
 
-    /// A text.
+    /// Returns the string statistic with this name.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name)?.as_str()
     }

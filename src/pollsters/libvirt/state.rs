@@ -9,19 +9,19 @@
 const RUNNING: i64 = 1;
 /// `VIR_DOMAIN_PAUSED`.
 const PAUSED: i64 = 3;
-/// `VIR_DOMAIN_SHUTDOWN`: it is being shut down.
+/// `VIR_DOMAIN_SHUTDOWN`: the domain is shutting down.
 const SHUTDOWN: i64 = 4;
 /// `VIR_DOMAIN_SHUTOFF`.
 const SHUTOFF: i64 = 5;
 /// `VIR_DOMAIN_CRASHED`.
 const CRASHED: i64 = 6;
-/// `VIR_DOMAIN_PMSUSPENDED`: by its own power management.
+/// `VIR_DOMAIN_PMSUSPENDED`: suspended by guest power management.
 const PMSUSPENDED: i64 = 7;
 
-/// What a code is called that isn't in the list.
+/// The name of any unlisted code.
 const UNKNOWN: &str = "unknown";
 
-/// By `virDomainState`: its reasons, by `virDomainRunningReason` and so on.
+/// Space-separated reason names for each `virDomainState`, in the order of `virDomainRunningReason` and its siblings.
 const REASONS: [&str; 8] = [
     "unknown",
     "unknown booted migrated restored from_snapshot unpaused migration_canceled save_canceled wakeup \
@@ -35,12 +35,12 @@ const REASONS: [&str; 8] = [
     "unknown",
 ];
 
-/// One detail of a lifecycle event: the number and the name of its `virDomainEventType`, the detail's name, and the state
-/// and the reason after it; None where it leaves them as they were.
+/// One detail of a lifecycle event: the `virDomainEventType` number and name, the detail name, and the resulting state
+/// and reason (`None` if unchanged).
 type EventDetail = (i32, &'static str, &'static str, Option<(i64, i64)>);
 
-/// What lifecycle events say; the details of each are in the order of their numbers. Reasons are those that libvirt's
-/// QEMU driver sets.
+/// All lifecycle events, with each event's details in numeric order. The reasons are those that libvirt's QEMU driver
+/// sets.
 const EVENTS: [EventDetail; 42] = [
     (0, "defined", "added", None),
     (0, "defined", "updated", None),
@@ -49,7 +49,7 @@ const EVENTS: [EventDetail; 42] = [
     (1, "undefined", "removed", None),
     (1, "undefined", "renamed", None),
     (2, "started", "booted", Some((RUNNING, 1))),
-    // It waits for its memory; RESUMED follows when it runs here.
+    // The domain is paused while its memory is copied; `RESUMED` follows when it runs here.
     (2, "started", "migrated", Some((PAUSED, 2))),
     (2, "started", "restored", Some((RUNNING, 3))),
     (2, "started", "from_snapshot", Some((RUNNING, 4))),
@@ -83,13 +83,13 @@ const EVENTS: [EventDetail; 42] = [
     (6, "shutdown", "host", Some((SHUTDOWN, 0))),
     (7, "pmsuspended", "memory", Some((PMSUSPENDED, 0))),
     (7, "pmsuspended", "disk", Some((PMSUSPENDED, 0))),
-    // A crash kernel was loaded and runs: libvirt leaves the domain running.
+    // With `crashloaded`, a crash kernel is running, so libvirt leaves the domain running.
     (8, "crashed", "panicked", Some((CRASHED, 1))),
     (8, "crashed", "crashloaded", None),
 ];
 
-/// What a lifecycle event says: what happened, such as `stopped`, and which way, such as `crashed`; then the state and
-/// the reason that the domain has after it, None where the event changes neither or is not known here.
+/// A decoded lifecycle event: its name (such as `stopped`), its detail (such as `crashed`), and the resulting state and
+/// reason. The last is `None` if the event is unknown or changes neither.
 pub type Lifecycle = (&'static str, &'static str, Option<(i64, i64)>);
 
 /// The name of a state's reason.
@@ -100,8 +100,8 @@ pub fn reason_name(state: i64, reason: i64) -> &'static str {
     reasons.map_or(UNKNOWN, |reasons| word(reasons, reason))
 }
 
-/// What a `virDomainEventType` with its detail says. A detail that is not known leaves the state that
-/// its event leads to, for a reason that is not known.
+/// Decodes a `virDomainEventType` and its detail. An unknown detail gives the event's usual state with an unknown
+/// reason.
 pub fn lifecycle(event: i32, detail: i32) -> Lifecycle {
     let mut details = EVENTS.iter().filter(|(number, ..)| *number == event);
     let first = details.clone().next();
@@ -122,7 +122,7 @@ pub fn watchdog_action(action: i32) -> &'static str {
     )
 }
 
-/// QEMU's word for why a disk failed: `enospc`, or nothing that it names.
+/// Normalizes QEMU's I/O error reason to `enospc`, `eperm` or `other`.
 pub fn io_error_reason(reason: &str) -> &'static str {
     match reason {
         "enospc" => "enospc",
@@ -131,7 +131,7 @@ pub fn io_error_reason(reason: &str) -> &'static str {
     }
 }
 
-/// The word at this place.
+/// Returns the entry at index `code` of a space-separated list.
 fn word(words: &'static str, code: i64) -> &'static str {
     let word = usize::try_from(code)
         .ok()
@@ -145,8 +145,7 @@ mod tests {
     use super::*;
     use crate::model::{INSTANCE_STATES, instance_state_name};
 
-    /// Constants of libvirt's header, as the bindings have them: their tail behind a prefix in
-    /// lower case, and their number.
+    /// Lists constants from the libvirt bindings as pairs of lower-case name, without the prefix, and value.
     macro_rules! constants {
         ($prefix:literal: $($name:ident)+) => {
             [$({
@@ -156,7 +155,7 @@ mod tests {
         };
     }
 
-    /// The names are these, in the order of their numbers, and no more.
+    /// Asserts that `names` are exactly the constants' names, in numeric order.
     fn assert_names(constants: &[(String, i64)], names: Vec<&str>) {
         let expected: Vec<(String, i64)> = (0..).zip(names).map(|(n, s)| (s.into(), n)).collect();
         assert_eq!(constants, expected);
@@ -172,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn states_are_those_of_the_header() {
+    fn state_names_match_the_libvirt_header() {
         let states = constants!("VIR_DOMAIN_": VIR_DOMAIN_NOSTATE VIR_DOMAIN_RUNNING
             VIR_DOMAIN_BLOCKED VIR_DOMAIN_PAUSED VIR_DOMAIN_SHUTDOWN VIR_DOMAIN_SHUTOFF
             VIR_DOMAIN_CRASHED VIR_DOMAIN_PMSUSPENDED);
         assert_names(&states, INSTANCE_STATES.to_vec());
-        let ours = [RUNNING, PAUSED, SHUTDOWN, SHUTOFF, CRASHED, PMSUSPENDED];
-        let names = ours.map(|state| instance_state_name(state).unwrap());
+        let known_states = [RUNNING, PAUSED, SHUTDOWN, SHUTOFF, CRASHED, PMSUSPENDED];
+        let names = known_states.map(|state| instance_state_name(state).unwrap());
         let expected = [
             "running",
             "paused",
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_are_those_of_the_header() {
+    fn reason_names_match_the_libvirt_header() {
         let nostate = constants!("VIR_DOMAIN_NOSTATE_": VIR_DOMAIN_NOSTATE_UNKNOWN);
         assert_names(&nostate, reasons(virt_sys::VIR_DOMAIN_NOSTATE));
         let running = constants!("VIR_DOMAIN_RUNNING_": VIR_DOMAIN_RUNNING_UNKNOWN
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_those_of_the_header() {
+    fn event_names_match_the_libvirt_header() {
         let events = constants!("VIR_DOMAIN_EVENT_": VIR_DOMAIN_EVENT_DEFINED
             VIR_DOMAIN_EVENT_UNDEFINED VIR_DOMAIN_EVENT_STARTED VIR_DOMAIN_EVENT_SUSPENDED
             VIR_DOMAIN_EVENT_RESUMED VIR_DOMAIN_EVENT_STOPPED VIR_DOMAIN_EVENT_SHUTDOWN
@@ -238,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn who_migrated_away_has_the_headers_numbers() {
+    fn migrated_away_event_matches_the_libvirt_header() {
         let numbers = [
             virt_sys::VIR_DOMAIN_EVENT_STOPPED,
             virt_sys::VIR_DOMAIN_EVENT_STOPPED_MIGRATED,
@@ -251,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn details_are_those_of_the_header() {
+    fn event_details_match_the_libvirt_header() {
         let defined = constants!("VIR_DOMAIN_EVENT_DEFINED_": VIR_DOMAIN_EVENT_DEFINED_ADDED
             VIR_DOMAIN_EVENT_DEFINED_UPDATED VIR_DOMAIN_EVENT_DEFINED_RENAMED
             VIR_DOMAIN_EVENT_DEFINED_FROM_SNAPSHOT);
@@ -297,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_event_leaves_behind() {
+    fn lifecycle_events_map_to_state_and_reason() {
         for (event, detail, after) in [
             ("defined", "added", None),
             ("undefined", "removed", None),
@@ -357,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_of_the_future_have_a_name_and_no_number() {
+    fn unlisted_codes_map_to_unknown() {
         for state in [-1, 8, i64::MAX, i64::MIN] {
             assert_eq!(instance_state_name(state), None);
             assert_eq!(reason_name(state, 1), "unknown");

@@ -18,44 +18,44 @@ use super::{conversion, read_definition};
 use crate::clock;
 use crate::model::{FailReason, Sample};
 
-/// The pollster's name, under which statistics fail; for one guest, its UUID follows.
+/// The pollster's name, also used in `pollster.failed`. A single guest's failure appends its UUID.
 pub const NAME: &str = "instance.statistics";
 
-/// How long a guest's QEMU may take. It answers within some milliseconds.
+/// Timeout for one guest's QEMU, which normally responds within milliseconds.
 const GUEST_LIMIT: Duration = Duration::from_secs(2);
-/// The share of libvirt's own timeout that a guest may take at most: who takes longer is left to
-/// itself before libvirtd would count as silent, which puts everybody off.
-const PATIENCE: f64 = 0.5;
-/// The domain states in which there is a QEMU to ask: running, blocked, paused, shutting down,
-/// suspended by power management.
+/// Maximum fraction of `libvirt_timeout` that one guest may use. A slower guest is abandoned before libvirtd itself
+/// would count as unresponsive, which would delay all guests.
+const GUEST_TIMEOUT_FRACTION: f64 = 0.5;
+/// The domain states that have a QEMU process: running, blocked, paused, shutting down, suspended by power management.
 const WITH_QEMU: [i64; 5] = [1, 2, 3, 4, 7];
 
-/// What libvirt says about one guest; None if it is gone.
+/// A guest's XML and statistics; `None` if the guest no longer exists.
 type GuestAnswer = Option<(String, Counters)>;
 
-/// Asks for the statistics of every guest that runs.
+/// Polls the statistics of every running guest.
 pub struct Statistics {
     host: String,
     link: LibvirtLink,
-    patience: Duration,
+    guest_timeout: Duration,
     stuck: BTreeMap<Uuid, Pending<GuestAnswer>>,
 }
 
 impl Statistics {
-    /// A pollster for the libvirt of `[compute] libvirt_uri`.
+    /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
     pub fn new(context: &Context) -> Self {
         let settings = &context.settings.libvirt;
         let memory = context.memory.clone();
         Statistics {
             host: context.settings.host.clone(),
             link: LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory),
-            patience: GUEST_LIMIT.min(settings.libvirt_timeout.mul_f64(PATIENCE)),
+            guest_timeout: GUEST_LIMIT
+                .min(settings.libvirt_timeout.mul_f64(GUEST_TIMEOUT_FRACTION)),
             stuck: BTreeMap::new(),
         }
     }
 
-    /// Asks one guest.
-    fn ask(&mut self, guest: &DomainState) -> Result<Vec<Sample>, FailReason> {
+    /// Queries the statistics of one guest.
+    fn query_guest(&mut self, guest: &DomainState) -> Result<Vec<Sample>, FailReason> {
         let uuid = guest.uuid;
         if self.stuck.contains_key(&uuid) {
             return Err(FailReason::InstanceSilent);
@@ -64,7 +64,9 @@ impl Statistics {
             let xml = connection.xml_of(uuid)?;
             Ok(xml.zip(connection.statistics_of(uuid)?))
         })?;
-        let answer = self.link.finish(&pending, clock::now() + self.patience);
+        let answer = self
+            .link
+            .finish(&pending, clock::now() + self.guest_timeout);
         if let Some(answer) = answer {
             let read = |(xml, counters): (String, _)| self.samples(guest, &xml, &counters);
             return answer.map(|about| about.map(read).unwrap_or_default());
@@ -72,8 +74,8 @@ impl Statistics {
         self.link.abandon();
         self.stuck.insert(uuid, pending);
         if !self.is_full() {
-            // Opens the connection for the next guest, whose time must not begin before that, and says
-            // whether it is libvirtd that hangs and no guest.
+            // Reconnect here, so that the next guest's timeout does not include connecting. This also shows whether
+            // libvirtd hangs rather than the guest.
             self.link.ask(LibvirtConnection::ping)?;
         }
         Err(FailReason::InstanceSilent)
@@ -87,7 +89,7 @@ impl Statistics {
         conversion::samples(&domain, counters, &metadata, clock::utc())
     }
 
-    /// Whether as many guests hang as there may be threads.
+    /// Whether the number of hung guests has reached the thread limit.
     fn is_full(&self) -> bool {
         self.stuck.len() >= THREADS_MAX
     }
@@ -99,7 +101,7 @@ impl Statistics {
 
 impl Pollster for Statistics {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
-        // Who answered after all, too late to be of use, may be asked again.
+        // A guest whose late response has arrived can be queried again.
         self.stuck.retain(|_, pending| pending.is_open());
         if self.is_full() {
             return vec![self.failure(NAME, FailReason::InstanceSilent)];
@@ -111,12 +113,12 @@ impl Pollster for Statistics {
         let mut samples = Vec::new();
         let running = guests.iter();
         for guest in running.filter(|guest| WITH_QEMU.contains(&guest.state)) {
-            match self.ask(guest) {
+            match self.query_guest(guest) {
                 Ok(read) => samples.extend(read),
                 Err(reason @ (FailReason::InstanceSilent | FailReason::HypervisorError)) => {
                     samples.push(self.failure(&format!("{NAME}/{}", guest.uuid), reason));
                 }
-                // No guest is to blame, and none of the others would be heard.
+                // The failure is not specific to this guest, so the remaining queries would fail too.
                 Err(reason) => {
                     samples.push(self.failure(NAME, reason));
                     break;

@@ -14,31 +14,31 @@ use crate::metrics::metrics;
 use crate::model::FailReason;
 
 metrics! {
-    /// What pollsters that ping have.
+    /// Metrics of the pollsters that send pings.
     METRICS:
     PROBES = Counter::new("ceilometer_ha_probes_total", &["source", "pollster", "result"],
         "Scheduled ICMP probes, by result")
         .last_label_is(|| results(ProbeTally::default(), 0, 0).map(|(result, _)| result).into());
 }
 
-/// How many probes came to each result.
+/// Probe counts by result label.
 pub type Probes = BTreeMap<&'static str, u32>;
 
-/// One address over one route.
+/// The probing of one address over one route.
 #[derive(Debug)]
 pub struct Attempt<T> {
-    /// Whose address it is.
+    /// The caller's identifier for the owner of the address.
     pub target: T,
-    /// Whom to probe.
+    /// The address to probe.
     pub address: IpAddr,
-    /// Our own side of the path, or why nobody knows.
+    /// The local end of the path, or the reason why the lookup failed.
     pub path: Result<LocalPath, FailReason>,
-    /// What became of the probes; None if there was no path to send on.
+    /// The probe results; `None` if there was no path to send on.
     pub tally: Option<ProbeTally>,
 }
 
 impl<T> Attempt<T> {
-    /// An address that wasn't probed yet.
+    /// Creates an attempt that has not been probed yet.
     pub fn new(target: T, address: IpAddr, path: Result<LocalPath, FailReason>) -> Self {
         Attempt {
             target,
@@ -53,25 +53,25 @@ impl<T> Attempt<T> {
         self.tally.is_some_and(|tally| tally.has_loss())
     }
 
-    /// The interface to probe by, if there is a path to send on.
+    /// Returns the outgoing interface, if there is a path to send on.
     fn interface(&self) -> Option<u32> {
         let path = self.path.ok().filter(|path| path.state.can_send())?;
         path.interface
     }
 }
 
-/// Probes what has a path, and notes what came of it; Some if none of it counts. `is_well` says of an address
-/// that it lost nothing when it was asked last.
+/// Probes every attempt that has a path, and stores its tally. Returns a reason if the whole round is void. `is_well`
+/// reports whether an address had no loss in its previous round.
 pub fn probe<T>(
     attempts: &mut [Attempt<T>],
     is_well: impl Fn(IpAddr) -> bool,
     probe: impl FnOnce(Vec<ProbeTarget>) -> ProbeResults,
 ) -> Option<FailReason> {
-    let (mut probed, mut aims) = (Vec::new(), Vec::new());
+    let (mut probed, mut targets) = (Vec::new(), Vec::new());
     for attempt in attempts {
         let address = attempt.address;
         if let Some(interface) = attempt.interface() {
-            aims.push(ProbeTarget {
+            targets.push(ProbeTarget {
                 address,
                 interface,
                 is_well: is_well(address),
@@ -79,15 +79,15 @@ pub fn probe<T>(
             probed.push(attempt);
         }
     }
-    let findings = probe(aims);
+    let findings = probe(targets);
     for (attempt, tally) in probed.into_iter().zip(findings.tallies) {
         attempt.tally = Some(tally);
     }
     findings.void
 }
 
-/// Looks once more at the paths of those that lost something: a link may have gone down while the round ran. The
-/// interface stays the one that was probed by; a route that by now leads elsewhere is a path that is gone.
+/// Looks up the path again for attempts that lost probes, because a link may have gone down during the round. The
+/// interface used for probing is kept; a route that has moved to another interface counts as a lost path.
 pub fn look_again<T>(
     attempts: &mut [Attempt<T>],
     mut path_now: impl FnMut(&Attempt<T>) -> Result<LocalPath, FailReason>,
@@ -103,15 +103,15 @@ pub fn look_again<T>(
     }
 }
 
-/// Counts the probes of a round for a pollster of a source.
+/// Adds a round's probe counts to the metrics of a source's pollster.
 pub fn record(probes: Probes, [source, pollster]: [&str; 2]) {
     for (result, probes) in probes {
         PROBES.add(&[source, pollster, result], probes);
     }
 }
 
-/// What became of each probe of a round, for the metrics: `due` were due for each target. Every one is counted once,
-/// so that the counters add up to rounds times targets times probes.
+/// Counts a round's probes by result, given `due` scheduled probes per target. Each probe is counted once, so the
+/// counters add up to rounds × targets × probes.
 pub fn count_probes(
     due: u16,
     tallies: impl IntoIterator<Item = Option<ProbeTally>>,
@@ -131,28 +131,28 @@ pub fn count_probes(
     probes
 }
 
-/// What became of a target's probes, of which so many were due. All but the last four are the words of
-/// [`GatewayStatus`](crate::model::GatewayStatus), of one probe and not of a round.
+/// Splits a target's `due` probes by result. Most labels are the names of
+/// [`GatewayStatus`](crate::model::GatewayStatus), applied to single probes instead of rounds.
 fn results(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] {
     let errors = tally.unreachable + tally.prohibited + tally.time_exceeded + tally.path_error;
-    let heard_of = tally.answered + errors + tally.too_late;
+    let responses = tally.answered + errors + tally.too_late;
     let settled = tally.sent + tally.local_path + tally.spared;
     [
         ("answered", tally.answered),
-        ("silent", tally.sent.saturating_sub(heard_of)),
+        ("silent", tally.sent.saturating_sub(responses)),
         ("unreachable", tally.unreachable),
         ("prohibited", tally.prohibited),
         ("time_exceeded", tally.time_exceeded),
         ("path_error", tally.path_error),
-        // Its answer came after the timeout.
+        // The reply arrived after the timeout.
         ("too_late", tally.too_late),
-        // Our own link, address or route to send it by is gone.
+        // The local link, address or route is gone.
         ("local_path_lost", tally.local_path),
-        // It wasn't sent, because others had said enough.
+        // Skipped because earlier probes had decided the result.
         ("spared", tally.spared),
-        // It couldn't be sent for another reason of our own.
+        // Not sent because of another local fault.
         ("not_sent", due.saturating_sub(settled)),
-        // It belongs to a round that says nothing: our timers were late, or our socket dropped replies.
+        // Part of a void round: the timers were late, or the socket dropped replies.
         ("void", void),
     ]
 }
@@ -192,12 +192,15 @@ mod tests {
             counted(Some(cut), false),
             [("answered", 1), ("local_path_lost", 2), ("not_sent", 1)]
         );
-        let well = ProbeTally {
+        let healthy = ProbeTally {
             sent: 1,
             answered: 1,
             spared: 3,
             ..ProbeTally::default()
         };
-        assert_eq!(counted(Some(well), false), [("answered", 1), ("spared", 3)]);
+        assert_eq!(
+            counted(Some(healthy), false),
+            [("answered", 1), ("spared", 3)]
+        );
     }
 }

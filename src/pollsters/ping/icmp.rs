@@ -14,11 +14,11 @@ use crate::model::GatewayStatus;
 
 /// Bytes of ICMP header before the payload.
 pub const HEADER_LEN: usize = 8;
-/// Bytes that a probe carries to recognise its own reply by.
+/// Length of the cookie in a probe's payload, which identifies its reply.
 pub const COOKIE_LEN: usize = 16;
-/// Where the checksum stands in a header, in words of two bytes.
+/// Offset of the checksum in the ICMP header, in 16-bit words.
 const CHECKSUM_WORD: usize = 1;
-/// The whole of a probe.
+/// Total length of a probe.
 pub const PROBE_LEN: usize = HEADER_LEN + COOKIE_LEN;
 
 /// IPv4 or IPv6.
@@ -39,7 +39,7 @@ impl Family {
         }
     }
 
-    /// The types of an echo request and of its reply.
+    /// Returns the ICMP types of an echo request and an echo reply.
     pub(super) fn echo_types(self) -> (u8, u8) {
         match self {
             Family::V4 => (8, 0),
@@ -48,44 +48,43 @@ impl Family {
     }
 }
 
-/// How packets look on the socket they are read from.
+/// The type of ICMP socket, which determines the format of received packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SocketKind {
     /// An unprivileged ICMP socket: the kernel sets and matches the identifier.
     Datagram,
-    /// A raw socket (CAP_NET_RAW): identifier, checksum and matching are ours.
+    /// A raw socket (`CAP_NET_RAW`): this code sets the identifier and checksum, and matches replies.
     Raw,
 }
 
-/// What came back for a probe of ours.
+/// An echo reply or ICMP error for one of this process's probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbeReply {
-    /// Which probe.
+    /// The probe's sequence number.
     pub seq: u16,
-    /// Who answered; with an error, whom the probe was for.
+    /// The sender of an echo reply or, for an error, the probe's destination.
     pub address: IpAddr,
-    /// What the network said instead of passing the probe on; None for an echo reply with our cookie.
+    /// The ICMP error; `None` for an echo reply with the expected cookie.
     pub error: Option<GatewayStatus>,
 }
 
-/// The meaning of an ICMP error's type and code; None for what is no error about a probe, such as a
-/// redirect.
+/// Maps an ICMP type and code to a status; `None` for a message that is not a probe error, such as a redirect.
 pub fn error_of(family: Family, kind: u8, code: u8) -> Option<GatewayStatus> {
     match (family, kind, code) {
-        // Unreachable, because a filter refused.
+        // Destination unreachable: administratively prohibited.
         (Family::V4, 3, 9 | 10 | 13) | (Family::V6, 1, 1 | 5 | 6) => {
             Some(GatewayStatus::Prohibited)
         }
         (Family::V4, 3, _) | (Family::V6, 1, _) => Some(GatewayStatus::Unreachable),
         (Family::V4, 11, _) | (Family::V6, 3, _) => Some(GatewayStatus::TimeExceeded),
-        // A problem with a parameter, or with the size.
+        // Parameter problem, or packet too big.
         (Family::V4, 12, _) | (Family::V6, 2 | 4, _) => Some(GatewayStatus::PathError),
         _ => None,
     }
 }
 
-/// An echo request. On a datagram socket the kernel fills in identifier and checksum; the checksum
-/// of ICMPv6 is the kernel's in any case, because it covers addresses that only routing chooses.
+/// Builds an echo request. On a datagram socket the kernel fills in the identifier and checksum. It always computes the
+/// ICMPv6 checksum, which covers addresses that routing selects.
 pub fn echo_request(
     family: Family,
     ident: u16,
@@ -105,8 +104,8 @@ pub fn echo_request(
     packet
 }
 
-/// Reads one packet from the wire. None for whatever isn't about a probe of ours: other programs'
-/// pings, requests to us, redirects, damaged packets.
+/// Parses a received packet. Returns `None` unless it concerns one of this socket's probes, which excludes other
+/// programs' pings, incoming requests, redirects and corrupt packets.
 pub fn read(
     family: Family,
     kind: SocketKind,
@@ -117,7 +116,7 @@ pub fn read(
 ) -> Option<ProbeReply> {
     // Raw IPv4 sockets deliver the IP header as well; nothing else does.
     let icmp = match (family, kind) {
-        (Family::V4, SocketKind::Raw) => behind_ip_header(bytes)?,
+        (Family::V4, SocketKind::Raw) => strip_ip_header(bytes)?,
         _ => bytes,
     };
     let first = *icmp.first()?;
@@ -141,12 +140,13 @@ pub fn read(
     })
 }
 
-/// The sequence number in a probe that the kernel hands back with an error on a datagram socket.
+/// Extracts the sequence number from the request that the kernel returns with an error on a datagram socket.
 pub fn sequence_of_request(request: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(request.get(6..8)?.try_into().ok()?))
 }
 
-/// Whom the packet, or the probe that it quotes, was for; identifier and sequence number; the packet's code.
+/// Returns the destination of the packet or of the probe that it quotes, the identifier, the sequence number and the
+/// ICMP code.
 fn decode(from: IpAddr, kind: SocketKind, bytes: &[u8]) -> Option<(IpAddr, u16, u16, u8)> {
     let socket_type = match kind {
         SocketKind::Datagram => socket2::Type::DGRAM,
@@ -169,13 +169,13 @@ fn decode(from: IpAddr, kind: SocketKind, bytes: &[u8]) -> Option<(IpAddr, u16, 
     }
 }
 
-/// What stands behind the IPv4 header, which says its own length.
-pub(super) fn behind_ip_header(bytes: &[u8]) -> Option<&[u8]> {
+/// Returns the payload after the variable-length IPv4 header.
+pub(super) fn strip_ip_header(bytes: &[u8]) -> Option<&[u8]> {
     let header_len = usize::from(bytes.first()? & 0x0f) * 4;
     bytes.get(header_len..).filter(|_| header_len >= 20)
 }
 
-/// Puts the Internet checksum (RFC 1071) into a packet that has none.
+/// Computes and stores a packet's Internet checksum (RFC 1071).
 pub(super) fn fill_in_checksum(packet: &mut [u8]) {
     let sum = checksum(packet, CHECKSUM_WORD).to_be_bytes();
     for (to, from) in packet.iter_mut().skip(2 * CHECKSUM_WORD).zip(sum) {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn all_words_of_a_packet_with_its_checksum_add_up_to_ones() {
+    fn echo_request_has_a_valid_checksum() {
         let packet = echo_request(Family::V4, 0x1234, 7, &COOKIE);
         let words = packet
             .chunks(2)
@@ -253,29 +253,29 @@ mod tests {
     }
 
     #[test]
-    fn only_an_echo_reply_with_our_identifier_and_cookie_is_an_answer() {
+    fn echo_reply_must_match_identifier_and_cookie() {
         let request = echo_request(Family::V4, 0x1234, 7, &COOKIE);
         let raw = v4_header(GATEWAY, ROUTER, &reply_to(Family::V4, &request));
-        let ask = |ident, cookie, bytes: &[u8]| {
+        let parse = |ident, cookie, bytes: &[u8]| {
             read(Family::V4, SocketKind::Raw, ident, cookie, GATEWAY, bytes)
         };
         assert_eq!(
-            ask(0x1234, &COOKIE, &raw),
+            parse(0x1234, &COOKIE, &raw),
             Some(ProbeReply {
                 seq: 7,
                 address: GATEWAY,
                 error: None
             })
         );
-        assert_eq!(ask(0x1235, &COOKIE, &raw), None, "another process's ping");
+        assert_eq!(parse(0x1235, &COOKIE, &raw), None, "another process's ping");
         assert_eq!(
-            ask(0x1234, b"another process.", &raw),
+            parse(0x1234, b"another process.", &raw),
             None,
             "another round's ping"
         );
         let own_request = v4_header(GATEWAY, ROUTER, &request);
         assert_eq!(
-            ask(0x1234, &COOKIE, &own_request),
+            parse(0x1234, &COOKIE, &own_request),
             None,
             "an echo request is no reply"
         );
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_errors_and_name_the_probe_they_quote() {
+    fn icmpv4_errors_are_classified_and_matched_to_their_probe() {
         use GatewayStatus::{PathError, Prohibited, TimeExceeded, Unreachable};
         let quoted = v4_header(
             ROUTER,
@@ -319,7 +319,7 @@ mod tests {
             let mut icmp = vec![kind, code, 0, 0, 0, 0, 0, 0];
             icmp.extend(&quoted);
             let packet = v4_header(ROUTER, ROUTER, &icmp);
-            let said = read(
+            let parsed = read(
                 Family::V4,
                 SocketKind::Raw,
                 0x1234,
@@ -328,7 +328,7 @@ mod tests {
                 &packet,
             );
             assert_eq!(
-                said,
+                parsed,
                 expected.map(|error| ProbeReply {
                     seq: 9,
                     address: GATEWAY,
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn icmpv6_errors_likewise() {
+    fn icmpv6_errors_are_classified_and_matched_to_their_probe() {
         use GatewayStatus::{PathError, Prohibited, TimeExceeded, Unreachable};
         let quoted = v6_header(GATEWAY6, &echo_request(Family::V6, 0x1234, 9, &COOKIE));
         for (kind, code, expected) in [
@@ -354,7 +354,7 @@ mod tests {
         ] {
             let mut icmp = vec![kind, code, 0, 0, 0, 0, 0, 0];
             icmp.extend(&quoted);
-            let said = read(
+            let parsed = read(
                 Family::V6,
                 SocketKind::Raw,
                 0x1234,
@@ -363,7 +363,7 @@ mod tests {
                 &icmp,
             );
             assert_eq!(
-                said,
+                parsed,
                 expected.map(|error| ProbeReply {
                     seq: 9,
                     address: GATEWAY6,
@@ -376,14 +376,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_packet_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), raw: bool, v6: bool) {
+        fn arbitrary_packets_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), raw: bool, v6: bool) {
             let (family, from) = if v6 { (Family::V6, GATEWAY6) } else { (Family::V4, GATEWAY) };
             let kind = if raw { SocketKind::Raw } else { SocketKind::Datagram };
             let _ = read(family, kind, 1, &COOKIE, from, &bytes);
         }
 
         #[test]
-        fn no_damage_to_an_error_panics(at in 0usize..56, to: u8, cut in 0usize..60) {
+        fn corrupt_icmp_errors_do_not_panic(at in 0usize..56, to: u8, cut in 0usize..60) {
             let quoted = v4_header(ROUTER, GATEWAY, &echo_request(Family::V4, 0x1234, 9, &COOKIE));
             let mut icmp = vec![3, 1, 0, 0, 0, 0, 0, 0];
             icmp.extend(&quoted);

@@ -25,7 +25,7 @@ use crate::model::FailReason;
 #[deprecated(note = "renamed to `verdict`")]
 pub use self::verdict as weigh;
 
-/// The reason behind an error of our own operating system.
+/// Maps a local OS error from a route lookup to a failure reason.
 pub fn reason_of(error: &io::Error) -> FailReason {
     let errno = Errno::from_raw(error.raw_os_error().unwrap_or_default());
     socket::reason_of("looking up a route", errno)

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use super::prober;
 use super::round::{Plan, ProbeTarget};
 
-/// Targets that are sent large packets at once, so that their replies fit the smallest receive buffer.
+/// Maximum number of targets that are sent large packets at once, so that their replies fit the smallest receive
+/// buffer.
 pub(crate) const AT_ONCE: usize = 8;
 /// The size of the largest IP packet.
 pub(crate) const PACKET_BYTES_MAX: u32 = 65_535;

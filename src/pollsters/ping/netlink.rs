@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-/// Room for one answer; a description of an interface without its statistics has about 2 KiB.
+/// Size of the buffer for one response. An interface description without statistics is about 2 KiB.
 pub const ANSWER_MAX: usize = 32 * 1024;
 
 const HEADER_LEN: usize = 16;
@@ -18,11 +18,11 @@ const RTAX_MTU: u16 = 2;
 const IFLA_EXT_MASK: u16 = 29;
 const RTEXT_FILTER_SKIP_STATS: u32 = 8;
 
-/// Which answer is wanted to the question for a route.
+/// The kind of result that a route lookup returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouteLookup {
-    /// The route that packets take. An interface without any such route makes the kernel answer as if the
-    /// address were on its link.
+    /// The route that packets take. If the given interface has no such route, the kernel responds as if the address
+    /// were on-link.
     Route = 0,
     /// The entry of the routing table that matches (`RTM_F_FIB_MATCH`).
     Entry = 0x2000,
@@ -31,34 +31,33 @@ pub enum RouteLookup {
 /// A route to one address, or the entry of the routing table that it comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KernelRoute {
-    /// The first steps that it may take: an entry may have several.
+    /// The next hops. A multipath entry has several.
     pub hops: Vec<Hop>,
-    /// How many bits of the address an entry had to match: none for a default route.
+    /// The entry's prefix length: 0 for a default route.
     pub bits: u8,
-    /// Whether the address is this very node's.
+    /// Whether the address is local to this node.
     pub is_ours: bool,
-    /// The address of ours that packets leave from, if nobody asked for one.
+    /// The preferred source address, used if none is specified.
     pub from: Option<IpAddr>,
-    /// The largest packet that may take it, if the route has a limit of its own or the kernel has
-    /// learnt one.
+    /// The route's MTU, if one is configured or the kernel has learned one.
     pub mtu: Option<u32>,
 }
 
-/// The first step of a route.
+/// A route's next hop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hop {
-    /// The index of the interface that it leaves by.
+    /// The index of the outgoing interface.
     pub interface: u32,
-    /// The router that comes first; None if the address is on the link itself.
+    /// The next-hop router; `None` if the address is on-link.
     pub router: Option<IpAddr>,
 }
 
-/// An interface.
+/// The state of a network interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelLink {
-    /// Switched on, and its link is up.
+    /// Whether the interface is administratively up and its link is up.
     pub is_running: bool,
-    /// The largest packet that it sends, in bytes.
+    /// The MTU in bytes.
     pub mtu: u32,
 }
 
@@ -130,7 +129,7 @@ pub(crate) fn lacks_carrier(answer: &[u8]) -> bool {
     flags.is_some_and(|flags| flags.cast_signed() & state == libc::IFF_UP)
 }
 
-/// Asks for the route to `target`, perhaps from `source` and by `interface`.
+/// Builds a route request for `target`, optionally with a source address and an outgoing interface.
 pub fn ask_route(
     lookup: RouteLookup,
     target: IpAddr,
@@ -149,26 +148,26 @@ pub fn ask_route(
     if let Some(interface) = interface {
         attribute(&mut body, libc::RTA_OIF, &interface.to_ne_bytes());
     }
-    question(libc::RTM_GETROUTE, &body)
+    simple_request(libc::RTM_GETROUTE, &body)
 }
 
-/// Asks for the interface with this index.
+/// Builds a request for the interface with this index.
 pub fn ask_link(index: u32) -> Vec<u8> {
     let mut body = [[0; 4], index.to_ne_bytes(), [0; 4], [0; 4]].concat();
     let without_statistics = RTEXT_FILTER_SKIP_STATS.to_ne_bytes();
     attribute(&mut body, IFLA_EXT_MASK, &without_statistics);
-    question(libc::RTM_GETLINK, &body)
+    simple_request(libc::RTM_GETLINK, &body)
 }
 
-/// Asks what is known of a neighbour on the link of this interface.
+/// Builds a request for the neighbour table entry of `address` on this interface.
 pub fn ask_neighbour(interface: u32, address: IpAddr) -> Vec<u8> {
     let (family, address) = encode(address);
     let mut body = [[family, 0, 0, 0], interface.to_ne_bytes(), [0; 4]].concat();
     attribute(&mut body, libc::NDA_DST, &address);
-    question(libc::RTM_GETNEIGH, &body)
+    simple_request(libc::RTM_GETNEIGH, &body)
 }
 
-/// Reads the answer to the question for a route; None for a refusal, and for what is no answer.
+/// Parses a route response; `None` for an error or a malformed message.
 pub fn read_route(answer: &[u8]) -> Option<KernelRoute> {
     let body = body_of(answer, libc::RTM_NEWROUTE)?;
     let kind = *body.get(7)?;
@@ -194,7 +193,7 @@ pub fn read_route(answer: &[u8]) -> Option<KernelRoute> {
     })
 }
 
-/// Reads the members of a route that has several: a length, an interface, and attributes as ever.
+/// Parses the next hops of a multipath route. Each has a length, an interface and attributes.
 fn hops(mut bytes: &[u8]) -> Vec<Hop> {
     let next = || {
         let length = usize::from(u16_at(bytes, 0)?);
@@ -208,7 +207,8 @@ fn hops(mut bytes: &[u8]) -> Vec<Hop> {
     std::iter::from_fn(next).collect()
 }
 
-/// The router among the attributes of a route or of one of its hops. One of another family stands behind that family.
+/// Extracts the router from the attributes of a route or next hop. A router of another address family is in `RTA_VIA`,
+/// after a family field.
 fn router(attributes: &[u8]) -> Option<IpAddr> {
     let of_another_family = || value_of(attributes, libc::RTA_VIA)?.get(2..);
     value_of(attributes, libc::RTA_GATEWAY)
@@ -216,7 +216,7 @@ fn router(attributes: &[u8]) -> Option<IpAddr> {
         .and_then(address)
 }
 
-/// Reads the answer to the question for an interface.
+/// Parses a link response.
 pub fn read_link(answer: &[u8]) -> Option<KernelLink> {
     let body = body_of(answer, libc::RTM_NEWLINK)?;
     let running = u32::try_from(libc::IFF_UP | libc::IFF_RUNNING).ok()?;
@@ -226,8 +226,7 @@ pub fn read_link(answer: &[u8]) -> Option<KernelLink> {
     })
 }
 
-/// Reads the answer to the question for a neighbour: whether it answered neither ARP nor NDP when our own stack asked
-/// it last.
+/// Parses a neighbour response, and returns whether the kernel's latest ARP or NDP request went unanswered.
 pub fn is_silent(answer: &[u8]) -> bool {
     let state = body_of(answer, libc::RTM_NEWNEIGH).and_then(|body| u16_at(body, 8));
     state.is_some_and(|state| state & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) != 0)
@@ -239,7 +238,7 @@ fn body_of(answer: &[u8], kind: u16) -> Option<&[u8]> {
     body.filter(|_| u16_at(answer, 4) == Some(kind))
 }
 
-fn question(kind: u16, body: &[u8]) -> Vec<u8> {
+fn simple_request(kind: u16, body: &[u8]) -> Vec<u8> {
     request(kind, 0, body)
 }
 
@@ -249,7 +248,7 @@ fn request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
     let mut message = length.to_ne_bytes().to_vec();
     message.extend(kind.to_ne_bytes());
     message.extend(flags.to_ne_bytes());
-    message.extend([0; 8]); // sequence and port: the kernel fills in ours
+    message.extend([0; 8]); // sequence number and port ID, left to the kernel
     message.extend(body);
     message
 }
@@ -273,7 +272,7 @@ fn value_of(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     }
 }
 
-/// The family of an address, and its bytes.
+/// Returns the address family and octets of an address.
 fn encode(address: IpAddr) -> (u8, Vec<u8>) {
     let (family, octets) = match address {
         IpAddr::V4(address) => (libc::AF_INET, address.octets().to_vec()),
@@ -302,11 +301,11 @@ mod tests {
     use proptest::prelude::*;
 
     fn answer(kind: u16, body: &[u8]) -> Vec<u8> {
-        question(kind, body)
+        simple_request(kind, body)
     }
 
     #[test]
-    fn reads_routes_links_and_refusals() {
+    fn parses_route_link_neighbour_and_error_responses() {
         let mut route = vec![2, 24, 0, 0, 254, 0, 0, libc::RTN_UNICAST, 0, 0, 0, 0];
         attribute(&mut route, libc::RTA_DST, &[192, 0, 2, 7]);
         let mut several = route.clone();
@@ -397,7 +396,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_answer_panics(
+        fn arbitrary_responses_do_not_panic(
             bytes in proptest::collection::vec(any::<u8>(), 0..40),
             kind in prop_oneof![Just(libc::RTM_NEWROUTE), Just(libc::RTM_NEWLINK), 0u16..40],
         ) {

@@ -6,45 +6,44 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// What our own side of the path to one target looks like.
+/// The state of the local end of the path to a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PathState {
-    /// There is a route by the right interface, and its link is up.
+    /// A route exists via the expected interface, and its link is up.
     Usable,
-    /// There is a route, but the interface has no link.
+    /// A route exists, but the interface's link is down.
     LinkDown,
-    /// No route by the right interface.
+    /// There is no route via the expected interface.
     NoRoute,
-    /// The interface that it should go by doesn't exist.
+    /// The configured interface does not exist.
     NoInterface,
-    /// The source address that it should go from isn't on this host.
+    /// The configured source address is not on this host.
     NoAddress,
-    /// The route led by one interface when the round began and leads by another one now.
+    /// The route moved to another interface during the round.
     Elsewhere,
 }
 
 impl PathState {
-    /// Whether probes can be tried. Without a link they still are: an answer would outweigh what
-    /// the link says of itself.
+    /// Whether probes can be sent. They are sent even if the link is down, because a reply overrides the link state.
     pub fn can_send(self) -> bool {
         matches!(self, PathState::Usable | PathState::LinkDown)
     }
 }
 
-/// How directly a route leads to an address, the least direct first.
+/// How directly a route reaches an address, ordered from least to most direct.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Directness {
-    /// By a router that is there for everything that has no other route.
+    /// Through the default router.
     DefaultRoute,
-    /// By a router, for addresses such as this one.
+    /// Through a router, by a specific route.
     OwnRoute,
-    /// It is on a link of ours.
+    /// On a directly connected subnet.
     Neighbour,
 }
 
 impl Directness {
-    /// How to say it.
+    /// Returns a phrase that describes the route type in messages.
     pub fn words(self) -> &'static str {
         match self {
             Directness::DefaultRoute => "over the default route",
@@ -54,31 +53,30 @@ impl Directness {
     }
 }
 
-/// How packets to one target leave this node.
+/// The route from this node to one target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Route {
-    /// How directly they get there.
+    /// The route type.
     pub directness: Directness,
-    /// Our own address in the network that they leave by.
+    /// The local address in the outgoing network.
     pub from: IpAddr,
 }
 
-/// Our own side of the path to one address.
+/// The local end of the path to one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalPath {
-    /// Whether there is one.
+    /// Whether the path is usable, or why not.
     pub state: PathState,
-    /// The interface that it leaves by.
+    /// The index of the outgoing interface.
     pub interface: Option<u32>,
-    /// The largest packet that goes this way in one piece as far as our side knows: its route may say
-    /// less than the interface.
+    /// The path MTU as known locally. The route's MTU may be lower than the interface's.
     pub mtu: Option<u32>,
-    /// How it leads there, for who asks.
+    /// The route details, if they were requested.
     pub route: Option<Route>,
 }
 
 impl LocalPath {
-    /// A path that can't be used.
+    /// Creates a path that has only a state and no interface.
     pub fn unusable(state: PathState) -> Self {
         LocalPath {
             state,
@@ -89,7 +87,7 @@ impl LocalPath {
     }
 }
 
-/// A network that an address of ours is in.
+/// The subnet of a local address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
     address: IpAddr,
@@ -97,8 +95,8 @@ pub struct Subnet {
 }
 
 impl Subnet {
-    /// The one of this address whose first bits are the network's. An IPv6 address that stands alone, as DHCP gives
-    /// them, counts as one of the usual 64 bits: it changes within its network.
+    /// Creates the subnet of `address` with prefix length `bits`. An IPv6 /128 address, as assigned by DHCP, is treated
+    /// as a /64, because it can change within its network.
     pub fn of(address: IpAddr, bits: u32) -> Self {
         let bits = match address {
             IpAddr::V6(_) if bits >= 128 => 64,
@@ -108,7 +106,7 @@ impl Subnet {
         Subnet { address, bits }
     }
 
-    /// Whether an address is in it.
+    /// Whether the subnet contains an address.
     pub fn contains(&self, other: IpAddr) -> bool {
         let bits = |address: IpAddr| match address {
             IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
@@ -131,9 +129,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subnet_holds_its_addresses_and_no_others() {
+    fn subnet_contains_only_its_own_addresses() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        for (ours, bits, other, expected) in [
+        for (local, bits, other, expected) in [
             ("10.77.1.2", 24, "10.77.1.254", true),
             ("10.77.1.2", 24, "10.77.2.2", false),
             ("10.77.1.2", 0, "192.0.2.1", true),
@@ -144,7 +142,7 @@ mod tests {
             ("fd77:1::2", 127, "fd77:1::4", false),
             ("fd77:1::2", 0, "10.77.1.2", false),
         ] {
-            let subnet = Subnet::of(ip(ours), bits);
+            let subnet = Subnet::of(ip(local), bits);
             assert_eq!(subnet.contains(ip(other)), expected, "{subnet} {other}");
         }
     }

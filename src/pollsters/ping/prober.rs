@@ -18,42 +18,41 @@ use crate::model::FailReason;
 #[deprecated(note = "renamed to `ProbeResults`")]
 pub use self::ProbeResults as Findings;
 
-/// What a round found out.
+/// The results of a probe round.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProbeResults {
-    /// What became of the probes, aim by aim.
+    /// The probe results of each target, in order.
     pub tallies: Vec<ProbeTally>,
-    /// The reason to believe none of them, if there is one.
+    /// The reason why all results of the round must be discarded, if any.
     pub void: Option<FailReason>,
 }
 
-/// Probes all aims at once. `sources` holds the source address for each family, if it is set.
-pub fn probe(plan: Plan, aims: Vec<ProbeTarget>, sources: &[IpAddr]) -> ProbeResults {
-    run(plan, aims, sources, None)
+/// Probes all targets concurrently. `sources` holds the optional source address for each address family.
+pub fn probe(plan: Plan, targets: Vec<ProbeTarget>, sources: &[IpAddr]) -> ProbeResults {
+    run(plan, targets, sources, None)
 }
 
-/// The same with packets of so many bytes, headers and all, that nobody may cut up.
+/// Like [`probe`], with unfragmentable packets of `packet_bytes`, including headers.
 pub fn probe_with_packets_of(
     packet_bytes: usize,
     plan: Plan,
-    aims: Vec<ProbeTarget>,
+    targets: Vec<ProbeTarget>,
 ) -> ProbeResults {
-    run(plan, aims, &[], Some(packet_bytes))
+    run(plan, targets, &[], Some(packet_bytes))
 }
 
 pub(super) fn run(
     plan: Plan,
-    aims: Vec<ProbeTarget>,
+    targets: Vec<ProbeTarget>,
     sources: &[IpAddr],
     packet_bytes: Option<usize>,
 ) -> ProbeResults {
-    let mut sockets = Sockets::open(&aims, sources, packet_bytes);
-    let mut round = ProbeRound::new(plan, aims, clock::now());
+    let mut sockets = Sockets::open(&targets, sources, packet_bytes);
+    let mut round = ProbeRound::new(plan, targets, clock::now());
     loop {
         send_due(&mut round, &sockets);
-        // The time is read before the socket: whatever had arrived by then is read before the round
-        // is asked whether it is over. The other way round, a stop between the two would leave
-        // replies unread and the target dead.
+        // Read the clock before the socket, so that every reply that had arrived by `now` is processed before the round
+        // can end. Otherwise a process pause between the two would leave replies unread and the target marked as down.
         let now = clock::now();
         round.looked_at(now);
         sockets.drain(&mut round);
@@ -75,14 +74,14 @@ fn send_due(round: &mut ProbeRound, sockets: &Sockets) {
     let mut now = clock::now();
     for _ in 0..BURST {
         round.looked_at(now);
-        let Some((aim, seq)) = round.due(now) else {
+        let Some((target, seq)) = round.due(now) else {
             return;
         };
-        match sockets.send(aim, seq) {
+        match sockets.send(target, seq) {
             Ok(()) => round.sent(now),
             Err(fault) => round.not_sent(fault),
         }
-        // A stop within the send would make its reply look slow.
+        // A process pause during the send would inflate the round-trip time.
         let after = clock::now();
         round.woke(now, after);
         now = after;
@@ -93,15 +92,18 @@ fn send_due(round: &mut ProbeRound, sockets: &Sockets) {
 struct Sockets(BTreeMap<Family, Result<IcmpSocket, FailReason>>);
 
 impl Sockets {
-    fn open(aims: &[ProbeTarget], sources: &[IpAddr], packet_bytes: Option<usize>) -> Self {
-        let families: BTreeSet<Family> = aims.iter().map(|aim| Family::of(aim.address)).collect();
+    fn open(targets: &[ProbeTarget], sources: &[IpAddr], packet_bytes: Option<usize>) -> Self {
+        let families: BTreeSet<Family> = targets
+            .iter()
+            .map(|target| Family::of(target.address))
+            .collect();
         let open = |family| (family, open_socket(family, sources, packet_bytes));
         Sockets(families.into_iter().map(open).collect())
     }
 
-    fn send(&self, aim: ProbeTarget, seq: u16) -> Result<(), SendFault> {
-        match self.0.get(&Family::of(aim.address)) {
-            Some(Ok(socket)) => socket.send(aim.address, aim.interface, seq),
+    fn send(&self, target: ProbeTarget, seq: u16) -> Result<(), SendFault> {
+        match self.0.get(&Family::of(target.address)) {
+            Some(Ok(socket)) => socket.send(target.address, target.interface, seq),
             Some(Err(reason)) => Err(SendFault::Ours(*reason)),
             None => Err(SendFault::Ours(FailReason::SystemError)),
         }
@@ -123,7 +125,7 @@ impl Sockets {
         let mut fds: Vec<PollFd<'_>> = sockets
             .map(|socket| PollFd::new(socket.socket.as_fd(), PollFlags::POLLIN))
             .collect();
-        // An interrupted or failed sleep is only a look too early.
+        // An interrupted or failed sleep only causes an early check.
         let _ = ppoll(&mut fds, Some(TimeSpec::from_duration(limit)), None);
     }
 
@@ -163,7 +165,7 @@ mod tests {
 
     /// Opens a real ICMP socket, and so needs root or a group within net.ipv4.ping_group_range.
     #[test]
-    fn replies_that_our_own_socket_dropped_void_the_round() {
+    fn receive_buffer_overflow_voids_the_round() {
         if overflow_voids_the_round() == SocketKind::Raw
             && unshare(CloneFlags::CLONE_NEWNET).is_ok()
         {
@@ -175,7 +177,7 @@ mod tests {
         }
     }
 
-    /// Returns the kind of socket that it tested.
+    /// Checks that a receive overflow voids the round, and returns the kind of socket tested.
     fn overflow_voids_the_round() -> SocketKind {
         let plan = Plan {
             count: 1,
@@ -183,24 +185,24 @@ mod tests {
             timeout: Duration::from_millis(500),
             enough: 1,
         };
-        let aim = ProbeTarget {
+        let target = ProbeTarget {
             address: "127.0.0.1".parse().unwrap(),
             interface: 1,
             is_well: false,
         };
-        let mut sockets = Sockets::open(&[aim], &[], None);
-        let mut round = ProbeRound::new(plan, vec![aim], clock::now());
+        let mut sockets = Sockets::open(&[target], &[], None);
+        let mut round = ProbeRound::new(plan, vec![target], clock::now());
         assert_eq!(sockets.why_void(&round), None);
-        // The smallest buffer there is: a few replies.
+        // The minimum buffer size holds only a few replies.
         let socket = sockets.0[&Family::V4].as_ref().unwrap();
         let kind = socket.kind;
         setsockopt(&socket.socket, sockopt::RcvBuf, &1).unwrap();
         for seq in 0..64 {
-            sockets.send(aim, seq).unwrap();
+            sockets.send(target, seq).unwrap();
         }
         sockets.drain(&mut round);
-        // The kernel says with the next packet how many it dropped before.
-        sockets.send(aim, 64).unwrap();
+        // The kernel reports the drop count with the next packet.
+        sockets.send(target, 64).unwrap();
         sockets.drain(&mut round);
         assert_eq!(sockets.why_void(&round), Some(FailReason::ReceiveOverflow));
         kind

@@ -23,19 +23,19 @@ use crate::model::{FailReason, GatewayStatus};
 #[deprecated(note = "renamed to `ProbeTarget`")]
 pub use self::ProbeTarget as Aim;
 
-/// How late a timer may be before the round says nothing. Beyond it we were stopped, paused or
-/// starved, and silence could be our own.
+/// Maximum timer lateness before a round is void. Beyond it the process was paused or starved of CPU, so missing
+/// replies may be a local fault.
 pub const LATENESS_MAX: Duration = Duration::from_millis(100);
-/// Probes sent between two looks at the socket: about a quarter of what the smallest default
-/// receive buffer holds, so that a burst's replies can't overflow it.
+/// Probes sent between two socket reads: about a quarter of the capacity of the smallest default receive buffer, so
+/// that a burst's replies cannot overflow it.
 pub const BURST: usize = 64;
 /// Pause between two bursts of the same phase, so that a thousand targets don't answer at once.
 const BURST_PAUSE: Duration = Duration::from_millis(1);
-/// Probes in one round: what 16 bits of sequence number tell apart with room to spare. A
-/// configuration that asks for more is refused.
+/// Maximum number of probes per round, well within the 16-bit sequence number space. A configuration that needs more is
+/// rejected.
 pub const PROBES_MAX: usize = 32_768;
 
-/// How a round is made.
+/// The parameters of a probe round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plan {
     /// Probes for each target.
@@ -44,44 +44,44 @@ pub struct Plan {
     pub spacing: Duration,
     /// How long each probe waits for its reply.
     pub timeout: Duration,
-    /// Answers of one target after which it isn't asked any more. With [`Plan::count`] each probe is sent.
+    /// Number of replies after which a target gets no more probes. If it equals [`Plan::count`], every probe is sent.
     pub enough: u16,
 }
 
-/// Why a probe couldn't be sent. The first two are evidence about the network or the path; the
-/// rest say nothing about the target.
+/// Why a probe could not be sent. The first two variants are evidence about the network or the path; a local fault is
+/// not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendFault {
-    /// EHOSTUNREACH: our own stack says that the neighbour doesn't answer.
+    /// `EHOSTUNREACH`: the local stack reports that neighbour resolution failed.
     NeighbourSilent,
-    /// ENETUNREACH, ENETDOWN, ENODEV, EADDRNOTAVAIL …: link, address or route is gone here.
+    /// `ENETUNREACH`, `ENETDOWN`, `ENODEV`, `EADDRNOTAVAIL` and similar: the local link, address or route is gone.
     LocalPath,
-    /// Ours alone.
+    /// A local fault unrelated to the target.
     Ours(FailReason),
 }
 
-/// What became of one probe.
+/// The state of one probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Probe {
     Due,
     Spared,
-    /// Since when, and what came back without being its answer: an error, or an answer that was too late.
+    /// The send time, and any ICMP error or late reply received for the probe.
     Waiting(Instant, Option<GatewayStatus>),
-    /// After this time.
+    /// The round-trip time.
     Answered(Duration),
     Fault(SendFault),
 }
 
-/// What became of one target's probes, counted.
+/// Counts of one target's probes, by result.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProbeTally {
-    /// Probes that left, or that our own stack took back because the neighbour is silent.
+    /// Probes that were sent, including those that failed locally in neighbour resolution.
     pub sent: u32,
-    /// Replies in time, by whichever interface they came.
+    /// Replies within the timeout, on any interface.
     pub answered: u32,
-    /// Probes that weren't needed any more.
+    /// Probes skipped because the result was already certain.
     pub spared: u32,
-    /// ICMP unreachable, or EHOSTUNREACH from our own stack.
+    /// ICMP unreachable errors, and `EHOSTUNREACH` from the local stack.
     pub unreachable: u32,
     /// Refused by a filter on the path.
     pub prohibited: u32,
@@ -91,29 +91,29 @@ pub struct ProbeTally {
     pub path_error: u32,
     /// Replies after their timeout.
     pub too_late: u32,
-    /// Sends that failed because link, address or route is gone here.
+    /// Sends that failed because the local link, address or route is gone.
     pub local_path: u32,
-    /// The first fault of our own.
+    /// The first local fault.
     pub fault: Option<FailReason>,
     /// Median round-trip time of the answered probes.
     pub rtt: Option<Duration>,
 }
 
 impl ProbeTally {
-    /// Whether any probe that left wasn't answered.
+    /// Whether any sent probe went unanswered.
     pub fn has_loss(&self) -> bool {
         self.answered < self.sent
     }
 }
 
-/// Whom a round probes, and by which interface the probes leave.
+/// An address to probe, and its outgoing interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbeTarget {
     /// The target's address.
     pub address: IpAddr,
-    /// The interface that the probes leave by.
+    /// The index of the outgoing interface.
     pub interface: u32,
-    /// Whether it lost nothing when it was asked last: then one answer is enough while nothing is lost.
+    /// Whether the target had no loss in its previous round. If so, one reply is enough unless a probe is lost.
     pub is_well: bool,
 }
 
@@ -121,29 +121,29 @@ pub struct ProbeTarget {
 #[derive(Debug)]
 pub struct ProbeRound {
     plan: Plan,
-    aims: Vec<ProbeTarget>,
+    targets: Vec<ProbeTarget>,
     start: Instant,
     burst_pause: Duration,
-    /// By sequence number: `k` is the probe for aim `k % aims` in phase `k / aims`.
+    /// Indexed by sequence number: probe `k` is for target `k % targets` in phase `k / targets`.
     probes: Vec<Probe>,
     next: usize,
     waiting: usize,
     last_deadline: Instant,
-    /// Whether our timers were too late for the round to say anything.
+    /// Whether a timer was late enough to void the round.
     pub(super) is_late: bool,
 }
 
 impl ProbeRound {
-    /// A round that starts at `start`.
-    pub fn new(plan: Plan, aims: Vec<ProbeTarget>, start: Instant) -> Self {
-        let total = (aims.len() * usize::from(plan.count)).min(PROBES_MAX);
-        let bursts = u32::try_from(aims.len().div_ceil(BURST).max(1)).unwrap_or(u32::MAX);
+    /// Creates a round that starts at `start`.
+    pub fn new(plan: Plan, targets: Vec<ProbeTarget>, start: Instant) -> Self {
+        let total = (targets.len() * usize::from(plan.count)).min(PROBES_MAX);
+        let bursts = u32::try_from(targets.len().div_ceil(BURST).max(1)).unwrap_or(u32::MAX);
         ProbeRound {
             plan,
             start,
             burst_pause: BURST_PAUSE.min(plan.spacing / bursts),
             probes: vec![Probe::Due; total],
-            aims,
+            targets,
             next: 0,
             waiting: 0,
             last_deadline: start,
@@ -151,33 +151,33 @@ impl ProbeRound {
         }
     }
 
-    /// The next probe, if one is due at `now`: its aim and sequence number.
+    /// Returns the target and sequence number of the next probe, if one is due at `now`.
     pub fn due(&self, now: Instant) -> Option<(ProbeTarget, u16)> {
         if self.next >= self.probes.len() || now < self.due_at(self.next) {
             return None;
         }
-        let aim = *self.aims.get(self.next % self.aims.len())?;
-        Some((aim, u16::try_from(self.next).ok()?))
+        let target = *self.targets.get(self.next % self.targets.len())?;
+        Some((target, u16::try_from(self.next).ok()?))
     }
 
-    /// The probe that was due has left; `sent` is the time just before.
+    /// Records that the due probe was sent. `sent` is the time just before the send.
     pub fn sent(&mut self, sent: Instant) {
         self.waiting += 1;
         self.last_deadline = self.last_deadline.max(sent + self.plan.timeout);
         self.settle_due(Probe::Waiting(sent, None));
     }
 
-    /// The probe that was due couldn't be sent.
+    /// Records that the due probe could not be sent.
     pub fn not_sent(&mut self, fault: SendFault) {
         self.settle_due(Probe::Fault(fault));
     }
 
-    /// Takes in what came back for a probe, and when. What isn't about a probe of this round, or comes from
-    /// somebody else, changes nothing.
+    /// Records a reply or ICMP error and its arrival time. One that matches no probe of this round, or comes from
+    /// another address, is ignored.
     pub fn heard(&mut self, reply: ProbeReply, arrived: Instant) {
         let seq = usize::from(reply.seq);
-        let aim = self.aims.get(seq % self.aims.len().max(1));
-        let is_from_target = aim.is_some_and(|aim| aim.address == reply.address);
+        let target = self.targets.get(seq % self.targets.len().max(1));
+        let is_from_target = target.is_some_and(|target| target.address == reply.address);
         let Some(probe) = self.probes.get_mut(seq).filter(|_| is_from_target) else {
             return;
         };
@@ -190,18 +190,18 @@ impl ProbeRound {
             self.waiting -= 1;
             self.spare();
         } else {
-            let news = reply.error.unwrap_or(GatewayStatus::TooLate);
-            let error = error.or(Some(news));
+            let status = reply.error.unwrap_or(GatewayStatus::TooLate);
+            let error = error.or(Some(status));
             *probe = Probe::Waiting(sent, error);
         }
     }
 
-    /// Whether nothing that may still come can change the result.
+    /// Whether the result is final.
     pub fn is_over(&self, now: Instant) -> bool {
         self.next >= self.probes.len() && (self.waiting == 0 || now >= self.last_deadline)
     }
 
-    /// When to look again if nothing is heard: the next probe that is due, or the last deadline.
+    /// Returns the next wake-up time if no reply arrives: the next probe's send time, or the last deadline.
     pub fn wake_at(&self) -> Instant {
         if self.next < self.probes.len() {
             self.due_at(self.next)
@@ -210,27 +210,29 @@ impl ProbeRound {
         }
     }
 
-    /// Tells the round that we look at it `now`: late, if what it waits for was due long before.
+    /// Records a wake-up at `now`, and marks the round as late if a pending send or deadline is overdue.
     pub fn looked_at(&mut self, now: Instant) {
         if self.next < self.probes.len() || self.waiting > 0 {
             self.woke(self.wake_at(), now);
         }
     }
 
-    /// Tells the round that we looked at `now` although `wanted` was the time to.
+    /// Records a wake-up at `now` that was scheduled for `wanted`, and marks the round as late if needed.
     pub fn woke(&mut self, wanted: Instant, now: Instant) {
         self.is_late |= now.saturating_duration_since(wanted) > LATENESS_MAX;
     }
 
-    /// What became of each aim's probes, in the order of the aims.
+    /// Returns the probe results of each target, in order.
     pub fn tallies(&self) -> Vec<ProbeTally> {
-        (0..self.aims.len()).map(|aim| self.tally(aim)).collect()
+        (0..self.targets.len())
+            .map(|target| self.tally(target))
+            .collect()
     }
 
-    fn tally(&self, aim: usize) -> ProbeTally {
+    fn tally(&self, target: usize) -> ProbeTally {
         let mut tally = ProbeTally::default();
         let (mut silent, mut rtts) = (0, Vec::new());
-        for probe in self.probes_of(aim) {
+        for probe in self.probes_of(target) {
             match *probe {
                 Probe::Due => {}
                 Probe::Spared => tally.spared += 1,
@@ -256,15 +258,15 @@ impl ProbeRound {
         tally
     }
 
-    fn probes_of(&self, aim: usize) -> impl Iterator<Item = &Probe> {
-        let aims = self.aims.len().max(1);
-        self.probes.iter().skip(aim).step_by(aims)
+    fn probes_of(&self, target: usize) -> impl Iterator<Item = &Probe> {
+        let targets = self.targets.len().max(1);
+        self.probes.iter().skip(target).step_by(targets)
     }
 
     fn due_at(&self, index: usize) -> Instant {
-        let aims = self.aims.len().max(1);
-        let phase = u32::try_from(index / aims).unwrap_or(u32::MAX);
-        let burst = u32::try_from(index % aims / BURST).unwrap_or(u32::MAX);
+        let targets = self.targets.len().max(1);
+        let phase = u32::try_from(index / targets).unwrap_or(u32::MAX);
+        let burst = u32::try_from(index % targets / BURST).unwrap_or(u32::MAX);
         self.start + self.plan.spacing * phase + self.burst_pause * burst
     }
 
@@ -276,9 +278,9 @@ impl ProbeRound {
         self.spare();
     }
 
-    /// Passes over the probes that come next and aren't needed.
+    /// Skips the upcoming probes whose target's result is already certain.
     fn spare(&mut self) {
-        while self.next < self.probes.len() && self.stands(self.next % self.aims.len()) {
+        while self.next < self.probes.len() && self.is_decided(self.next % self.targets.len()) {
             if let Some(probe) = self.probes.get_mut(self.next) {
                 *probe = Probe::Spared;
             }
@@ -286,14 +288,17 @@ impl ProbeRound {
         }
     }
 
-    /// Whether a target's result stands without further probes.
-    fn stands(&self, aim: usize) -> bool {
-        let is_well = self.aims.get(aim).is_some_and(|aim| aim.is_well);
+    /// Whether a target's result is certain without further probes.
+    fn is_decided(&self, target: usize) -> bool {
+        let is_well = self
+            .targets
+            .get(target)
+            .is_some_and(|target| target.is_well);
         let tried = |probe: &&Probe| !matches!(probe, Probe::Due | Probe::Spared);
         let is_answered = |probe: &&Probe| matches!(probe, Probe::Answered(_));
-        let answered = self.probes_of(aim).filter(is_answered).count();
+        let answered = self.probes_of(target).filter(is_answered).count();
         answered >= usize::from(self.plan.enough)
-            || (is_well && answered > 0 && answered == self.probes_of(aim).filter(tried).count())
+            || (is_well && answered > 0 && answered == self.probes_of(target).filter(tried).count())
     }
 }
 
@@ -312,7 +317,7 @@ mod tests {
         enough: 4,
     };
 
-    fn aim(last: u8) -> ProbeTarget {
+    fn target(last: u8) -> ProbeTarget {
         ProbeTarget {
             address: Ipv4Addr::new(192, 0, 2, last).into(),
             interface: 3,
@@ -323,34 +328,34 @@ mod tests {
     fn reply(seq: u16, last: u8) -> ProbeReply {
         ProbeReply {
             seq,
-            address: aim(last).address,
+            address: target(last).address,
             error: None,
         }
     }
 
-    /// Sends everything on time and returns (sequence number, aim, time sent) of each probe.
+    /// Sends all probes on time, and returns the sequence number, target and send time of each.
     fn send_all(round: &mut ProbeRound) -> Vec<(u16, ProbeTarget, Instant)> {
         let mut sent = Vec::new();
         while round.next < round.probes.len() {
             let now = round.wake_at();
-            let (aim, seq) = round.due(now).expect("due when it asked to be woken");
+            let (target, seq) = round.due(now).expect("due when it asked to be woken");
             round.sent(now);
-            sent.push((seq, aim, now));
+            sent.push((seq, target, now));
         }
         sent
     }
 
     #[test]
-    fn all_answered_ends_at_once() {
+    fn round_ends_as_soon_as_all_probes_are_answered() {
         let start = clock::now();
-        let mut round = ProbeRound::new(PLAN, vec![aim(1), aim(2)], start);
-        for (seq, aim, sent) in send_all(&mut round) {
+        let mut round = ProbeRound::new(PLAN, vec![target(1), target(2)], start);
+        for (seq, target, sent) in send_all(&mut round) {
             assert!(!round.is_over(sent));
-            let heard = ProbeReply {
-                address: aim.address,
+            let received = ProbeReply {
+                address: target.address,
                 ..reply(seq, 1)
             };
-            round.heard(heard, sent + 2 * MS);
+            round.heard(received, sent + 2 * MS);
         }
         assert!(round.is_over(start + 301 * MS));
         for tally in round.tallies() {
@@ -366,12 +371,15 @@ mod tests {
         }
     }
 
-    /// Plays a round to its end, in which the probes with these numbers are answered after a millisecond: what came of
-    /// it, and how long it took.
-    fn played(is_well: bool, answered: &[u16]) -> (ProbeTally, Duration) {
+    /// Simulates a round in which the probes with these sequence numbers are answered after a millisecond. Returns the
+    /// tally and the round's duration.
+    fn simulate(is_well: bool, answered: &[u16]) -> (ProbeTally, Duration) {
         let start = clock::now();
-        let aim = ProbeTarget { is_well, ..aim(1) };
-        let mut round = ProbeRound::new(Plan { enough: 2, ..PLAN }, vec![aim], start);
+        let target = ProbeTarget {
+            is_well,
+            ..target(1)
+        };
+        let mut round = ProbeRound::new(Plan { enough: 2, ..PLAN }, vec![target], start);
         let mut now = start;
         while !round.is_over(now) {
             if let Some((_, seq)) = round.due(now) {
@@ -386,32 +394,32 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_asked_for_more_than_the_result_takes() {
+    fn probing_stops_once_the_result_is_certain() {
         let all = [0, 1, 2, 3];
         for (what, is_well, answered, sent, ms) in [
-            ("all was well and is", true, &all[..], 1, 1),
+            ("no loss in either round", true, &all[..], 1, 1),
+            ("loss in the previous round only", false, &all, 2, 101),
             (
-                "something was lost, but now all is well",
-                false,
-                &all,
-                2,
-                101,
+                "a lost first probe triggers more probes",
+                true,
+                &[1, 2, 3],
+                3,
+                700,
             ),
-            ("the first loss brings the others", true, &[1, 2, 3], 3, 700),
             ("the last one decides", true, &[1, 3], 4, 800),
             ("lost", true, &[], 4, 800),
         ] {
-            let (tally, took) = played(is_well, answered);
+            let (tally, took) = simulate(is_well, answered);
             assert_eq!((tally.sent, tally.spared), (sent, 4 - sent), "{what}");
             assert_eq!(took, MS * ms, "{what}");
         }
     }
 
-    /// How many rounds lose a gateway that answers 200 pings a second for all who ask, when so many nodes ask it each
-    /// second for ten seconds; and how many pings it gets a second.
-    fn lost_at_a_limit(nodes: u32, plan: Plan, is_thrifty: bool) -> (usize, usize) {
+    /// Simulates `nodes` that each probe, once a second for ten seconds, a gateway limited to 200 replies a second.
+    /// Returns the number of rounds that find the gateway lost, and the pings that it receives per second.
+    fn simulate_rate_limit(nodes: u32, plan: Plan, skips_probes: bool) -> (usize, usize) {
         let (start, second, tick) = (clock::now(), MS * 1000, MS * 5);
-        let (mut lost, mut asked, mut answered) = (0, 0, [0; 12]);
+        let (mut lost, mut pings, mut answered) = (0, 0, [0; 12]);
         let mut rounds: Vec<Option<ProbeRound>> = (0..nodes).map(|_| None).collect();
         for at in 0..2200 {
             let now = start + tick * at;
@@ -424,17 +432,17 @@ mod tests {
                     let before = running.take().map(|round| round.tallies()[0]);
                     lost +=
                         usize::from(before.is_some_and(|tally| tally.answered * 2 < tally.sent));
-                    let aim = ProbeTarget {
-                        is_well: is_thrifty
+                    let target = ProbeTarget {
+                        is_well: skips_probes
                             && before.is_none_or(|tally| tally.answered == tally.sent),
-                        ..aim(1)
+                        ..target(1)
                     };
-                    *running = (this_second < 10).then(|| ProbeRound::new(plan, vec![aim], now));
+                    *running = (this_second < 10).then(|| ProbeRound::new(plan, vec![target], now));
                 }
                 let Some(round) = running else { continue };
                 if let Some((_, seq)) = round.due(now) {
                     round.sent(now);
-                    (asked, answered[this_second]) = (asked + 1, answered[this_second] + 1);
+                    (pings, answered[this_second]) = (pings + 1, answered[this_second] + 1);
                     if answered[this_second] <= 200 {
                         round.heard(reply(seq, 1), now);
                     }
@@ -442,24 +450,24 @@ mod tests {
             }
         }
         assert!(second * 10 < tick * 2200);
-        (lost, asked / 10)
+        (lost, pings / 10)
     }
 
-    /// docs/guide/operate.md says so of FreeBSD's limit.
+    /// Verifies the figure that docs/guide/operate.md gives for FreeBSD's rate limit.
     #[test]
     fn a_gateway_that_answers_200_pings_a_second_serves_150_nodes() {
-        let thrifty = Plan { enough: 2, ..PLAN };
-        assert_eq!(lost_at_a_limit(150, thrifty, true), (0, 150));
-        let (lost, asked) = lost_at_a_limit(150, PLAN, false);
-        assert!(lost > 500 && asked == 600, "{lost} lost, {asked} asked");
-        assert!(lost_at_a_limit(300, thrifty, true).0 > 500);
+        let early_exit = Plan { enough: 2, ..PLAN };
+        assert_eq!(simulate_rate_limit(150, early_exit, true), (0, 150));
+        let (lost, pings) = simulate_rate_limit(150, PLAN, false);
+        assert!(lost > 500 && pings == 600, "{lost} lost, {pings} pings");
+        assert!(simulate_rate_limit(300, early_exit, true).0 > 500);
     }
 
     #[test]
-    fn a_dead_gateway_lengthens_the_round_by_its_timeout_and_sixteen_by_no_more() {
+    fn dead_gateways_extend_the_round_by_a_single_timeout() {
         for dead in [1u8, 16] {
             let start = clock::now();
-            let mut round = ProbeRound::new(PLAN, (0..dead).map(aim).collect(), start);
+            let mut round = ProbeRound::new(PLAN, (0..dead).map(target).collect(), start);
             send_all(&mut round);
             assert!(!round.is_over(start + 799 * MS));
             assert!(round.is_over(start + 801 * MS), "{dead} dead ones");
@@ -472,9 +480,9 @@ mod tests {
     }
 
     #[test]
-    fn arrival_decides_and_not_when_it_was_read() {
+    fn timeout_is_judged_by_arrival_time() {
         let start = clock::now();
-        let mut round = ProbeRound::new(PLAN, vec![aim(1)], start);
+        let mut round = ProbeRound::new(PLAN, vec![target(1)], start);
         let sent = send_all(&mut round);
         round.heard(reply(sent[0].0, 1), sent[0].2 + 500 * MS);
         round.heard(reply(sent[1].0, 1), sent[1].2 + 501 * MS);
@@ -483,9 +491,9 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_outweighs_an_error_and_a_repeat_changes_nothing() {
+    fn reply_overrides_an_error_and_duplicates_are_ignored() {
         let start = clock::now();
-        let mut round = ProbeRound::new(PLAN, vec![aim(1)], start);
+        let mut round = ProbeRound::new(PLAN, vec![target(1)], start);
         let sent = send_all(&mut round);
         let error = |seq| ProbeReply {
             error: Some(GatewayStatus::Prohibited),
@@ -502,9 +510,9 @@ mod tests {
     }
 
     #[test]
-    fn somebody_elses_answer_is_no_answer() {
+    fn replies_with_a_wrong_address_or_sequence_are_ignored() {
         let start = clock::now();
-        let mut round = ProbeRound::new(PLAN, vec![aim(1), aim(2)], start);
+        let mut round = ProbeRound::new(PLAN, vec![target(1), target(2)], start);
         let sent = send_all(&mut round);
         let (seq, _, at) = sent[0];
         round.heard(reply(seq, 9), at + MS);
@@ -515,8 +523,8 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_our_own_are_kept_apart_from_the_networks() {
-        let mut round = ProbeRound::new(PLAN, vec![aim(1)], clock::now());
+    fn local_faults_are_counted_separately_from_network_errors() {
+        let mut round = ProbeRound::new(PLAN, vec![target(1)], clock::now());
         for fault in [
             SendFault::NeighbourSilent,
             SendFault::LocalPath,
@@ -539,7 +547,7 @@ mod tests {
     #[test]
     fn late_timers_are_noticed_from_100_ms_on() {
         let start = clock::now();
-        let mut round = ProbeRound::new(PLAN, vec![aim(1)], start);
+        let mut round = ProbeRound::new(PLAN, vec![target(1)], start);
         round.woke(start, start + LATENESS_MAX);
         assert!(!round.is_late);
         round.woke(start, start + LATENESS_MAX + MS);
@@ -548,21 +556,21 @@ mod tests {
     }
 
     #[test]
-    fn a_look_is_late_only_while_something_is_due_or_waited_for() {
+    fn wakeup_is_late_only_while_a_probe_is_pending() {
         let start = clock::now();
         let late = LATENESS_MAX + MS;
-        let mut waits = ProbeRound::new(PLAN, vec![aim(1)], start);
+        let mut waits = ProbeRound::new(PLAN, vec![target(1)], start);
         waits.looked_at(start + LATENESS_MAX);
         assert!(!waits.is_late);
         waits.looked_at(start + late);
         assert!(waits.is_late, "the first probe was due");
 
-        let mut silent = ProbeRound::new(PLAN, vec![aim(1)], start);
+        let mut silent = ProbeRound::new(PLAN, vec![target(1)], start);
         send_all(&mut silent);
         silent.looked_at(start + 800 * MS + late);
         assert!(silent.is_late, "the last deadline had passed");
 
-        let mut unsent = ProbeRound::new(PLAN, vec![aim(1)], start);
+        let mut unsent = ProbeRound::new(PLAN, vec![target(1)], start);
         for _ in 0..4 {
             unsent.not_sent(SendFault::Ours(FailReason::OutputBlocked));
         }
@@ -573,8 +581,8 @@ mod tests {
     #[test]
     fn a_thousand_targets_are_spread_within_their_phase() {
         let start = clock::now();
-        let aims: Vec<ProbeTarget> = (0..1000).map(|_| aim(1)).collect();
-        let mut round = ProbeRound::new(PLAN, aims, start);
+        let targets: Vec<ProbeTarget> = (0..1000).map(|_| target(1)).collect();
+        let mut round = ProbeRound::new(PLAN, targets, start);
         let sent = send_all(&mut round);
         assert_eq!(sent.len(), 4000);
         let phase_ends: Vec<Duration> = sent
@@ -592,14 +600,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_probe_is_counted_once_whatever_is_heard(
+        fn every_probe_is_counted_once_for_arbitrary_replies(
             gateways in 1u8..20,
-            news in proptest::collection::vec((any::<u16>(), 0u8..20, 0u32..900, any::<bool>()), 0..200),
+            events in proptest::collection::vec((any::<u16>(), 0u8..20, 0u32..900, any::<bool>()), 0..200),
         ) {
             let start = clock::now();
-            let mut round = ProbeRound::new(PLAN, (0..gateways).map(aim).collect(), start);
+            let mut round = ProbeRound::new(PLAN, (0..gateways).map(target).collect(), start);
             send_all(&mut round);
-            for (seq, from, at, is_reply) in news {
+            for (seq, from, at, is_reply) in events {
                 let error = (!is_reply).then_some(GatewayStatus::Unreachable);
                 for seq in [seq, seq % 100] {
                     round.heard(ProbeReply { error, ..reply(seq, from) }, start + MS * at);

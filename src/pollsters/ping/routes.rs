@@ -13,10 +13,10 @@ use super::netlink::{self, Dump, Hop, KernelAddress, KernelLink, KernelRoute, Ro
 use super::path::{Directness, LocalPath, PathState, Route, Subnet};
 use super::socket::ip_of;
 
-/// The index of the loopback interface, by which Linux leads to a host's own addresses.
+/// The index of the loopback interface, through which Linux routes a host's own addresses.
 pub const LOOPBACK: u32 = 1;
 
-/// Looks paths up, and remembers each interface for as long as it lives.
+/// Looks up paths. Link states are cached for the lifetime of this value.
 pub struct Routes {
     socket: Socket,
     links: BTreeMap<u32, KernelLink>,
@@ -35,8 +35,8 @@ impl Routes {
         })
     }
 
-    /// The path to `target`, from `source` if one is asked for: by this interface, or by the route that the
-    /// kernel takes by itself.
+    /// Looks up the path to `target`, optionally from `source`. It uses `interface` if given, and otherwise the
+    /// kernel's choice of route.
     pub fn path(
         &mut self,
         target: IpAddr,
@@ -52,11 +52,11 @@ impl Routes {
         };
         let lookup = by.map_or(RouteLookup::Route, |_| RouteLookup::Entry);
         let route = self.lookup(lookup, target, source, by)?;
-        // The entry of the table that matched may name other interfaces than the one asked for.
-        let is_it = |hop: &&Hop| by.is_none_or(|wanted| wanted == hop.interface);
+        // The matching table entry may list other interfaces than the requested one.
+        let is_wanted = |hop: &&Hop| by.is_none_or(|wanted| wanted == hop.interface);
         let hop = route
             .as_ref()
-            .and_then(|route| route.hops.iter().find(is_it));
+            .and_then(|route| route.hops.iter().find(is_wanted));
         let (Some(route), Some(hop)) = (&route, hop) else {
             return Ok(LocalPath::unusable(PathState::NoRoute));
         };
@@ -74,7 +74,7 @@ impl Routes {
         })
     }
 
-    /// The same, with how it leads there, if it does.
+    /// Like [`Self::path`], and also fills in the route details if there is a route.
     pub fn path_and_route(
         &mut self,
         target: IpAddr,
@@ -88,15 +88,15 @@ impl Routes {
         Ok(path)
     }
 
-    /// Whether the address is this very node's.
+    /// Whether the address is local to this node.
     pub fn is_ours(&mut self, address: IpAddr) -> io::Result<bool> {
         let route = self.lookup(RouteLookup::Route, address, None, None)?;
         Ok(route.is_some_and(|route| route.is_ours))
     }
 
-    /// How packets to `target` leave by this interface; None if no route leads there by it.
+    /// Returns the route to `target` via this interface, if there is one.
     ///
-    /// It goes by the routing table: what a router said in a redirect makes no host a neighbour.
+    /// The route type comes from the routing table, so an ICMP redirect cannot make a host count as on-link.
     fn route(
         &mut self,
         target: IpAddr,
@@ -113,21 +113,21 @@ impl Routes {
             _ if has_router => Directness::OwnRoute,
             _ => Directness::Neighbour,
         };
-        // Without the source that is asked for: the kernel's own choice says which network it is.
+        // Omit the configured source, because the kernel's preferred source identifies the outgoing network.
         let route = self.lookup(RouteLookup::Route, target, None, Some(interface))?;
         let from = route.and_then(|route| route.from);
         Ok(from.map(|from| Route { directness, from }))
     }
 
-    /// Whether the next machine on the way to `target` answers neither ARP nor NDP. It must have been sent
-    /// to just now; where nobody asks for neighbours, as in a tunnel, none is silent.
+    /// Whether the next hop to `target` fails to answer ARP or NDP. Call this right after sending to `target`. Always
+    /// false on links without neighbour resolution, such as tunnels.
     pub fn next_hop_is_silent(&mut self, target: IpAddr) -> io::Result<bool> {
         let route = self.lookup(RouteLookup::Route, target, None, None)?;
         let Some(hop) = route.and_then(|route| route.hops.first().copied()) else {
             return Ok(false);
         };
         let neighbour = netlink::ask_neighbour(hop.interface, hop.router.unwrap_or(target));
-        Ok(netlink::is_silent(self.ask(&neighbour)?))
+        Ok(netlink::is_silent(self.query(&neighbour)?))
     }
 
     /// The interface and source address with which packets to `target` leave; None if there is no route.
@@ -162,7 +162,9 @@ impl Routes {
 
     /// Whether the interface is enabled but has no carrier.
     pub(crate) fn lacks_carrier(&mut self, index: u32) -> io::Result<bool> {
-        Ok(netlink::lacks_carrier(self.ask(&netlink::ask_link(index))?))
+        Ok(netlink::lacks_carrier(
+            self.query(&netlink::ask_link(index))?,
+        ))
     }
 
     fn lookup(
@@ -172,47 +174,47 @@ impl Routes {
         source: Option<IpAddr>,
         interface: Option<u32>,
     ) -> io::Result<Option<KernelRoute>> {
-        let question = netlink::ask_route(lookup, target, source, interface);
-        Ok(netlink::read_route(self.ask(&question)?))
+        let request = netlink::ask_route(lookup, target, source, interface);
+        Ok(netlink::read_route(self.query(&request)?))
     }
 
     fn link(&mut self, index: u32) -> io::Result<Option<KernelLink>> {
         if let Some(known) = self.links.get(&index) {
             return Ok(Some(*known));
         }
-        let link = netlink::read_link(self.ask(&netlink::ask_link(index))?);
+        let link = netlink::read_link(self.query(&netlink::ask_link(index))?);
         self.links.extend(link.map(|link| (index, link)));
         Ok(link)
     }
 
-    /// The kernel has answered by the time the question is sent, so nothing here waits.
-    fn ask(&mut self, question: &[u8]) -> io::Result<&[u8]> {
-        self.socket.send(question)?;
+    /// Sends a request and reads the response. The kernel responds synchronously, so the read never waits.
+    fn query(&mut self, request: &[u8]) -> io::Result<&[u8]> {
+        self.socket.send(request)?;
         let length = self.socket.read(&mut self.buffer)?;
         Ok(self.buffer.get(..length).unwrap_or_default())
     }
 }
 
-/// The name of the interface that a path leaves by.
+/// Returns the name of a path's outgoing interface.
 pub fn interface_name(path: LocalPath) -> Option<String> {
     let name = if_indextoname(path.interface?).ok()?;
     name.into_string().ok()
 }
 
-/// The subnet that an address of ours is in; itself alone where the kernel doesn't say.
-pub fn subnet_of(ours: IpAddr) -> Subnet {
+/// Returns the subnet of a local address, or a host-length subnet if the kernel reports no netmask.
+pub fn subnet_of(local: IpAddr) -> Subnet {
     let bits = getifaddrs().ok().and_then(|addresses| {
-        let mut all = addresses.filter(|one| one.address.as_ref().and_then(ip_of) == Some(ours));
+        let mut all = addresses.filter(|one| one.address.as_ref().and_then(ip_of) == Some(local));
         Some(match ip_of(all.next()?.netmask.as_ref()?)? {
             IpAddr::V4(mask) => mask.to_bits().count_ones(),
             IpAddr::V6(mask) => mask.to_bits().count_ones(),
         })
     });
-    Subnet::of(ours, bits.unwrap_or(u32::MAX))
+    Subnet::of(local, bits.unwrap_or(u32::MAX))
 }
 
-/// Whether the address is on this host and may be sent from. Any trouble but the plain "no" counts
-/// as yes: the probe itself will then say what is wrong.
+/// Whether the address is local and usable as a source. Any error other than `EADDRNOTAVAIL` counts as usable, because
+/// the probe will then report the fault.
 fn may_send_from(address: IpAddr) -> bool {
     match UdpSocket::bind(SocketAddr::new(address, 0)) {
         Ok(_) => true,

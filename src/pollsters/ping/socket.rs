@@ -27,14 +27,14 @@ use crate::clock;
 use crate::log::now_and_then;
 use crate::model::{FailReason, GatewayStatus};
 
-/// Asked of the kernel for replies: room for the answers of thousands of probes.
+/// Requested receive buffer size, enough for the replies to thousands of probes.
 pub const RECEIVE_BUFFER: usize = 4 * 1024 * 1024;
-/// An ICMP error quotes at most the packet that caused it; ours are small.
+/// Size of the read buffer. An ICMP error quotes at most the packet that caused it, and probes are small.
 const PACKET_MAX: usize = 1500;
-/// Errors of earlier probes that one send may run into before the error counts as its own.
+/// Maximum send attempts that may fail with errors of earlier probes before the error is attributed to this probe.
 const SEND_TRIES_MAX: usize = 32;
-/// Packets read at a time, so that a flood can't keep us from the clock; the rest waits in the
-/// buffer for the next time.
+/// Maximum packets read per drain, so that a flood cannot delay the timers. The rest stay in the buffer for the next
+/// drain.
 const DRAIN_MAX: usize = 8192;
 
 /// The socket option `SO_MEMINFO`, whose ninth and last counter is the number of dropped packets.
@@ -49,20 +49,20 @@ nix::getsockopt_impl!(
     sockopt::GetStruct<[u32; 9]>
 );
 
-/// One open socket.
+/// An open ICMP socket.
 pub struct IcmpSocket {
     pub(super) socket: OwnedFd,
     family: Family,
-    /// Whether it is an unprivileged one.
+    /// Whether the socket is unprivileged or raw.
     pub kind: SocketKind,
     ident: u16,
     cookie: [u8; COOKIE_LEN],
-    /// The address that probes leave from; unspecified where the kernel chooses.
+    /// The source address of probes; unspecified to let the kernel choose.
     pub(super) source: IpAddr,
-    /// What makes a probe as large as it is to be.
-    filling: Vec<u8>,
+    /// Padding that brings a probe to the requested size.
+    padding: Vec<u8>,
     control: Vec<u8>,
-    /// Packets that the kernel dropped because our buffer was full.
+    /// Packets that the kernel dropped because the receive buffer was full.
     pub(super) dropped: u32,
     last_read: Instant,
 }
@@ -71,8 +71,8 @@ impl IcmpSocket {
     /// Opens a socket for one family.
     pub fn open(family: Family) -> Result<Self, FailReason> {
         keep_timestamps();
-        let ours = |errno| reason_of("opening an ICMP socket", errno);
-        let (socket, kind) = open_any(family).map_err(ours)?;
+        let to_reason = |errno| reason_of("opening an ICMP socket", errno);
+        let (socket, kind) = open_any(family).map_err(to_reason)?;
         let cookie = (u128::from(random()) << 64 | u128::from(random())).to_ne_bytes();
         let [low, high, ..] = cookie;
         let opened = IcmpSocket {
@@ -85,17 +85,17 @@ impl IcmpSocket {
                 Family::V4 => Ipv4Addr::UNSPECIFIED.into(),
                 Family::V6 => Ipv6Addr::UNSPECIFIED.into(),
             },
-            filling: Vec::new(),
+            padding: Vec::new(),
             control: nix::cmsg_space!(libc::timespec, u32, [u8; 64]),
             dropped: 0,
             last_read: clock::now(),
         };
-        opened.prepare().map_err(ours)?;
+        opened.prepare().map_err(to_reason)?;
         Ok(opened)
     }
 
-    /// From now on probes are packets of so many bytes, headers and all, and nobody may cut them up: not
-    /// our kernel, and no router.
+    /// Pads subsequent probes to `packet_bytes`, including headers, and forbids fragmentation both locally and by
+    /// routers.
     pub fn fill_up_to(&mut self, packet_bytes: usize) -> nix::Result<()> {
         let set = match self.family {
             Family::V4 => set_ip_mtu_discover(&self.socket, Ipv4PathMtuDiscovery::PROBE),
@@ -106,12 +106,12 @@ impl IcmpSocket {
             Family::V4 => 20,
             Family::V6 => 40,
         };
-        // Zeros, which leave the checksum as it is.
-        self.filling = vec![0; packet_bytes.saturating_sub(ip_header + icmp::PROBE_LEN)];
+        // Zero padding does not change the checksum.
+        self.padding = vec![0; packet_bytes.saturating_sub(ip_header + icmp::PROBE_LEN)];
         Ok(())
     }
 
-    /// Sends one probe by this interface.
+    /// Sends one probe on this interface.
     pub fn send(&self, target: IpAddr, interface: u32, seq: u16) -> Result<(), SendFault> {
         let packet = icmp::echo_request(self.family, self.ident, seq, &self.cookie);
         let mut tries = 0;
@@ -120,16 +120,16 @@ impl IcmpSocket {
                 return Ok(());
             };
             tries += 1;
-            // An error that an earlier probe met is handed to whichever call comes next, which also
-            // clears it. The error queue says whose it was, so here it only means: once more.
-            let may_be_anothers = errno == Errno::EINTR || self.has_queued_error();
-            if tries == SEND_TRIES_MAX || !may_be_anothers {
+            // An earlier probe's error is returned by the next socket call, which also clears it. The error queue
+            // attributes it to the right probe, so simply retry here.
+            let may_be_stale = errno == Errno::EINTR || self.has_queued_error();
+            if tries == SEND_TRIES_MAX || !may_be_stale {
                 return Err(fault_of(errno));
             }
         }
     }
 
-    /// Reads everything that has arrived, errors first, with the time of its arrival.
+    /// Reads all pending errors and then all pending packets, with their arrival times.
     pub fn drain(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) {
         let _ = (0..DRAIN_MAX).all(|_| self.read_error(replies));
         let _ = (0..DRAIN_MAX).all(|_| self.read_packet(replies));
@@ -144,13 +144,13 @@ impl IcmpSocket {
 
     fn prepare(&self) -> nix::Result<()> {
         if setsockopt(&self.socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
-            // Without CAP_NET_ADMIN the kernel gives up to net.core.rmem_max; the bursts are small
-            // enough for its default.
+            // Without `CAP_NET_ADMIN`, the size is capped at `net.core.rmem_max`. Bursts are small enough for its
+            // default.
             setsockopt(&self.socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
         }
         setsockopt(&self.socket, sockopt::ReceiveTimestampns, &true)?;
         setsockopt(&self.socket, sockopt::RxqOvfl, &1)?;
-        // Without it a raw socket isn't told either that our own transmit queue has dropped a probe.
+        // A raw socket also needs this option to learn that the local transmit queue dropped a probe.
         match self.family {
             Family::V4 => setsockopt(&self.socket, sockopt::Ipv4RecvErr, &true)?,
             Family::V6 => setsockopt(&self.socket, sockopt::Ipv6RecvErr, &true)?,
@@ -164,7 +164,7 @@ impl IcmpSocket {
     }
 
     fn send_packet(&self, packet: &[u8], target: IpAddr, interface: u32) -> nix::Result<()> {
-        let parts = [IoSlice::new(packet), IoSlice::new(&self.filling)];
+        let parts = [IoSlice::new(packet), IoSlice::new(&self.padding)];
         let to = SockaddrStorage::from(SocketAddr::new(target, 0));
         let (v4, v6);
         let control = match self.source {
@@ -190,7 +190,7 @@ impl IcmpSocket {
         sendmsg(fd, &parts, &[control], flags, Some(&to)).map(drop)
     }
 
-    /// Whether an error of an earlier probe waits to be read; it stays for [`Self::drain`].
+    /// Whether an earlier probe's error is queued. The error is left for [`Self::drain`].
     fn has_queued_error(&self) -> bool {
         let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::empty())];
         let is_read = poll(&mut fds, PollTimeout::ZERO).is_ok();
@@ -201,14 +201,14 @@ impl IcmpSocket {
     /// Reads a packet; false if there is none.
     fn read_packet(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> bool {
         let mut buffer = [0u8; PACKET_MAX];
-        let (bytes, from, notes) = match self.receive(&mut buffer, MsgFlags::empty()) {
+        let (bytes, from, control_messages) = match self.receive(&mut buffer, MsgFlags::empty()) {
             Ok(message) => message,
-            // Any other error is an earlier probe's: it is in the error queue as well, and now it is cleared.
+            // Any other error belongs to an earlier probe. This call cleared it, and the error queue has a copy.
             Err(errno) => return errno != Errno::EAGAIN,
         };
         let mut stamp = None;
-        for note in notes {
-            match note {
+        for control_message in control_messages {
+            match control_message {
                 ControlMessageOwned::ScmTimestampns(at) => stamp = Some(Duration::from(at)),
                 ControlMessageOwned::RxqOvfl(count) => self.dropped = self.dropped.max(count),
                 _ => {}
@@ -220,24 +220,28 @@ impl IcmpSocket {
         true
     }
 
-    /// Reads an error that the kernel keeps with the probe that it is about; false if there is none.
+    /// Reads one entry of the error queue, which includes the failed probe. Returns false if the queue is empty.
     fn read_error(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> bool {
         let mut buffer = [0u8; PACKET_MAX];
-        let (request, target, notes) = match self.receive(&mut buffer, MsgFlags::MSG_ERRQUEUE) {
-            Ok(message) => message,
-            Err(errno) => return errno == Errno::EINTR,
-        };
-        let error = notes.into_iter().find_map(|note| match note {
-            ControlMessageOwned::Ipv4RecvErr(error, _)
-            | ControlMessageOwned::Ipv6RecvErr(error, _) => Some(error),
-            _ => None,
-        });
+        let (request, target, control_messages) =
+            match self.receive(&mut buffer, MsgFlags::MSG_ERRQUEUE) {
+                Ok(message) => message,
+                Err(errno) => return errno == Errno::EINTR,
+            };
+        let error =
+            control_messages
+                .into_iter()
+                .find_map(|control_message| match control_message {
+                    ControlMessageOwned::Ipv4RecvErr(error, _)
+                    | ControlMessageOwned::Ipv6RecvErr(error, _) => Some(error),
+                    _ => None,
+                });
         let error = error.and_then(|error| match error.ee_origin {
             libc::SO_EE_ORIGIN_LOCAL => Some(GatewayStatus::Unreachable),
             _ => icmp::error_of(self.family, error.ee_type, error.ee_code),
         });
         let seq = icmp::sequence_of_request(request);
-        // A raw socket gets the errors of all pings on this host; those of its own come as packets as well.
+        // A raw socket's queue has the errors of all pings on this host, and its own errors also arrive as packets.
         if self.kind == SocketKind::Datagram
             && let (Some(address), Some(seq), Some(_)) = (target, seq, error)
         {
@@ -251,29 +255,33 @@ impl IcmpSocket {
         true
     }
 
-    /// One message: its bytes, the address that it comes with, and what the kernel noted about it.
+    /// Receives one message, and returns its bytes, address and control messages.
     fn receive<'b>(
         &mut self,
         buffer: &'b mut [u8],
         flags: MsgFlags,
     ) -> nix::Result<(&'b [u8], Option<IpAddr>, Vec<ControlMessageOwned>)> {
-        let (length, address, notes) = {
+        let (length, address, control_messages) = {
             let mut parts = [IoSliceMut::new(buffer)];
             let (fd, flags) = (self.socket.as_raw_fd(), flags | MsgFlags::MSG_DONTWAIT);
             let message =
                 recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut self.control), flags)?;
             let address = message.address.as_ref().and_then(ip_of);
-            let notes = message.cmsgs().into_iter().flatten().collect();
-            (message.bytes, address, notes)
+            let control_messages = message.cmsgs().into_iter().flatten().collect();
+            (message.bytes, address, control_messages)
         };
-        Ok((buffer.get(..length).unwrap_or_default(), address, notes))
+        Ok((
+            buffer.get(..length).unwrap_or_default(),
+            address,
+            control_messages,
+        ))
     }
 }
 
-/// Keeps the kernel stamping packets when they arrive. It does so only while some socket asks for
-/// it, and switches it on some time after the first one does; a packet that comes before is stamped
-/// when it is read. Sockets that live for a round would always be the first, so this one stays. It is bound
-/// to nothing and needs no privilege.
+/// Keeps kernel receive timestamps enabled by holding one permanent socket, which is unbound and needs no privilege.
+///
+/// The kernel timestamps arrivals only while some socket requests it, and starts with a delay; earlier packets are
+/// stamped when read. The per-round sockets would hit that delay every time.
 fn keep_timestamps() {
     static KEPT: OnceLock<nix::Result<OwnedFd>> = OnceLock::new();
     KEPT.get_or_init(|| {
@@ -284,13 +292,13 @@ fn keep_timestamps() {
     });
 }
 
-/// A number that nobody can guess who doesn't see our packets.
+/// Returns a random number that an off-path attacker cannot guess.
 pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// The kernel's timestamp on the monotonic clock. A packet that is read now arrived after the last
-/// time that we read; a wall clock that was stepped in between would say otherwise, and then now is as good.
+/// Converts a kernel receive timestamp to the monotonic clock. A packet must have arrived after the previous read; if a
+/// wall clock step suggests otherwise, the current time is used.
 fn arrival(last_read: Instant, stamp: Option<Duration>) -> Instant {
     let now = clock::now();
     let age = stamp.and_then(|stamp| clock::wall().checked_sub(stamp));
@@ -298,8 +306,8 @@ fn arrival(last_read: Instant, stamp: Option<Duration>) -> Instant {
     now.checked_sub(age.unwrap_or_default()).unwrap_or(now)
 }
 
-/// Whether the kernel grants this process the sockets of both families without CAP_NET_RAW, by
-/// `net.ipv4.ping_group_range`. One without IPv6 has nothing to grant there.
+/// Whether `net.ipv4.ping_group_range` lets this process open ICMP sockets of both families without `CAP_NET_RAW`. An
+/// unsupported family, such as disabled IPv6, counts as allowed.
 pub fn needs_no_privilege() -> bool {
     let is_granted = |family| match open_as(SockType::Datagram, family) {
         Ok(_) => true,
@@ -342,13 +350,13 @@ fn fault_of(errno: Errno) -> SendFault {
         | Errno::ENXIO
         | Errno::EADDRNOTAVAIL
         | Errno::EINVAL => SendFault::LocalPath,
-        // From a send these come from a filter on our own output; the socket itself was granted.
+        // On a send, these errors come from a local output filter, since the socket was opened successfully.
         Errno::EPERM | Errno::EACCES => SendFault::Ours(FailReason::OutputBlocked),
         other => SendFault::Ours(reason_of("sending a probe", other)),
     }
 }
 
-/// The reason behind an errno of our own. One without a reason of its own is named in the log.
+/// Maps a local errno to a failure reason. An errno without a specific reason is logged.
 pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
     let reason = match errno {
         Errno::EPERM | Errno::EACCES => FailReason::NoPermission,
@@ -357,7 +365,7 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
         _ => FailReason::SystemError,
     };
     if reason == FailReason::SystemError {
-        // Every probe of every gateway may fail alike.
+        // Rate-limited, because every probe of every gateway may fail in the same way.
         let error = std::io::Error::from(errno);
         if let Some(kept_back) = now_and_then(operation, &error.to_string(), clock::now()) {
             tracing::warn!(operation, %error, kept_back, "ICMP probing failed with a local system error");
@@ -366,8 +374,8 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
     reason
 }
 
-/// A raw socket hears all ICMP of the host. The filter lets in echo replies with our identifier and errors,
-/// so that nobody else's traffic wakes us or fills our buffer.
+/// Builds a BPF filter for a raw socket, which otherwise receives all ICMP traffic of the host. It accepts only errors
+/// and echo replies with this identifier, so that other traffic causes no wake-ups and cannot fill the buffer.
 fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
     const X_IS_IP_HEADER: u16 = 0xb1; // BPF_LDX | BPF_B | BPF_MSH
     const LOAD_BYTE: u16 = 0x50; // BPF_LD | BPF_B | BPF_IND
@@ -376,8 +384,8 @@ fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
     const JUMP_GREATER_EQUAL: u16 = 0x35; // BPF_JMP | BPF_JGE | BPF_K
     const RETURN: u16 = 0x06; // BPF_RET | BPF_K
     let (request, reply) = family.echo_types();
-    // The first type behind the errors.
-    let (first, behind_errors) = match family {
+    // `errors_end` is the first ICMP type after the error types.
+    let (first, errors_end) = match family {
         Family::V4 => (Some((X_IS_IP_HEADER, 0, 0, 0)), 13),
         // No IP header comes with the packet, and X is 0.
         Family::V6 => (None, 128),
@@ -387,7 +395,7 @@ fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
         (JUMP_EQUAL, 0, 2, reply.into()),
         (LOAD_HALF, 0, 0, 4),
         (JUMP_EQUAL, 2, 3, ident.into()),
-        (JUMP_GREATER_EQUAL, 2, 0, behind_errors),
+        (JUMP_GREATER_EQUAL, 2, 0, errors_end),
         (JUMP_EQUAL, 1, 0, request.into()),
         (RETURN, 0, 0, u32::MAX),
         (RETURN, 0, 0, 0),
@@ -406,7 +414,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     #[test]
-    fn what_a_failed_send_says_about_the_neighbour_the_path_or_us() {
+    fn send_errors_map_to_neighbour_path_or_local_faults() {
         use Errno::*;
         for (errnos, fault) in [
             (&[EHOSTUNREACH, EHOSTDOWN][..], SendFault::NeighbourSilent),
@@ -426,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_that_is_not_granted_is_a_missing_permission() {
+    fn socket_open_errors_map_to_failure_reasons() {
         for errno in [Errno::EPERM, Errno::EACCES] {
             assert_eq!(reason_of("testing", errno), NoPermission);
         }
@@ -435,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_that_was_stepped_dates_no_reply() {
+    fn wall_clock_step_does_not_backdate_a_reply() {
         let hour = Duration::from_secs(3600);
         let last_read = clock::now();
         let wall = clock::wall();
@@ -461,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_names_the_call_and_the_error_once_in_a_while() {
+    fn system_errors_are_logged_with_rate_limiting() {
         let lines = Lines::default();
         let to = lines.clone();
         let log = tracing_subscriber::fmt()

@@ -4,15 +4,15 @@
 //!
 //! Timestamps are in milliseconds since midnight UTC.
 
-use super::icmp::{HEADER_LEN, behind_ip_header, fill_in_checksum};
+use super::icmp::{HEADER_LEN, fill_in_checksum, strip_ip_header};
 
 const REQUEST: u8 = 13;
 const REPLY: u8 = 14;
-/// Three timestamps behind the header.
+/// Message length: the header and three timestamps.
 const LEN: usize = HEADER_LEN + 12;
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
-/// A question, as it goes into a raw socket.
+/// Builds a timestamp request for a raw socket.
 pub fn request(ident: u16) -> Vec<u8> {
     let mut packet = vec![REQUEST, 0, 0, 0];
     packet.extend(ident.to_be_bytes());
@@ -21,11 +21,10 @@ pub fn request(ident: u16) -> Vec<u8> {
     packet
 }
 
-/// Reads a packet of a raw socket, with its IP header: when the question got there and when the answer left, in
-/// milliseconds of the other one's clock. None for whatever isn't an answer to `ident`, and
-/// for a host that has no such time to tell, which sets the highest bit.
+/// Parses a packet from a raw socket, including its IP header. Returns the remote receive and transmit timestamps in
+/// milliseconds. Returns `None` if it is not a reply to `ident`, or has non-standard timestamps (highest bit set).
 pub fn read(ident: u16, bytes: &[u8]) -> Option<(i64, i64)> {
-    let icmp = behind_ip_header(bytes)?;
+    let icmp = strip_ip_header(bytes)?;
     let is_answer = *icmp.first()? == REPLY && icmp.get(4..6)? == ident.to_be_bytes();
     let stamp = |at: usize| {
         let stamp = u32::from_be_bytes(icmp.get(at..at + 4)?.try_into().ok()?);
@@ -34,12 +33,12 @@ pub fn read(ident: u16, bytes: &[u8]) -> Option<(i64, i64)> {
     is_answer.then_some((stamp(12)?, stamp(16)?))
 }
 
-/// How many milliseconds our clock is behind the other one's, below zero if it is ahead; what the way took
-/// is shared out between there and back. Days can't be told apart: half of one is the most that there is.
-pub fn behind_ms((received_ms, answered_ms): (i64, i64), asked_ms: i64, heard_ms: i64) -> i64 {
-    let there = within_half_a_day(received_ms - asked_ms);
-    let back = within_half_a_day(answered_ms - heard_ms);
-    (there + back) / 2
+/// Returns how many milliseconds the local clock is behind the remote one; negative if it is ahead. The network delay
+/// is assumed to be symmetric. Timestamps wrap daily, so the result is at most half a day.
+pub fn behind_ms((received_ms, answered_ms): (i64, i64), request_ms: i64, reply_ms: i64) -> i64 {
+    let outbound = within_half_a_day(received_ms - request_ms);
+    let inbound = within_half_a_day(answered_ms - reply_ms);
+    (outbound + inbound) / 2
 }
 
 fn within_half_a_day(difference_ms: i64) -> i64 {
@@ -62,17 +61,21 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_tells_how_far_apart_the_clocks_are() {
+    fn timestamp_reply_gives_the_clock_offset() {
         let stamps = read(7, &reply(7, 5_010, 5_011)).unwrap();
-        // A millisecond there, one to answer, one back; our clock is five seconds behind.
+        // One millisecond each for the request, processing and the reply. The local clock is five seconds behind.
         assert_eq!(behind_ms(stamps, 9, 12), 5_000);
-        assert_eq!(read(8, &reply(7, 0, 0)), None, "somebody else's");
-        assert_eq!(read(7, &reply(7, 1 << 31, 0)), None, "no time to tell");
+        assert_eq!(read(8, &reply(7, 0, 0)), None, "wrong identifier");
+        assert_eq!(
+            read(7, &reply(7, 1 << 31, 0)),
+            None,
+            "non-standard timestamp"
+        );
         assert_eq!(read(7, &request(7)), None);
     }
 
     #[test]
-    fn midnight_between_the_two_is_no_day() {
+    fn clock_offset_wraps_around_midnight() {
         let before = u32::try_from(DAY_MS).unwrap() - 500;
         let stamps = read(7, &reply(7, before, before)).unwrap();
         assert_eq!(behind_ms(stamps, 500, 500), -1_000);
@@ -84,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_answer_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_replies_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _ = read(0, &bytes);
         }
     }

@@ -10,39 +10,39 @@ use std::time::Duration;
 use super::round::ProbeTally;
 use crate::model::{FailReason, GatewayStatus};
 
-/// Slack for comparing two ratios of small whole numbers.
+/// Tolerance for comparing two ratios of small integers.
 const RATIO_EPSILON: f64 = 1e-9;
 
-/// A target that could be judged.
+/// A conclusive probe result for one target.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PingResult {
-    /// Why it counts as up or down.
+    /// The status that makes the target up or down.
     pub status: GatewayStatus,
-    /// Lost probes over sent ones.
+    /// Lost probes divided by sent probes.
     pub loss_ratio: f64,
     /// Median round-trip time, if anything was answered.
     pub rtt: Option<Duration>,
 }
 
 impl PingResult {
-    /// Link, address or route is gone on our own side.
+    /// The result when the local link, address or route is gone.
     pub const LOCAL_PATH_LOST: PingResult = PingResult {
         status: GatewayStatus::LocalPathLost,
         loss_ratio: 1.0,
         rtt: None,
     };
 
-    /// Whether it counts as up.
+    /// Whether the target counts as up.
     pub fn is_up(&self) -> bool {
         self.status == GatewayStatus::Answered
     }
 }
 
-/// Whether an address answers, or why nobody knows.
+/// A conclusive result for an address, or the reason why it is unknown.
 pub type PingVerdict = Result<PingResult, FailReason>;
 
-/// How many of `count` probes must be answered for lost/sent to be at most `accepted_loss`. One at least: whatever is
-/// accepted, silence is no answer.
+/// Returns how many of `count` probes must be answered for lost/sent to be at most `accepted_loss`. The minimum is one,
+/// however much loss is accepted.
 pub fn enough(count: u16, accepted_loss: f64) -> u16 {
     let is_enough = |answered: &u16| {
         let lost = f64::from(count - answered) / f64::from(count.max(1));
@@ -51,8 +51,8 @@ pub fn enough(count: u16, accepted_loss: f64) -> u16 {
     (1..=count).find(is_enough).unwrap_or(count)
 }
 
-/// Weighs one target's probes, of which `count` were asked for: up when something was answered and lost/sent is at most
-/// `accepted_loss`. There is no tally where there was no path to send on.
+/// Evaluates one target's `count` scheduled probes: it is up if any was answered and lost/sent is at most
+/// `accepted_loss`. `tally` is `None` if there was no path to send on.
 pub fn weigh(tally: Option<&ProbeTally>, count: u16, accepted_loss: f64) -> PingVerdict {
     let Some(tally) = tally else {
         return Ok(PingResult::LOCAL_PATH_LOST);
@@ -79,7 +79,7 @@ pub fn weigh(tally: Option<&ProbeTally>, count: u16, accepted_loss: f64) -> Ping
     })
 }
 
-/// The most telling of what came back instead of answers.
+/// Returns the most informative error received instead of replies.
 fn cause_of_loss(tally: &ProbeTally) -> GatewayStatus {
     [
         (tally.prohibited, GatewayStatus::Prohibited),
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_no_answer_whatever_loss_is_accepted() {
+    fn at_least_one_reply_is_required_at_any_accepted_loss() {
         for (count, accepted_loss, expected) in [
             (4, 0.5, 2),
             (4, 0.0, 4),

@@ -6,50 +6,49 @@ use std::collections::BTreeSet;
 
 use crate::model::{Metadata, MeterType, Volume};
 
-/// The most samples of one round. The output's own limit allows more of the shortest ones; what is
-/// beyond is refused, and counted.
+/// Maximum number of samples per run; further ones are rejected and counted. The output size limit alone would allow
+/// more.
 pub(super) const ITEMS_MAX: usize = 1000;
-/// The longest name of a meter, as the database keeps it; an item with a longer one is refused.
+/// Maximum length of a meter name, as limited by the database. An item with a longer name is rejected.
 pub(super) const METER_CHARS_MAX: usize = 255;
-/// The longest unit; an item with a longer one is refused.
+/// Maximum length of a unit. An item with a longer unit is rejected.
 pub(super) const UNIT_CHARS_MAX: usize = 32;
-/// How many of the refused are told with their reasons; the others are counted.
-pub(super) const TOLD_MAX: usize = 8;
-/// The longest logged reason for a rejection, which may quote the plug-in's output; the rest is cut off.
+/// Maximum number of rejections whose reasons are logged. The others are only counted.
+pub(super) const LOGGED_REJECTIONS_MAX: usize = 8;
+/// Maximum length of a logged rejection reason, which may quote the plug-in's output. The rest is truncated.
 pub(super) const REASON_CHARS_MAX: usize = 255;
 
-/// What becomes one sample.
+/// One sample parsed from plug-in output.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PluginItem {
-    /// The meter's name: the plug-in's, or one that begins with it and a dot.
+    /// The meter name: the plug-in's name, optionally followed by a dot and a suffix.
     pub(super) meter: String,
     /// Gauge, delta or cumulative.
     pub(super) kind: MeterType,
     /// The unit, empty where there is none.
     pub(super) unit: String,
-    /// How much.
+    /// The measured value.
     pub(super) volume: Volume,
-    /// Of what; None for the host.
+    /// The resource ID; `None` for the host.
     pub(super) resource: Option<String>,
-    /// What else is known about the resource.
+    /// Resource metadata.
     pub(super) metadata: Metadata,
 }
 
-/// What one round of a plug-in yields.
+/// The parsed output of one plug-in run.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct PluginItems {
-    /// What could be read.
+    /// The valid items.
     pub(super) items: Vec<PluginItem>,
-    /// How many couldn't.
+    /// The number of rejected items.
     pub(super) refused: u64,
-    /// The first of them, each with the reason.
-    pub(super) told: Vec<String>,
+    /// The first rejections, each with its reason.
+    pub(super) rejections: Vec<String>,
     seen: BTreeSet<(String, Option<String>)>,
 }
 
 impl PluginItems {
-    /// Takes an item in, or counts it as refused, by the name that the plug-in gave it. One meter of one
-    /// resource has one value a round.
+    /// Adds an item, or records its rejection under `name`. Each meter and resource may occur only once per run.
     pub(super) fn add(&mut self, name: &str, item: Result<PluginItem, String>) {
         let key = |item: &PluginItem| (item.meter.clone(), item.resource.clone());
         let checked = match item {
@@ -67,27 +66,27 @@ impl PluginItems {
 
     fn refuse(&mut self, name: &str, why: &str) {
         self.refused += 1;
-        if self.told.len() < TOLD_MAX {
+        if self.rejections.len() < LOGGED_REJECTIONS_MAX {
             let name: String = name.chars().take(METER_CHARS_MAX).collect();
             let why: String = why.chars().take(REASON_CHARS_MAX).collect();
-            self.told.push(format!("{name}: {why}"));
+            self.rejections.push(format!("{name}: {why}"));
         }
     }
 
-    /// Nothing was found, for this reason.
+    /// Returns a result in which the whole output is rejected for this reason.
     pub(super) fn nothing(why: &'static str) -> Self {
         let mut found = PluginItems::default();
         found.refuse("plug-in output", why);
         found
     }
 
-    /// Whether it is no answer at all: there was something, and none of it could be read.
+    /// Whether the plug-in produced output but no valid item.
     pub(super) fn is_garbage(&self) -> bool {
         self.items.is_empty() && self.refused > 0
     }
 }
 
-/// Whether a text fits one line of at most so many characters.
+/// Whether a text has at most `chars_max` characters and no control characters.
 pub(super) fn is_short(text: &str, chars_max: usize) -> bool {
     text.chars().count() <= chars_max && !text.chars().any(char::is_control)
 }
@@ -108,17 +107,17 @@ mod tests {
     }
 
     #[test]
-    fn one_meter_of_one_resource_counts_once() {
+    fn duplicate_meter_and_resource_is_rejected() {
         let mut found = PluginItems::default();
         for (meter, resource) in [("a", None), ("a", Some("x")), ("b", None), ("a", Some("x"))] {
             found.add("x", item(meter, resource));
         }
         assert_eq!((found.items.len(), found.refused), (3, 1));
-        assert_eq!(found.told, ["x: duplicate meter and resource"]);
+        assert_eq!(found.rejections, ["x: duplicate meter and resource"]);
     }
 
     #[test]
-    fn a_round_has_so_many_samples_and_no_more() {
+    fn samples_per_run_are_limited() {
         let mut found = PluginItems::default();
         for number in 0..=ITEMS_MAX {
             found.add("x", item(&format!("a.{number}"), None));
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_said_is_no_garbage() {
+    fn empty_output_is_not_garbage() {
         assert!(!PluginItems::default().is_garbage());
         assert!(PluginItems::nothing("why").is_garbage());
     }

@@ -15,16 +15,16 @@ use serde_json::{Number, Value as Json};
 use super::item::{METER_CHARS_MAX, PluginItem, PluginItems, UNIT_CHARS_MAX, is_short};
 use crate::model::{MeterType, Value, Volume};
 
-/// The longest resource, as the database keeps it; an item with a longer one is refused.
+/// Maximum length of a resource ID, as limited by the database. An item with a longer one is rejected.
 const RESOURCE_CHARS_MAX: usize = 255;
-/// The most metadata of one sample; an item with more is refused.
+/// Maximum number of metadata entries per sample. An item with more is rejected.
 const METADATA_MAX: usize = 32;
-/// The longest key and the longest text of metadata; an item with a longer one is refused.
+/// Maximum length of a metadata key. An item with a longer one is rejected.
 const KEY_CHARS_MAX: usize = 64;
-/// The longest text of a sample; one with a longer text is refused.
+/// Maximum length of a metadata string value. An item with a longer one is rejected.
 const TEXT_CHARS_MAX: usize = 255;
 
-/// A sample as it is printed.
+/// A sample as printed by the plug-in.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonSample {
@@ -38,7 +38,8 @@ struct JsonSample {
     metadata: BTreeMap<String, Json>,
 }
 
-/// Reads one round of the plug-in of this name. Metadata under one of `reserved` is the agent's.
+/// Parses the output of one run of plug-in `name`. The metadata keys in `reserved` belong to the agent and are
+/// rejected.
 pub(super) fn read(name: &str, output: &[u8], reserved: &[String]) -> PluginItems {
     let Ok(text) = std::str::from_utf8(output) else {
         return PluginItems::nothing("invalid UTF-8");
@@ -50,21 +51,21 @@ pub(super) fn read(name: &str, output: &[u8], reserved: &[String]) -> PluginItem
             return PluginItems::nothing("invalid JSON array");
         };
         for value in &items {
-            found.add(&called(value), item(name, value, reserved));
+            found.add(&label_of(value), item(name, value, reserved));
         }
         return found;
     }
     for line in text.lines().filter(|line| !line.trim().is_empty()) {
         match serde_json::from_str(line) {
-            Ok(value) => found.add(&called(&value), item(name, &value, reserved)),
+            Ok(value) => found.add(&label_of(&value), item(name, &value, reserved)),
             Err(_) => found.add(line, Err("the line is not valid JSON".to_owned())),
         }
     }
     found
 }
 
-/// What to call a sample that may be none.
-fn called(value: &Json) -> String {
+/// Returns a label for a possibly invalid sample, for use in rejection messages.
+fn label_of(value: &Json) -> String {
     let meter = value.get("meter").and_then(Json::as_str);
     meter.map_or_else(|| value.to_string(), str::to_owned)
 }
@@ -109,7 +110,7 @@ fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, Str
     })
 }
 
-/// Whether a text has letters, digits and these signs alone, and not too many.
+/// Whether a text consists of 1 to `chars_max` ASCII letters, digits and characters from `signs`.
 fn is_name(text: &str, signs: &str, chars_max: usize) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || signs.contains(c);
     (1..=chars_max).contains(&text.len()) && text.chars().all(is_plain)
@@ -134,7 +135,7 @@ fn plain_value(value: &Json) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::item::{ITEMS_MAX, REASON_CHARS_MAX, TOLD_MAX};
+    use super::super::item::{ITEMS_MAX, LOGGED_REJECTIONS_MAX, REASON_CHARS_MAX};
     use super::*;
     use proptest::prelude::*;
 
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_is_what_its_object_says() {
+    fn json_object_is_parsed_into_a_sample() {
         let found = read_one(GOOD);
         let [item] = &found.items[..] else {
             panic!("{found:?}")
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_array_and_lines_say_the_same() {
+    fn array_and_line_formats_are_equivalent() {
         let short = r#"{"meter": "p", "type": "delta", "unit": "", "volume": 1}"#;
         let lines = format!("\n{GOOD}\r\n\n{short}\n");
         let array = format!(" [{GOOD},\n {short}]\n");
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_costs_its_own_sample_alone() {
+    fn invalid_sample_is_rejected_without_affecting_others() {
         let with = |from: &str, to: &str| GOOD.replacen(from, to, 1);
         let long = "x".repeat(256);
         for bad in [
@@ -233,8 +234,8 @@ mod tests {
     fn assert_bounded(found: &PluginItems) {
         let chars = |text: &str| text.chars().count();
         assert!(found.items.len() <= ITEMS_MAX);
-        assert!(found.told.len() <= TOLD_MAX);
-        for reason in &found.told {
+        assert!(found.rejections.len() <= LOGGED_REJECTIONS_MAX);
+        for reason in &found.rejections {
             assert!(chars(reason) <= METER_CHARS_MAX + ": ".len() + REASON_CHARS_MAX);
         }
         for item in &found.items {
@@ -271,12 +272,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_are_too_strange(output in any::<Vec<u8>>()) {
+        fn arbitrary_bytes_give_bounded_results(output in any::<Vec<u8>>()) {
             assert_bounded(&read("p", &output, &[]));
         }
 
         #[test]
-        fn whatever_is_read_is_bounded(
+        fn parsed_samples_stay_within_all_limits(
             noise in "[\\[\\]{}:,\"a-z0-9.e\\\\ \n-]{0,200}",
             samples in prop::collection::vec(stretched_sample(), 0..20),
         ) {
@@ -288,7 +289,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_meter_is_read_is_the_plug_ins_own(meter in "(p|q|instance)?[.a-z_]{0,6}") {
+        fn accepted_meters_have_the_plugin_prefix(meter in "(p|q|instance)?[.a-z_]{0,6}") {
             let line = GOOD.replace("p.wear", &meter);
             for item in read_one(&line).items {
                 prop_assert!(item.meter == "p" || item.meter.starts_with("p."));

@@ -19,17 +19,17 @@ use crate::config::{PluginFormat, PluginSpec};
 use crate::metrics::metrics;
 use crate::model::{FailReason, Meter, Sample, UtcTime};
 
-/// Metadata that every reading has, or may have, from the agent itself.
+/// Metadata keys that the agent itself may set on any reading.
 const OWN_METADATA: [&str; 4] = ["node", "cluster", "interval", "user_metadata"];
 
 metrics! {
-    /// What plug-ins have.
+    /// Plug-in metrics.
     METRICS:
     REFUSED = Counter::new("ceilometer_ha_plugin_samples_refused_total", &["source", "pollster"],
         "Plug-in samples rejected as invalid");
 }
 
-/// One plug-in of one host.
+/// The pollster that runs one plug-in.
 pub struct Plugin {
     host: String,
     spec: PluginSpec,
@@ -37,13 +37,13 @@ pub struct Plugin {
     limits: CommandLimits,
     reserved: Vec<String>,
     ending: Arc<AtomicBool>,
-    /// How the last round failed, so that the log hears of each failure once.
+    /// The previous round's failure, so that each failure is logged only once.
     last: Option<FailReason>,
     refused: u64,
 }
 
 impl Plugin {
-    /// The pollster for a declaration.
+    /// Creates the pollster for a configured plug-in.
     pub fn new(spec: &PluginSpec, context: &Context) -> Self {
         let settings = &context.settings.plugins;
         let tags = context.settings.compute.host_tags.iter();
@@ -64,7 +64,7 @@ impl Plugin {
         }
     }
 
-    /// What the report says; None if the plug-in was ended because the agent ends.
+    /// Parses the result of a run; `None` if the plug-in was killed because the agent is shutting down.
     fn read(&self, report: &CommandReport) -> Option<Result<PluginItems, FailReason>> {
         let (name, output) = (&self.spec.name, &report.output);
         let CommandEnd::Exited(status) = report.end else {
@@ -72,7 +72,7 @@ impl Plugin {
         };
         Some(match self.spec.format {
             PluginFormat::Nagios => Ok(nagios::read(name, status, output)),
-            // A script that fell over half-way may have printed half a truth.
+            // A script that failed midway may have printed incomplete data.
             PluginFormat::Json if status != 0 => Err(FailReason::PluginCrashed),
             PluginFormat::Json => Ok(json::read(name, output, &self.reserved)),
         })
@@ -84,7 +84,7 @@ impl Plugin {
         timestamp: UtcTime,
     ) -> Result<Vec<Sample>, FailReason> {
         self.refused += found.refused;
-        tracing::debug!(name = self.spec.name, refused = ?found.told, "parsed plug-in output");
+        tracing::debug!(name = self.spec.name, refused = ?found.rejections, "parsed plug-in output");
         if found.is_garbage() {
             return Err(FailReason::PluginGarbage);
         }
@@ -118,7 +118,7 @@ impl Pollster for Plugin {
         };
         let result = found.and_then(|found| self.samples(found, now));
         let failure = result.as_ref().err().copied();
-        log::said(&self.spec.name, &report.errors, failure, self.last);
+        log::log_stderr(&self.spec.name, &report.errors, failure, self.last);
         self.last = failure;
         result.unwrap_or_else(|reason| vec![failed(&self.host, &self.spec.name, reason, now)])
     }

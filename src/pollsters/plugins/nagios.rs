@@ -8,19 +8,19 @@
 use super::item::{METER_CHARS_MAX, PluginItem, PluginItems, UNIT_CHARS_MAX};
 use crate::model::{MeterType, Value, Volume, metadata};
 
-/// The verdicts, in the order of their codes.
+/// Status names, indexed by exit code.
 const STATUS: [&str; 4] = ["ok", "warning", "critical", "unknown"];
 
-/// The longest number in performance data; of a longer one the rest counts as a strange unit.
+/// Maximum length of a number in performance data. Any further digits are parsed as an invalid unit.
 const DIGITS_MAX: usize = 64;
 
-/// Reads one round of the plug-in of this name.
+/// Parses the exit status and output of one run of plug-in `name`.
 pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
     let Some(word) = usize::try_from(status).ok().and_then(|at| STATUS.get(at)) else {
         return PluginItems::nothing("exit status must be 0, 1, 2 or 3");
     };
     let text = String::from_utf8_lossy(output);
-    // A program that fell over says nothing here and ends with 1, which is no warning of anything.
+    // A crashed program typically prints nothing and exits with 1, which must not be read as a warning.
     if text.trim().is_empty() {
         return PluginItems::nothing("the status line is missing");
     }
@@ -42,7 +42,8 @@ pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
     found
 }
 
-/// What stands behind `|` in the first line and, further down, behind the first `|` up to the end.
+/// Returns the performance data: the text after `|` in the first line, plus everything after the first `|` in later
+/// lines.
 fn performance_data(text: &str) -> String {
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
     let first = first.split_once('|').map_or("", |(_, data)| data);
@@ -50,8 +51,8 @@ fn performance_data(text: &str) -> String {
     format!("{first} {rest}")
 }
 
-/// Splits performance data at blanks into labels and values, which are written `label=value[UOM];warn;crit;min;max`. A
-/// label in single quotes may hold blanks, and `''` in it is one quote.
+/// Splits performance data at whitespace into labels and values, written as `label=value[UOM];warn;crit;min;max`. A
+/// label in single quotes may contain spaces, and `''` for a quote.
 fn tokens(data: &str) -> Vec<(String, &str)> {
     let mut tokens = Vec::new();
     let mut rest = data.trim_start();
@@ -65,7 +66,7 @@ fn tokens(data: &str) -> Vec<(String, &str)> {
     tokens
 }
 
-/// The label at the start of a text and what stands behind its `=`; nothing does where it has none.
+/// Splits a text into its leading label and the remainder after `=`. The value is empty if there is no `=`.
 fn label(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('\'') else {
         let end = text
@@ -89,15 +90,15 @@ fn label(text: &str) -> (String, &str) {
     (label, "")
 }
 
-/// A number as an item; None for one that the plug-in says it couldn't find out.
+/// Parses one performance value into an item; `None` for `U`, which means undetermined.
 fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'static str> {
     let value = value.split(';').next().unwrap_or_default();
-    // Some divide their data by commas as well.
+    // Some plug-ins also separate values with commas.
     let value = value.strip_suffix(',').unwrap_or(value);
     if value == "U" {
         return Ok(None);
     }
-    // The longest start that can be read as a number: a unit may begin with an E.
+    // Take the longest prefix that parses as a number, because a unit may begin with `E`.
     let split = |end| {
         let (number, unit) = value.split_at_checked(end)?;
         Some((number.parse().ok()?, unit))
@@ -110,7 +111,7 @@ fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'
     let unit = unit
         .replace(['\u{b5}', '\u{3bc}'], "u")
         .replace(['\u{b0}', '\u{ba}'], "");
-    if unit.len() > UNIT_CHARS_MAX || !unit.chars().all(is_of_a_unit) {
+    if unit.len() > UNIT_CHARS_MAX || !unit.chars().all(is_unit_char) {
         return Err("performance data has an invalid unit");
     }
     let (kind, unit) = match unit == "c" {
@@ -127,12 +128,12 @@ fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'
     }))
 }
 
-fn is_of_a_unit(c: char) -> bool {
+fn is_unit_char(c: char) -> bool {
     c.is_ascii_alphabetic() || "%/".contains(c)
 }
 
-/// The meter of a label: behind the plug-in's name, in lower case, everything but letters, digits and `-`
-/// as `_`.
+/// Returns the meter name `NAME.LABEL`. The label is lower-cased, with `_` replacing everything but letters, digits and
+/// `-`.
 fn meter(name: &str, label: &str) -> Result<String, &'static str> {
     let chars = name.len() + 1 + label.chars().count();
     if label.is_empty() || chars > METER_CHARS_MAX || label.chars().any(char::is_control) {
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Meter, unit and volume of everything found.
+    /// Returns the meter, unit and volume of each performance data item.
     fn numbers(text: &str) -> Vec<(String, String, f64)> {
         let found = read("p", 0, text.as_bytes());
         found
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_and_other_statuses_are_no_answer() {
+    fn empty_output_and_unknown_exit_status_are_rejected() {
         for (status, text) in [(0, ""), (1, "  \n"), (4, "OK"), (-1, "OK"), (139, "OK")] {
             assert!(
                 read("p", status, text.as_bytes()).is_garbage(),
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_cannot_be_read_cost_themselves_alone() {
+    fn invalid_performance_value_does_not_affect_others() {
         for bad in [
             "x",
             "x=",
@@ -289,12 +290,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_are_too_strange(status in any::<i32>(), output in any::<Vec<u8>>()) {
+        fn arbitrary_bytes_do_not_panic(status in any::<i32>(), output in any::<Vec<u8>>()) {
             read("p", status, &output);
         }
 
         #[test]
-        fn whatever_is_read_begins_with_the_name_and_is_bounded(
+        fn parsed_meters_have_the_plugin_prefix_and_are_bounded(
             status in 0..4, data in "[a-zA-Z0-9=;|'%. \n\u{e4}-]{0,200}"
         ) {
             let found = read("p", status, format!("OK|{data}").as_bytes());

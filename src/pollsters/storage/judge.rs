@@ -19,20 +19,20 @@ use crate::model::{FailReason, GatewayStatus};
 #[deprecated(note = "renamed to `GatewayVerdict`")]
 pub use self::GatewayVerdict as Judged;
 
-/// An address, or a whole gateway, after a round.
+/// The result of a round for one address or a whole gateway.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GatewayVerdict {
-    /// The address that it is about; None for a gateway that has none.
+    /// The address that the verdict is based on; `None` for a gateway without an address.
     pub address: Option<IpAddr>,
-    /// Its status, or why there is none.
+    /// The ping result, or the reason why it is unknown.
     pub verdict: PingVerdict,
-    /// Whether it ever answered this node under the settings in force, this round included.
+    /// Whether the gateway has ever answered this node under the current settings, including in this round.
     pub has_answered: bool,
 }
 
-/// Judges the probes over one route, of which `count` were asked for: up when lost/sent is at most `accepted_loss`. There
-/// is no tally where there was no path to send on; the path was looked at once more if anything was lost. `best` is
-/// the most direct route by which the address ever answered.
+/// Evaluates the `count` probes over one route: up if lost/sent is at most `accepted_loss`. `tally` is `None` if there
+/// was no path to send on. If any probe was lost, `path` was rechecked after probing. `best` is the most direct route
+/// over which the address has ever answered.
 pub fn route(
     path: &LocalPath,
     tally: Option<&ProbeTally>,
@@ -59,8 +59,9 @@ pub fn route(
     }
 }
 
-/// Judges an address that was also probed without `storage_interface`: an answer then is no loss, and a fault of our own
-/// leaves open whether there would have been one. Anything else changes nothing.
+/// Combines the verdicts of an address that was probed both with and without `storage_interface`. A reply without it
+/// overrides a loss, and a local fault without it makes the loss inconclusive. Otherwise the verdict with the interface
+/// stands.
 pub fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> PingVerdict {
     match (by_interface, without) {
         (Ok(result), _) if result.is_up() => by_interface,
@@ -70,8 +71,8 @@ pub fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> Pin
     }
 }
 
-/// The one of a gateway's addresses that speaks for it: one that answers; else one that answered before and of which
-/// nothing is known now; else one that answered before and is lost; else the first.
+/// Selects the address that represents a gateway. In order of preference: one that is up; one that answered before and
+/// is unknown; one that answered before and is lost; the first.
 pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
     addresses.iter().min_by_key(|judged| match judged.verdict {
         Ok(result) if result.is_up() => 0,
@@ -81,9 +82,9 @@ pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
     })
 }
 
-/// The verdict from n gateways that ever answered, of which `quorum` says how many must be up: true once enough are, false
-/// once too many are down for that, otherwise none. A gateway without a reading counts neither way, and one that never
-/// answered isn't counted at all: it may be mistyped.
+/// Returns the storage verdict: true if enough gateways are up for `quorum`, false if too many are down to reach it,
+/// and otherwise `None`. A gateway without a reading counts as neither. One that has never answered is excluded
+/// entirely, because its address may be mistyped.
 pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
     let known = gateways.iter().filter(|gateway| gateway.has_answered);
     let n = known.clone().count();
@@ -102,7 +103,7 @@ pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
     }
 }
 
-/// Why there is no verdict: the common reason of the gateways that count, or that the quorum can't be had.
+/// Returns the reason for a missing verdict: the reason shared by all counted gateways, or else `NoQuorum`.
 pub fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
     let any_answered = gateways.iter().any(|gateway| gateway.has_answered);
     let counts = |gateway: &&GatewayVerdict| gateway.has_answered || !any_answered;
@@ -160,9 +161,9 @@ mod tests {
         })
     }
 
-    /// What it means for a gateway that was a neighbour from the storage network until now, and for one that never
-    /// answered.
-    fn meant(
+    /// Returns the status for two gateways: one that has so far been on-link in the storage network, and one that has
+    /// never answered.
+    fn statuses(
         tally: Option<ProbeTally>,
         path: PathState,
         (directness, from): (Directness, IpAddr),
@@ -182,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_what_a_probe_means() {
-        let as_ever = (Neighbour, STORAGE);
+    fn gateway_status_depends_on_replies_path_and_history() {
+        let usual_route = (Neighbour, STORAGE);
         let answers = Some(sent(4));
         let unsent = Some(ProbeTally {
             local_path: 4,
@@ -194,7 +195,7 @@ mod tests {
                 "it answers",
                 answers,
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(Answered),
                 Ok(Answered),
             ),
@@ -202,7 +203,7 @@ mod tests {
                 "half lost is still accepted",
                 Some(sent(2)),
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(Answered),
                 Ok(Answered),
             ),
@@ -210,7 +211,7 @@ mod tests {
                 "three of four lost is not",
                 Some(sent(1)),
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(Silent),
                 Err(NeverAnswered),
             ),
@@ -218,7 +219,7 @@ mod tests {
                 "silence",
                 Some(sent(0)),
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(Silent),
                 Err(NeverAnswered),
             ),
@@ -226,7 +227,7 @@ mod tests {
                 "icmp unreachable, or our own stack says that no neighbour answers",
                 lost(|tally| tally.unreachable = 1),
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(Unreachable),
                 Err(NeverAnswered),
             ),
@@ -234,7 +235,7 @@ mod tests {
                 "icmp prohibited",
                 lost(|tally| tally.prohibited = 1),
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(Prohibited),
                 Err(NeverAnswered),
             ),
@@ -242,7 +243,7 @@ mod tests {
                 "after the timeout",
                 lost(|tally| tally.too_late = 4),
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(TooLate),
                 Err(NeverAnswered),
             ),
@@ -290,7 +291,7 @@ mod tests {
                 "the link is down",
                 Some(sent(0)),
                 LinkDown,
-                as_ever,
+                usual_route,
                 Ok(LocalPathLost),
                 Err(PathNeverSeen),
             ),
@@ -298,7 +299,7 @@ mod tests {
                 "the link counts as down, but answers come",
                 answers,
                 LinkDown,
-                as_ever,
+                usual_route,
                 Ok(Answered),
                 Ok(Answered),
             ),
@@ -306,7 +307,7 @@ mod tests {
                 "no route",
                 None,
                 NoRoute,
-                as_ever,
+                usual_route,
                 Ok(LocalPathLost),
                 Err(PathNeverSeen),
             ),
@@ -314,7 +315,7 @@ mod tests {
                 "no address",
                 None,
                 NoAddress,
-                as_ever,
+                usual_route,
                 Ok(LocalPathLost),
                 Err(PathNeverSeen),
             ),
@@ -322,7 +323,7 @@ mod tests {
                 "no such interface",
                 None,
                 NoInterface,
-                as_ever,
+                usual_route,
                 Ok(LocalPathLost),
                 Err(PathNeverSeen),
             ),
@@ -330,15 +331,15 @@ mod tests {
                 "the route went while the round ran",
                 Some(sent(1)),
                 Elsewhere,
-                as_ever,
+                usual_route,
                 Ok(LocalPathLost),
                 Err(PathNeverSeen),
             ),
             (
-                "the same between the look and the send",
+                "the route went between the lookup and the send",
                 unsent,
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(LocalPathLost),
                 Err(PathNeverSeen),
             ),
@@ -346,7 +347,7 @@ mod tests {
                 "our own firewall",
                 fault(OutputBlocked),
                 Usable,
-                as_ever,
+                usual_route,
                 Err(OutputBlocked),
                 Err(OutputBlocked),
             ),
@@ -354,7 +355,7 @@ mod tests {
                 "no buffers, and the link is down as well",
                 fault(NoBuffers),
                 LinkDown,
-                as_ever,
+                usual_route,
                 Err(NoBuffers),
                 Err(NoBuffers),
             ),
@@ -365,7 +366,7 @@ mod tests {
                     ..ProbeTally::default()
                 }),
                 Usable,
-                as_ever,
+                usual_route,
                 Err(ProbesNotSent),
                 Err(ProbesNotSent),
             ),
@@ -378,12 +379,16 @@ mod tests {
                     ..ProbeTally::default()
                 }),
                 Usable,
-                as_ever,
+                usual_route,
                 Ok(Answered),
                 Ok(Answered),
             ),
         ] {
-            assert_eq!(meant(tally, path, by), [answered_before, never], "{what}");
+            assert_eq!(
+                statuses(tally, path, by),
+                [answered_before, never],
+                "{what}"
+            );
         }
     }
 
@@ -417,7 +422,7 @@ mod tests {
     };
 
     #[test]
-    fn without_its_interface_a_gateway_can_only_be_found() {
+    fn probe_without_the_interface_can_only_override_a_loss() {
         let blocked = Err(OutputBlocked);
         for (by_interface, without, expected) in [
             (UP.verdict, DOWN.verdict, UP.verdict),
@@ -431,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_lost_only_if_all_that_ever_answered_are() {
+    fn named_gateway_is_lost_only_if_all_known_addresses_are() {
         for (addresses, expected) in [
             (vec![DOWN, UP], Some(UP)),
             (vec![NEVER, UP], Some(UP)),
@@ -445,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_has_three_values_and_counts_who_ever_answered() {
+    fn quorum_is_three_valued_and_ignores_never_seen_gateways() {
         use Quorum::{All, Any, AtLeast, Majority};
         for (gateways, quorum, expected) in [
             (vec![UP, DOWN], Any, Some(true)),
@@ -462,7 +467,7 @@ mod tests {
             (vec![UP, UP, DOWN, DOWN], AtLeast(2), Some(true)),
             (vec![UP, DOWN, DOWN, DOWN], AtLeast(2), Some(false)),
             (vec![UP, NONE, DOWN, DOWN], AtLeast(2), None),
-            // A mistyped second one neither causes a loss nor hides one.
+            // A mistyped second gateway neither causes nor hides a loss.
             (vec![UP, NEVER], Any, Some(true)),
             (vec![UP, NEVER], Majority, Some(true)),
             (vec![UP, NEVER], All, Some(true)),
@@ -480,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_for_no_verdict_is_the_common_one_of_those_that_count() {
+    fn missing_verdict_reports_the_shared_reason_or_no_quorum() {
         for (gateways, expected) in [
             (vec![NONE, NONE], NoPermission),
             (vec![NONE, NEVER], NoPermission),
@@ -493,9 +498,9 @@ mod tests {
     }
 
     proptest! {
-        /// Learning what was unknown never turns a verdict round.
+        /// Resolving unknown gateways to up or down never reverses a verdict.
         #[test]
-        fn a_verdict_survives_what_is_learnt_later(
+        fn resolving_unknown_gateways_never_reverses_a_verdict(
             gateways in proptest::collection::vec(prop_oneof![Just(UP), Just(DOWN), Just(NONE)], 1..12),
             learnt in proptest::collection::vec(any::<bool>(), 12),
             needed in 1usize..12,

@@ -16,20 +16,20 @@ use super::super::ping::path::{Directness, Route, Subnet};
 use crate::config::ComputeSettings;
 use crate::model::storage_probe::LOCAL_DISK;
 
-/// Addresses of one name that are remembered and probed, the lowest first: a gateway has two, of IPv4 and IPv6, or a
-/// few. Further ones are neither probed nor missed.
+/// Maximum number of addresses stored and probed per name, lowest first. A gateway typically has an IPv4 and an IPv6
+/// address, or a few. Further ones are ignored.
 pub const ADDRESSES_MAX: usize = 8;
 
-/// What is written to `state_path`.
+/// The state that is saved under `state_path`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentMemory {
-    /// The most direct route by which a gateway answered, by its [`gateway_key`].
+    /// The most direct route over which each gateway has answered, keyed by [`gateway_key`].
     #[serde(default)]
     pub routes: BTreeMap<String, BestRoute>,
     /// The last known addresses of a gateway's name.
     #[serde(default)]
     pub addresses: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// URIs of libvirts that have answered.
+    /// The libvirt URIs that have responded.
     #[serde(default)]
     pub hypervisors: BTreeSet<String>,
 }
@@ -51,29 +51,30 @@ pub(crate) struct MemorySnapshot {
     pub(crate) paths: BTreeMap<String, PathLocation>,
 }
 
-/// What an entry of `storage_paths` is stored on.
+/// The mount point and backing storage of an entry of `storage_paths`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PathLocation {
-    /// None for a block device.
+    /// The mount point; `None` for a block device.
     pub(crate) mount_point: Option<String>,
-    /// In the form of an instance's `disks`.
+    /// The backing storage, in the format of an instance's `disks`.
     pub(crate) disks: Vec<String>,
 }
 
 impl PathLocation {
-    /// Whether it is on this node's root file system or own disks.
+    /// Whether the path is on this node's root file system or local disks.
     pub(crate) fn is_local(&self) -> bool {
         self.mount_point.as_deref() == Some("/")
             || self.disks.iter().all(|disk| disk.starts_with(LOCAL_DISK))
     }
 
-    /// Whether this was a mount on top of the local storage where the path is now.
+    /// Whether this earlier location was a mount that covered `local`, where the path resolves at present.
     pub(crate) fn hid(&self, local: &PathLocation) -> bool {
         !self.is_local() || self.mount_point != local.mount_point
     }
 }
 
-/// A gateway's address with the settings under which it is probed: what it did under others proves nothing.
+/// Returns the key for a gateway's address together with its probe settings, because replies under other settings are
+/// not evidence.
 pub fn gateway_key(gateway: IpAddr, settings: &ComputeSettings) -> String {
     let interface = settings.storage_interface.as_deref();
     let interface = interface.map_or_else(String::new, |name| format!(" by {name}"));
@@ -85,22 +86,22 @@ pub fn gateway_key(gateway: IpAddr, settings: &ComputeSettings) -> String {
 /// The most direct route by which a gateway ever answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BestRoute {
-    /// How directly.
+    /// The route type.
     pub directness: Directness,
-    /// From which of our subnets.
+    /// The local subnet that the route starts from.
     pub subnet: Subnet,
 }
 
-/// A route beside the best one.
+/// How a route compares with the best known route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compared {
-    /// More direct.
+    /// More direct than the best route.
     Better,
-    /// As direct, from the same subnet of ours.
+    /// Equally direct, and from the same local subnet.
     Same,
-    /// Less direct, around another network of ours: the link that the best one took is gone.
+    /// Less direct, and through another local network: a detour, so the best route's link is gone.
     Around,
-    /// Another one, of which nobody can say whether it is as good.
+    /// A different route that cannot be ranked against the best one.
     Changed,
 }
 
@@ -117,7 +118,7 @@ impl BestRoute {
     }
 }
 
-/// The memory as pollsters, the resolver and the one who saves it share it.
+/// A handle to the memory, shared by the pollsters, the resolver and the thread that saves it.
 #[derive(Debug, Clone, Default)]
 pub struct SharedMemory {
     inner: Arc<Mutex<VersionedMemory>>,
@@ -132,7 +133,7 @@ struct VersionedMemory {
 }
 
 impl SharedMemory {
-    /// Starts from what was saved.
+    /// Creates a handle from saved memory.
     pub fn new(memory: AgentMemory) -> Self {
         Self::restore(MemorySnapshot {
             memory,
@@ -170,17 +171,17 @@ impl SharedMemory {
         }
     }
 
-    /// The most direct route by which this gateway answered, if it ever did.
+    /// Returns the most direct route over which this gateway has answered, if any.
     pub fn best_route(&self, gateway_key: &str) -> Option<BestRoute> {
         self.inner.lock().memory.routes.get(gateway_key).copied()
     }
 
-    /// It answered by a route that is more direct than any before.
+    /// Records that a gateway answered over a route that is more direct than any before.
     pub fn answered(&self, gateway_key: String, route: BestRoute) {
         self.change(|memory| memory.routes.insert(gateway_key, route) != Some(route));
     }
 
-    /// Where a gateway is: at its address, or at the last known ones of its name.
+    /// Returns a gateway's addresses: its literal address, or the last known addresses of its name.
     pub fn addresses_of(&self, gateway: &str) -> Vec<IpAddr> {
         if let Ok(address) = gateway.parse() {
             return vec![address];
@@ -190,7 +191,7 @@ impl SharedMemory {
         known.into_iter().flatten().copied().collect()
     }
 
-    /// A name was resolved; no addresses change nothing.
+    /// Records the addresses of a resolved name. An empty list keeps the previous ones.
     pub fn resolved(&self, name: &str, addresses: &[IpAddr]) {
         let all: BTreeSet<IpAddr> = addresses.iter().copied().collect();
         let found: BTreeSet<IpAddr> = all.into_iter().take(ADDRESSES_MAX).collect();
@@ -200,7 +201,7 @@ impl SharedMemory {
         });
     }
 
-    /// Where a path was when it was last read, if it ever was.
+    /// Returns a path's location at its last successful read, if any.
     pub(crate) fn path_location(&self, name: &str) -> Option<PathLocation> {
         self.inner.lock().paths.get(name).cloned()
     }
@@ -214,17 +215,17 @@ impl SharedMemory {
         }
     }
 
-    /// Whether this libvirt ever answered.
+    /// Whether the libvirt at `uri` has ever responded.
     pub fn hypervisor_answered(&self, uri: &str) -> bool {
         self.inner.lock().memory.hypervisors.contains(uri)
     }
 
-    /// This libvirt answered.
+    /// Records that the libvirt at `uri` responded.
     pub fn hypervisor_answers(&self, uri: &str) {
         self.change(|memory| memory.hypervisors.insert(uri.to_owned()));
     }
 
-    /// What to save, if anything changed since `seen`, and the version to compare with next time.
+    /// Returns the current version and the memory to save, if it has changed since version `seen`.
     pub fn changed_since(&self, seen: u64) -> Option<(u64, AgentMemory)> {
         let (version, snapshot) = self.snapshot_since(seen)?;
         Some((version, snapshot.memory))
@@ -241,7 +242,7 @@ impl SharedMemory {
         (inner.version != seen).then(|| (inner.version, snapshot()))
     }
 
-    /// Makes a change, which says whether it changed anything.
+    /// Applies `change`, and increments the version if it returns true.
     fn change(&self, change: impl FnOnce(&mut AgentMemory) -> bool) {
         let mut inner = self.inner.lock();
         if change(&mut inner.memory) {
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_is_compared_by_how_direct_it_is_and_by_our_subnet() {
+    fn routes_are_compared_by_directness_and_local_subnet() {
         let (storage, management) = (ip("10.77.1.3"), ip("10.77.2.2"));
         for (best, now, from, expected) in [
             (Neighbour, Neighbour, storage, Compared::Same),
@@ -286,14 +287,18 @@ mod tests {
     }
 
     #[test]
-    fn a_name_keeps_its_addresses_until_it_has_others() {
+    fn name_keeps_its_addresses_until_new_ones_resolve() {
         let memory = SharedMemory::default();
         memory.resolved("gw", &[ip("192.0.2.2"), ip("192.0.2.1")]);
         memory.resolved("gw", &[ip("192.0.2.1"), ip("192.0.2.2")]);
         memory.resolved("gw", &[]);
         let both = [ip("192.0.2.1"), ip("192.0.2.2")];
         assert_eq!(memory.addresses_of("gw"), both);
-        assert_eq!(memory.changed_since(0).unwrap().0, 1, "only news is saved");
+        assert_eq!(
+            memory.changed_since(0).unwrap().0,
+            1,
+            "only changes are saved"
+        );
         memory.resolved("gw", &[ip("192.0.2.3")]);
         assert_eq!(memory.addresses_of("gw"), [ip("192.0.2.3")]);
         let pool: Vec<IpAddr> = (0..20).map(|last| [192, 0, 2, last].into()).collect();
@@ -302,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_read_back_and_counts_for_the_same_settings() {
+    fn saved_routes_round_trip_and_apply_only_to_the_same_settings() {
         let memory = SharedMemory::default();
         let address = ip("2001:db8::7");
         let source = ip("2001:db8::1");

@@ -38,15 +38,15 @@ use crate::config::{self, ComputeSettings, StorageProbeSettings};
 use crate::model::storage_probe::{self, LOST_STORAGE, is_ping};
 use crate::model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
 
-/// The pollster's name, under which the verdict fails.
+/// The pollster's name, also used in `pollster.failed` when there is no verdict.
 pub const VERDICT: &str = "storage_connectivity";
-/// Before a gateway: the name under which its own readings fail.
+/// Prefix of the `pollster.failed` resource ID for a single gateway.
 const GATEWAY: &str = "storage_gateway";
 
 /// Probes the storage gateways of one host.
 pub struct StoragePollster {
     host: String,
-    /// With only the gateways in `storage_server_address`.
+    /// The compute settings, with `storage_server_address` reduced to the pinged gateways.
     settings: ComputeSettings,
     interval: Duration,
     plan: Plan,
@@ -56,12 +56,12 @@ pub struct StoragePollster {
 }
 
 impl StoragePollster {
-    /// A pollster for the gateways and services of `[compute] storage_server_address`.
+    /// Creates a pollster for the gateways and services of `[compute] storage_server_address`.
     pub fn new(context: &Context) -> Self {
         Self::with_probes(context, &StorageProbeSettings::default())
     }
 
-    /// The same with `storage_paths` and the probes' timing.
+    /// Like [`Self::new`], with `storage_paths` and the probe timing.
     pub(crate) fn with_probes(context: &Context, probes: &StorageProbeSettings) -> Self {
         let mut settings = context.settings.compute.clone();
         settings.storage_server_address.retain(|name| is_ping(name));
@@ -87,7 +87,7 @@ impl StoragePollster {
         self
     }
 
-    /// Has it send every probe in each round, for whoever looks once and wants to see how many are lost.
+    /// Makes every round send all probes, for one-off checks that measure packet loss.
     #[must_use]
     pub fn thorough(mut self) -> Self {
         self.plan.enough = self.plan.count;
@@ -95,12 +95,12 @@ impl StoragePollster {
         self
     }
 
-    /// One round: each configured gateway in its order, or the reason why none of it counts.
+    /// Runs one round. Returns the gateways' verdicts in configuration order, or the reason why the round is void.
     pub(crate) fn round(&mut self) -> Result<Vec<GatewayVerdict>, FailReason> {
         if self.settings.storage_server_address.is_empty() {
             return Err(FailReason::NotConfigured);
         }
-        let mut node = ThisNode {
+        let mut node = LocalNetwork {
             settings: &self.settings,
             plan: self.plan,
         };
@@ -118,8 +118,8 @@ impl StoragePollster {
         judge::storage(gateways, quorum).ok_or_else(|| judge::why_no_verdict(gateways))
     }
 
-    /// How long into a round it may wait for other probes: no longer than unanswered pings take, and not until the
-    /// next round.
+    /// Returns how long after its start a round may wait for service and path probes: no longer than unanswered pings
+    /// take, and less than the interval.
     fn wait_limit(&self) -> Duration {
         let gaps = u32::from(self.plan.count.saturating_sub(1));
         (self.plan.spacing * gaps + self.plan.timeout).min(self.interval * 4 / 5)
@@ -166,10 +166,10 @@ impl StoragePollster {
             }
         };
         let mut metadata = metadata([("node", (&*self.host).into()), ("gateway", name.into())]);
-        // The dashboard plots it. Text, like `interval`.
+        // The dashboard plots this threshold. It is a string, like `interval`.
         let threshold = self.settings.accepted_loss().to_string();
         metadata.insert("loss_threshold".to_owned(), threshold.into());
-        // Of a name it says which of its addresses this is about.
+        // For a gateway configured by name, record which address was probed.
         if let (Some(address), None) = (gateway.address, storage_probe::address(name)) {
             metadata.insert("address".to_owned(), address.to_string().into());
         }
@@ -220,8 +220,8 @@ impl Pollster for StoragePollster {
     }
 }
 
-/// Looks at the route to a gateway without probing it: our own side of its path by the settings in force, how it leads
-/// there, if it does, and the most direct route by which the gateway ever answered.
+/// Looks up the route to a gateway without probing it. Returns the local path under the current settings, including
+/// route details, and the most direct route over which the gateway has answered.
 pub fn check_route(
     gateway: IpAddr,
     settings: &ComputeSettings,
@@ -233,32 +233,32 @@ pub fn check_route(
     Ok((path, best))
 }
 
-/// This very node, for one round.
-struct ThisNode<'a> {
+/// The real network of this node, for one round.
+struct LocalNetwork<'a> {
     settings: &'a ComputeSettings,
     plan: Plan,
 }
 
-impl Network for ThisNode<'_> {
+impl Network for LocalNetwork<'_> {
     fn path(&mut self, target: IpAddr, interface: Option<&str>) -> Result<LocalPath, FailReason> {
-        let ours = |error: io::Error| reason_of(&error);
-        let mut routes = Routes::open().map_err(ours)?;
-        // A node that is cut off may have taken the address over, and then hears itself. Loopback addresses are no
-        // mistake: somebody tries it all on one machine.
-        if !target.is_loopback() && routes.is_ours(target).map_err(ours)? {
+        let to_reason = |error: io::Error| reason_of(&error);
+        let mut routes = Routes::open().map_err(to_reason)?;
+        // An isolated node may have taken over the address, and would answer its own pings. Loopback addresses are
+        // allowed for single-machine trials.
+        if !target.is_loopback() && routes.is_ours(target).map_err(to_reason)? {
             return Err(FailReason::OwnAddress);
         }
         let source = self.settings.source_for(target);
         let path = routes.path_and_route(target, source, interface);
-        path.map_err(ours)
+        path.map_err(to_reason)
     }
 
-    fn probe(&mut self, aims: Vec<ProbeTarget>) -> ProbeResults {
-        prober::probe(self.plan, aims, &self.settings.storage_source_address)
+    fn probe(&mut self, targets: Vec<ProbeTarget>) -> ProbeResults {
+        prober::probe(self.plan, targets, &self.settings.storage_source_address)
     }
 
-    fn subnet_of(&mut self, ours: IpAddr) -> Subnet {
-        routes::subnet_of(ours)
+    fn subnet_of(&mut self, local: IpAddr) -> Subnet {
+        routes::subnet_of(local)
     }
 }
 

@@ -48,7 +48,7 @@ impl MtuPollster {
         MtuPollster(context.clone())
     }
 
-    /// How to probe an address, unless it is local or its usual route is gone.
+    /// Returns the probe target for an address, unless it is local or its usual route is gone.
     fn target<'a>(&self, gateway: &'a str, address: IpAddr) -> Option<Target<'a>> {
         let (path, best) = check_route(address, &self.0.settings.compute, &self.0.memory).ok()?;
         let is_detour = best

@@ -11,15 +11,15 @@ use crate::metrics::metrics;
 use crate::model::storage_probe;
 
 metrics! {
-    /// What is counted of names.
+    /// Name resolution metrics.
     METRICS:
     LOOKUPS = Counter::new("ceilometer_ha_name_lookups_total", &["result"], "DNS lookups of storage gateway names, by result")
         .last_label_is(|| vec!["done", "failed"]);
 }
 
-/// How often names that resolved are looked up again.
+/// Interval between lookups when all names resolve.
 pub const REFRESH: Duration = Duration::from_secs(60);
-/// How often names that didn't are.
+/// Interval between lookups while any name fails to resolve.
 pub const RETRY: Duration = Duration::from_secs(2);
 
 /// The host names among the `configured` gateways and services.
@@ -37,7 +37,7 @@ pub(crate) fn host_of(entry: &str) -> Option<&str> {
     Some(storage_probe::server(entry)?.trim_matches(['[', ']']))
 }
 
-/// Looks every name up once, and says when to do that again. Blocks.
+/// Resolves every name once, and returns the delay until the next refresh. Blocks on the resolver.
 pub fn refresh(names: &[String], memory: &SharedMemory) -> Duration {
     let mut again_in = REFRESH;
     for name in names {
@@ -62,7 +62,7 @@ mod tests {
     fn a_name_that_stops_resolving_keeps_its_address_and_counts_as_failed() {
         let memory = SharedMemory::default();
         let known: IpAddr = "192.0.2.1".parse().unwrap();
-        // No resolver is asked about a name with an empty part.
+        // A name with an empty label fails without a DNS query.
         let name = "gateway..invalid";
         memory.resolved(name, &[known]);
         assert_eq!(refresh(&[name.to_owned()], &memory), RETRY);
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(both, RETRY);
         let counted = ["done", "failed"].map(|result| LOOKUPS.one(&[result]).get());
         assert_eq!(counted, [1.0, 2.0]);
-        let well = refresh(&["127.0.0.1".to_owned()], &memory);
-        assert_eq!(well, REFRESH);
+        let all_resolved = refresh(&["127.0.0.1".to_owned()], &memory);
+        assert_eq!(all_resolved, REFRESH);
     }
 }

@@ -5,7 +5,7 @@
 //! Each exchange needs no credentials and changes nothing on the server. A refusal in the protocol's own terms, such as
 //! a demand for authentication, is a valid reply: only a running server can send it.
 
-/// The most bytes read from a server. An iSCSI login response has at most 8 KiB of text; a longer reply is invalid.
+/// Maximum bytes read from a server. An iSCSI login response has at most 8 KiB of text; a longer reply is invalid.
 pub const REPLY_BYTES_MAX: usize = 16 * 1024;
 
 const NFS_PROGRAM: u32 = 100_003;
@@ -34,7 +34,7 @@ pub enum Protocol {
     Iscsi,
 }
 
-/// What the bytes received so far amount to.
+/// The result of parsing the bytes received so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reply {
@@ -50,7 +50,7 @@ pub enum Reply {
 }
 
 impl Protocol {
-    /// What to send after connecting. `token` is random and identifies the request.
+    /// Returns the request to send after connecting. `token` is random and identifies the request.
     pub fn request(self, token: u32) -> Vec<u8> {
         match self {
             Protocol::Ceph => Vec::new(),
@@ -104,7 +104,7 @@ fn rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     const MSG_ACCEPTED: u32 = 0;
     const MSG_DENIED: u32 = 1;
     const SUCCESS: u32 = 0;
-    // From a server without NFSv4.
+    // Returned by a server without NFSv4.
     const PROG_MISMATCH: u32 = 2;
 
     let length = (word(bytes, 0)? & !RPC_LAST_FRAGMENT) as usize + 4;

@@ -17,41 +17,41 @@ use super::memory::{BestRoute, Compared, SharedMemory, gateway_key};
 use crate::config::ComputeSettings;
 use crate::model::FailReason;
 
-/// What a round asks of the node and its networks.
+/// The network operations that a round needs.
 pub trait Network {
-    /// Our own side of the path to an address: by this interface, or as the kernel sends by itself. An address that
-    /// is this very node's has none.
+    /// Looks up the local path to an address, via `interface` or the kernel's choice of route. Fails for an address
+    /// that is local to this node.
     fn path(&mut self, target: IpAddr, interface: Option<&str>) -> Result<LocalPath, FailReason>;
-    /// Probes all aims at once.
-    fn probe(&mut self, aims: Vec<ProbeTarget>) -> ProbeResults;
-    /// The subnet that an address of ours is in.
-    fn subnet_of(&mut self, ours: IpAddr) -> Subnet;
+    /// Probes all targets concurrently.
+    fn probe(&mut self, targets: Vec<ProbeTarget>) -> ProbeResults;
+    /// Returns the subnet of a local address.
+    fn subnet_of(&mut self, local: IpAddr) -> Subnet;
 }
 
-/// What is known from one round to the next.
+/// State carried from one round to the next.
 #[derive(Debug)]
 pub struct Rounds {
     settings: ComputeSettings,
     memory: SharedMemory,
-    /// Addresses that lost something when they were asked last: they are asked for more.
+    /// Addresses that lost probes in their previous round, and therefore get more probes.
     lossy: BTreeSet<IpAddr>,
-    /// Whether all are.
+    /// Whether all addresses are treated as lossy.
     pub(super) is_thorough: bool,
-    /// What became of the probes of the last round.
+    /// The probe counts of the last round.
     pub(super) probes: attempt::Probes,
 }
 
-/// What an attempt is about.
+/// Identifies the gateway and route of an attempt.
 #[derive(Debug, Clone, Copy)]
 struct GatewayRoute {
-    /// The gateway's place in the configuration.
+    /// The gateway's index in the configuration.
     gateway: usize,
-    /// Whether it goes without `storage_interface` although that is set.
-    is_without: bool,
+    /// Whether the attempt bypasses the configured `storage_interface`.
+    is_unpinned: bool,
 }
 
 impl Rounds {
-    /// Rounds by these settings.
+    /// Creates the round state for these settings.
     pub fn new(settings: ComputeSettings, memory: SharedMemory) -> Self {
         Rounds {
             settings,
@@ -62,11 +62,11 @@ impl Rounds {
         }
     }
 
-    /// One round: each configured gateway in its order, or the reason why none of it counts.
+    /// Runs one round. Returns the gateways' verdicts in configuration order, or the reason why the round is void.
     pub fn round(&mut self, network: &mut impl Network) -> Result<Vec<GatewayVerdict>, FailReason> {
         let mut attempts = self.attempts(network);
         let is_well = |address| !self.is_thorough && !self.lossy.contains(&address);
-        let void = probe(&mut attempts, is_well, |aims| network.probe(aims));
+        let void = probe(&mut attempts, is_well, |targets| network.probe(targets));
         let tallies = attempts.iter().map(|attempt| attempt.tally);
         self.probes = count_probes(self.settings.ping_count, tallies, void.is_some());
         if let Some(reason) = void {
@@ -78,7 +78,7 @@ impl Rounds {
         look_again(&mut attempts, |attempt| {
             network.path(
                 attempt.address,
-                interface.filter(|_| !attempt.target.is_without),
+                interface.filter(|_| !attempt.target.is_unpinned),
             )
         });
         let gateways = 0..self.settings.storage_server_address.len();
@@ -86,16 +86,16 @@ impl Rounds {
         Ok(gateways.collect())
     }
 
-    /// Every address of every gateway, by the routes that are to be tried.
+    /// Returns one attempt for each address of each gateway and each route to try.
     fn attempts(&self, network: &mut impl Network) -> Vec<Attempt<GatewayRoute>> {
         let interface = self.settings.storage_interface.as_deref();
         let mut attempts = Vec::new();
         for (gateway, name) in self.settings.storage_server_address.iter().enumerate() {
             for address in self.memory.addresses_of(name) {
-                let mut add = |is_without, path| {
+                let mut add = |is_unpinned, path| {
                     let target = GatewayRoute {
                         gateway,
-                        is_without,
+                        is_unpinned,
                     };
                     attempts.push(Attempt::new(target, address, path));
                 };
@@ -109,8 +109,8 @@ impl Rounds {
         attempts
     }
 
-    /// The path that the kernel takes by itself, if it leaves by another interface than `storage_interface` and is as good
-    /// as the best one: then that interface was renamed, or belongs to a bond now.
+    /// Returns the kernel's own choice of path if it uses another interface than `storage_interface` and is as good as
+    /// the best route. That happens when the interface was renamed or added to a bond.
     fn without_interface(
         &self,
         address: IpAddr,
@@ -153,18 +153,20 @@ impl Rounds {
         Some(BestRoute { directness, subnet })
     }
 
-    /// Judges a gateway by the address that speaks for it.
+    /// Evaluates a gateway by its representative address.
     fn gateway(
         &self,
         index: usize,
         attempts: &[Attempt<GatewayRoute>],
         network: &mut impl Network,
     ) -> GatewayVerdict {
-        let its = attempts.iter().filter(|one| one.target.gateway == index);
-        let by_settings = its.clone().filter(|one| !one.target.is_without);
+        let own_attempts = attempts.iter().filter(|one| one.target.gateway == index);
+        let by_settings = own_attempts.clone().filter(|one| !one.target.is_unpinned);
         let judged: Vec<GatewayVerdict> = by_settings
             .map(|one| {
-                let mut others = its.clone().filter(|other| other.target.is_without);
+                let mut others = own_attempts
+                    .clone()
+                    .filter(|other| other.target.is_unpinned);
                 let without = others.find(|other| other.address == one.address);
                 self.address(one, without, network)
             })
@@ -180,7 +182,7 @@ impl Rounds {
         }
     }
 
-    /// Judges an address, and remembers the route if it never answered by one as direct.
+    /// Evaluates an address, and records its route if that is the most direct one over which it has answered.
     fn address(
         &self,
         by_settings: &Attempt<GatewayRoute>,

@@ -27,29 +27,29 @@ const MANAGEMENT: usize = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Link {
     Up,
-    /// Without a carrier, but its routes stay.
+    /// The link has no carrier, but its routes remain.
     Unplugged,
-    /// Switched off, and its routes are gone.
+    /// The link is administratively down, and its routes are gone.
     Off,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// The interface of a network gets this name; whoever has it gets the other's.
+    /// Renames a network's interface. If the other interface has that name, the two swap names.
     Rename(usize, usize),
-    /// The interface of the storage becomes a member of a bond, which has the address from now on.
+    /// Adds the storage interface to a bond, which takes over its address.
     Bond,
     SetLink(usize, Link),
-    /// The storage's switch works, or doesn't; links stay up.
+    /// Sets whether the storage switch forwards traffic. Links stay up.
     Switch(bool),
     Gateway(usize, bool),
-    /// Management has a default route that leads to the gateways, or not.
+    /// Sets whether the management network has a default route to the gateways.
     Detour(bool),
-    /// `storage_interface` is set to this name, or to nothing.
+    /// Sets or clears `storage_interface`.
     Configure(Option<usize>),
     Restart,
     LoseState,
-    /// Nothing changes, but the node can't send, or runs late, for this round.
+    /// Injects a send failure or late timers for this round only.
     Fault(FailReason),
     Nothing,
 }
@@ -58,7 +58,7 @@ enum Step {
 struct Node {
     /// The name of each network's interface.
     names: [&'static str; 2],
-    /// A member of a bond: it is there and has no address.
+    /// A bond member: an interface that exists but has no address.
     member: Option<&'static str>,
     links: [Link; 2],
     switch: bool,
@@ -84,16 +84,16 @@ impl Node {
         self.links[network] != Link::Off && (network == STORAGE || self.detour)
     }
 
-    /// Whether a gateway answers what leaves by a network.
+    /// Whether a gateway answers probes sent through a network.
     fn answers(&self, gateway: usize, network: usize) -> bool {
-        let leads_there = match network {
+        let is_connected = match network {
             STORAGE => self.switch,
             _ => self.detour,
         };
-        self.gateways[gateway] && leads_there && self.links[network] == Link::Up
+        self.gateways[gateway] && is_connected && self.links[network] == Link::Up
     }
 
-    /// The network that packets leave by, by this interface or by the kernel's own choice.
+    /// Returns the outgoing network, for this interface or the kernel's choice of route.
     fn leaves_by(&self, interface: Option<&str>) -> Result<usize, PathState> {
         let networks = [STORAGE, MANAGEMENT];
         let Some(name) = interface else {
@@ -112,7 +112,7 @@ impl Node {
         }
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         self.fault = None;
         match step {
             Step::Rename(network, name) => {
@@ -130,8 +130,8 @@ impl Node {
             }
             Step::SetLink(network, link) => self.links[network] = link,
             Step::Switch(works) => self.switch = works,
-            Step::Gateway(gateway, lives) => self.gateways[gateway] = lives,
-            Step::Detour(is_there) => self.detour = is_there,
+            Step::Gateway(gateway, is_up) => self.gateways[gateway] = is_up,
+            Step::Detour(has_detour) => self.detour = has_detour,
             Step::Fault(reason) => self.fault = Some(reason),
             Step::Bond | Step::Configure(_) | Step::Restart | Step::LoseState | Step::Nothing => {}
         }
@@ -172,7 +172,7 @@ impl Network for Node {
         })
     }
 
-    fn probe(&mut self, aims: Vec<ProbeTarget>) -> ProbeResults {
+    fn probe(&mut self, targets: Vec<ProbeTarget>) -> ProbeResults {
         let tally = |aim: &ProbeTarget| {
             let network = usize::try_from(aim.interface).unwrap();
             let answers = self.answers(gateway(aim.address), network);
@@ -186,24 +186,25 @@ impl Network for Node {
             }
         };
         ProbeResults {
-            tallies: aims.iter().map(tally).collect(),
+            tallies: targets.iter().map(tally).collect(),
             void: self
                 .fault
                 .filter(|reason| *reason == FailReason::TimersLate),
         }
     }
 
-    fn subnet_of(&mut self, ours: IpAddr) -> Subnet {
-        Subnet::of(ours, 24)
+    fn subnet_of(&mut self, local: IpAddr) -> Subnet {
+        Subnet::of(local, 24)
     }
 }
 
-/// The agent, and what an outsider who sees both networks knows it has seen.
+/// The agent under test, and an independent model of what it has observed.
 struct Agent {
     interface: Option<&'static str>,
     memory: SharedMemory,
     rounds: Rounds,
-    /// For each gateway and `storage_interface`: whether it ever answered by the storage network, or only around it.
+    /// For each gateway and `storage_interface`: true if the gateway has answered over the storage network, false if
+    /// only over the detour.
     seen: BTreeMap<(usize, Option<&'static str>), bool>,
 }
 
@@ -218,7 +219,7 @@ impl Agent {
         }
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Configure(name) => self.interface = name.map(|name| NAMES[name]),
             Step::LoseState => {
@@ -226,7 +227,7 @@ impl Agent {
                 self.seen.clear();
             }
             Step::Restart => {
-                // What is on the disk is all that is left.
+                // Only the saved state survives.
                 let (_, saved) = self.memory.changed_since(u64::MAX).unwrap();
                 self.memory = SharedMemory::new(saved);
             }
@@ -235,7 +236,7 @@ impl Agent {
         self.rounds = Rounds::new(settings(self.interface), self.memory.clone());
     }
 
-    /// What the round says of each gateway: 1, 0 or nothing.
+    /// Runs a round, and returns each gateway's reading: up, down or unknown.
     fn round(&mut self, node: &mut Node) -> [Option<bool>; 2] {
         let Ok(gateways) = self.rounds.round(node) else {
             return [None; 2];
@@ -245,13 +246,13 @@ impl Agent {
         values.collect::<Vec<_>>().try_into().unwrap()
     }
 
-    /// What the round may say of a gateway.
+    /// Returns the readings that the model allows for a gateway.
     fn allowed(&self, node: &Node, gateway: usize) -> &'static [Option<bool>] {
         const UP: Option<bool> = Some(true);
         const DOWN: Option<bool> = Some(false);
         let seen = self.seen.get(&(gateway, self.interface)).copied();
         let by_settings = node.leaves_by(self.interface).ok();
-        // Without its interface it may be found where it was before.
+        // A probe without the configured interface may still reach the gateway over its previous network.
         let by_itself = node.leaves_by(None).ok();
         let as_before = match seen {
             Some(true) => by_itself.filter(|network| *network == STORAGE),
@@ -261,10 +262,10 @@ impl Agent {
         let answers = |network| node.answers(gateway, network);
         match (seen, node.fault) {
             (_, Some(FailReason::TimersLate)) => &[None],
-            // A node that has nothing to send by needs no buffers to know it.
+            // Without any route, the loss is known without sending, so a buffer shortage does not matter.
             (_, Some(_)) if by_settings.or(as_before).is_some() => &[None],
             (_, _) if as_before.is_some_and(answers) => &[UP],
-            // It worked by the storage network: nothing else will do.
+            // Once a gateway has answered over the storage network, no other route counts.
             (Some(true), _) => &[DOWN],
             (_, _) if by_settings.is_some_and(answers) => &[UP],
             (Some(false), _) => &[DOWN],
@@ -320,7 +321,7 @@ fn gateways_of_a_format_1_state_file_count_as_having_answered() {
         });
         agent.rounds = Rounds::new(settings(interface), memory.clone());
         for step in steps {
-            node.take(*step);
+            node.apply(*step);
         }
         assert_eq!(
             agent.round(&mut node),
@@ -345,7 +346,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         Just(Step::Bond),
         (0..2usize, link).prop_map(|(network, link)| Step::SetLink(network, link)),
         any::<bool>().prop_map(Step::Switch),
-        (0..2usize, any::<bool>()).prop_map(|(gateway, lives)| Step::Gateway(gateway, lives)),
+        (0..2usize, any::<bool>()).prop_map(|(gateway, is_up)| Step::Gateway(gateway, is_up)),
         any::<bool>().prop_map(Step::Detour),
         proptest::option::of(0..NAMES.len()).prop_map(Step::Configure),
         Just(Step::Restart),
@@ -357,16 +358,16 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Never 0 while the storage answers by a route as direct as before, never 1 while it doesn't, and no real loss
-    /// unknown.
+    /// A gateway is never 0 while it answers over a route as direct as before, and never 1 while it does not. No real
+    /// loss is reported as unknown.
     #[test]
-    fn whatever_befalls_a_node_its_storage_is_neither_lost_nor_there_by_mistake(
+    fn random_network_changes_cause_no_false_storage_verdict(
         steps in proptest::collection::vec(any_step(), 1..60),
     ) {
         let (mut node, mut agent) = (Node::new(), Agent::new());
         for (at, step) in steps.into_iter().enumerate() {
-            node.take(step);
-            agent.take(step);
+            node.apply(step);
+            agent.apply(step);
             let allowed = [0, 1].map(|gateway| agent.allowed(&node, gateway));
             let readings = agent.round(&mut node);
             for (allowed, reading) in allowed.iter().zip(readings) {

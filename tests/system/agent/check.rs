@@ -1,5 +1,4 @@
-//! `ceilometer-polling-ha --check` on a real node of a real network: nothing fails where all is well, and each
-//! thing that is broken is named with what to do.
+//! `ceilometer-polling-ha --check` on a real network: a healthy node passes, and each fault is reported with a remedy.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -15,16 +14,16 @@ use crate::support::{program, run, run_unchecked, wait_for};
 use ceilometer_ha::publisher::spool::disk::folder_of;
 use ceilometer_ha::wire::keys::HostKey;
 
-/// An ordinary user of this machine that owns nothing.
+/// The uid of the unprivileged user `nobody`.
 const NOBODY: u32 = 65534;
 
-/// The check of a lab's node.
+/// Runs `--check` on the lab's node.
 fn check(lab: &Lab, config: &Path) -> Told {
     let mut command = lab.command("node", &program("ceilometer-polling-ha"));
     Told::by(command.arg("--check").arg("--config-file").arg(config))
 }
 
-/// The same with a wall clock that is so far off.
+/// Runs `--check` with the wall clock shifted by `offset`.
 fn check_at(lab: &Lab, config: &Path, offset: &str) -> Told {
     let library = run(Command::new("sh").args(["-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"]));
     let mut command = lab.command("node", "env".as_ref());
@@ -36,7 +35,7 @@ fn check_at(lab: &Lab, config: &Path, offset: &str) -> Told {
     Told::by(command.arg("--check").arg("--config-file").arg(config))
 }
 
-/// What is in a folder, with sizes and times.
+/// Lists a directory recursively, with sizes and modification times.
 fn listing(folder: &Path) -> String {
     run(Command::new("ls")
         .args(["-lR", "--time-style=full-iso"])
@@ -48,7 +47,7 @@ fn publishers(urls: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
+fn check_passes_on_a_healthy_node_and_reports_each_network_fault() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let both = publishers(&["udp://10.77.2.1:4953", "udp://10.77.1.254:4953"]);
@@ -58,7 +57,7 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     };
     let agent = lab.agent(&wanted);
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    wait_for("the gateways to be remembered", || {
+    wait_for("the gateways to be saved", || {
         let saved = fs::read_to_string(lab.path("agent/agent.json")).unwrap_or_default();
         saved.contains("10.77.1.12").then_some(())
     });
@@ -66,39 +65,39 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     fs::set_permissions(&config, Permissions::from_mode(0o640)).unwrap();
 
     let before = listing(&lab.path("agent"));
-    let told = check(&lab, &config);
-    assert_eq!(told.with("fail"), [""; 0], "{:#}", told.json);
-    told.expect(("agent", ""), "pass", "is ready", "");
-    told.expect(("icmp", "IPv4"), "pass", "CAP_NET_RAW", "");
-    told.expect(
+    let report = check(&lab, &config);
+    assert_eq!(report.with("fail"), [""; 0], "{:#}", report.json);
+    report.expect(("agent", ""), "pass", "is ready", "");
+    report.expect(("icmp", "IPv4"), "pass", "CAP_NET_RAW", "");
+    report.expect(
         ("gateway", "10.77.1.11"),
         "pass",
         "4 of 4 probes answered",
         "",
     );
-    told.expect(("storage", ""), "pass", "reachable", "");
-    told.expect(
+    report.expect(("storage", ""), "pass", "reachable", "");
+    report.expect(
         ("path", "10.77.1.11"),
         "pass",
         "via st0, on the local subnet",
         "",
     );
-    told.expect(
+    report.expect(
         ("mtu", "10.77.1.12"),
         "pass",
         "1500 bytes get through via st0",
         "",
     );
-    told.expect(("publisher", "udp://10.77.2.1:4953"), "pass", "via mg0", "");
-    told.expect(("ways", ""), "pass", "mg0, st0", "");
-    told.expect(
+    report.expect(("publisher", "udp://10.77.2.1:4953"), "pass", "via mg0", "");
+    report.expect(("ways", ""), "pass", "mg0, st0", "");
+    report.expect(
         ("clock", ""),
         "pass",
         "collector's at 10.77.2.1, measured by ICMP",
         "",
     );
-    told.expect(("secret", config.to_str().unwrap()), "pass", "mode 640", "");
-    told.expect(("state", ""), "pass", "records 2 gateways", "");
+    report.expect(("secret", config.to_str().unwrap()), "pass", "mode 640", "");
+    report.expect(("state", ""), "pass", "records 2 gateways", "");
     assert_eq!(listing(&lab.path("agent")), before, "nothing is written");
     let metrics = lab.inside("ctl", "curl -s http://127.0.0.1:9181/metrics");
     let refused =
@@ -109,7 +108,7 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
         "{verdicts:?}"
     );
 
-    // Whoever may not look finds nothing wrong.
+    // An unprivileged user gets warnings for the checks that cannot run, but no failures.
     let open = lab.path("open.conf");
     fs::copy(&config, &open).unwrap();
     fs::set_permissions(&open, Permissions::from_mode(0o644)).unwrap();
@@ -119,44 +118,44 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .args(["--bounding-set=-all", "--inh-caps=-all"])
         .arg(program("ceilometer-polling-ha"));
-    let told = Told::by(command.arg("--check").arg("--config-file").arg(&open));
-    assert_eq!(told.with("fail"), [""; 0], "{:#}", told.json);
-    told.expect(("agent", ""), "pass", "an agent is ready", "");
+    let report = Told::by(command.arg("--check").arg("--config-file").arg(&open));
+    assert_eq!(report.with("fail"), [""; 0], "{:#}", report.json);
+    report.expect(("agent", ""), "pass", "an agent is ready", "");
     for check in ["icmp", "gateway", "mtu", "publisher", "state"] {
-        told.expect((check, ""), "warn", "could not be checked", "as root");
+        report.expect((check, ""), "warn", "could not be checked", "as root");
     }
 
-    let told = check_at(&lab, &config, "+5s");
-    told.expect(
+    let report = check_at(&lab, &config, "+5s");
+    report.expect(
         ("clock", ""),
         "warn",
         "5.0 s ahead of the collector's at 10.77",
         "NTP",
     );
-    let told = check_at(&lab, &config, "-8000s");
-    told.expect(("clock", ""), "fail", "do not update current state", "NTP");
+    let report = check_at(&lab, &config, "-8000s");
+    report.expect(("clock", ""), "fail", "do not update current state", "NTP");
 
-    // The route to a gateway now leads another way than its first answer came.
+    // The route to a gateway differs from the one over which it first answered.
     lab.default_route_over_management();
     lab.inside("node", "ip route add 10.77.1.12 via 10.77.2.1");
-    let told = check(&lab, &config);
-    told.expect(
+    let report = check(&lab, &config);
+    report.expect(
         ("path", "10.77.1.12"),
         "fail",
         "via mg0, over a specific route; it previously answered on the local subnet, from 10.77.1.2/24",
         "ip route get 10.77.1.12",
     );
-    told.expect(
+    report.expect(
         ("gateway", "10.77.1.12"),
         "fail",
         "answers only through another network",
         "ip route get 10.77.1.12",
     );
-    told.expect(("storage", ""), "pass", "1 of 2 gateways must answer", "");
+    report.expect(("storage", ""), "pass", "1 of 2 gateways must answer", "");
     lab.inside("node", "ip route del 10.77.1.12; ip route del default");
     assert!(agent.terminate().success());
 
-    // Everything at once that doesn't disturb each other.
+    // Inject all faults that do not interfere with each other at once.
     lab.silence("gw2", true);
     lab.inside("gw1", "iptables -A INPUT -p icmp --icmp-type echo-request -m statistic --mode nth --every 4 --packet 0 -j DROP");
     lab.inside("node", "ip link set st0 mtu 9000");
@@ -178,90 +177,90 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
             .clone()
             .compute("ping_count = 20\nping_interval = 0.02\nstorage_quorum = all")
     };
-    let told = check(&lab, &lab.agent_config(&broken));
-    told.expect(
+    let report = check(&lab, &lab.agent_config(&broken));
+    report.expect(
         ("agent", ""),
         "warn",
         "no agent is running",
         "start ceilometer-polling-ha",
     );
-    told.expect(
+    report.expect(
         ("gateway", "10.77.1.11"),
         "warn",
         "of 20 probes answered",
         "ip -s link",
     );
-    told.expect(
+    report.expect(
         ("gateway", "10.77.1.12"),
         "fail",
         "silent: 0 of 20",
         "ping -I st0 10.77.1.12",
     );
-    told.expect(
+    report.expect(
         ("storage", ""),
         "fail",
         "lost: 2 of 2 gateways",
         "see the gateway checks",
     );
-    told.expect(
+    report.expect(
         ("mtu", "10.77.1.11"),
         "fail",
         "9000 bytes via st0 are dropped, those of 1500",
         "mtu 1500",
     );
-    told.expect(
+    report.expect(
         ("mtu", "10.77.1.12"),
         "warn",
         "could not be checked",
         "ICMP echo requests",
     );
     let of = |url| ("publisher", url);
-    told.expect(
+    report.expect(
         of("udp://10.77.2.1:5999"),
         "fail",
         "no collector is listening",
         "start the collector",
     );
-    told.expect(
+    report.expect(
         of("udp://10.77.2.99:4953"),
         "fail",
         "failed to deliver",
         "10.77.2.99",
     );
-    told.expect(
+    report.expect(
         of("udp://10.77.1.254:4953"),
         "fail",
         "local firewall",
         "OUTPUT",
     );
-    told.expect(
+    report.expect(
         of("udp://192.0.2.1:4953"),
         "fail",
         "no route",
         "ip route get 192.0.2.1",
     );
-    told.expect(
+    report.expect(
         of("udp://collector.invalid:4953"),
         "fail",
         "failed to resolve",
         "DNS",
     );
 
-    // One network for all: that of the storage itself.
+    // All publishers use the storage network.
     let one = AgentConfig {
         publishers: publishers(&["udp://10.77.1.254:4953", "udp://10.77.1.254:4954"]),
         ..wanted
     };
     let config = lab.agent_config(&one);
-    let told = check(&lab, &config);
-    told.expect(
+    let report = check(&lab, &config);
+    report.expect(
         ("ways", ""),
         "warn",
         "sent via st0, which also carries storage",
         "another network",
     );
 
-    // Two networks on one cable.
+    // Two networks share one physical link.
     for (name, number) in [("va0", 10), ("vb0", 20)] {
         lab.inside("ctl", &format!("ip addr add 10.77.{number}.1/24 dev mg0"));
         lab.inside("node", &format!("ip link add link mg0 name {name} type macvlan mode bridge; ip addr add 10.77.{number}.2/24 dev {name}; ip link set {name} up"));
@@ -270,8 +269,8 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
         publishers: publishers(&["udp://10.77.10.1:4953", "udp://10.77.20.1:4953"]),
         ..one.clone()
     };
-    let told = check(&lab, &lab.agent_config(&cable));
-    told.expect(
+    let report = check(&lab, &lab.agent_config(&cable));
+    report.expect(
         ("ways", ""),
         "warn",
         "va0, vb0 share the physical link mg0",
@@ -292,8 +291,8 @@ fn nothing_fails_on_a_healthy_node_and_every_fault_of_its_networks_is_named() {
     );
 }
 
-/// An agent that may do nothing but run, whose disk is this folder.
-fn agent_of_nobody(lab: &Lab, config: &Path, state: &Path) -> Process {
+/// Starts an agent as `nobody` without capabilities, with `state` as its state directory.
+fn unprivileged_agent(lab: &Lab, config: &Path, state: &Path) -> Process {
     fs::set_permissions(lab.folder.path(), Permissions::from_mode(0o755)).unwrap();
     chown(state, Some(NOBODY), Some(NOBODY)).unwrap();
     let mut command = lab.command("node", "setpriv".as_ref());
@@ -305,7 +304,7 @@ fn agent_of_nobody(lab: &Lab, config: &Path, state: &Path) -> Process {
         command.arg("--config-file").arg(config),
         &lab.path("agent.log"),
     );
-    wait_for("the agent to say that it may not ping", || {
+    wait_for("the agent to report missing ICMP permission", || {
         let ready = lab.inside("node", "curl -s http://127.0.0.1:9180/readyz || true");
         ready.contains(": no_permission for ").then_some(())
     });
@@ -313,12 +312,12 @@ fn agent_of_nobody(lab: &Lab, config: &Path, state: &Path) -> Process {
 }
 
 #[test]
-fn what_the_agent_may_not_is_named_although_root_looks() {
+fn check_run_as_root_reports_the_agents_missing_permissions() {
     let lab = Lab::new();
     let state = lab.path("agent");
     let _disk = Disk::of(8 << 20, &state);
     let config = lab.agent_config(&AgentConfig::new(&Family::V4.gateways()));
-    let _agent = agent_of_nobody(&lab, &config, &state);
+    let _agent = unprivileged_agent(&lab, &config, &state);
     chown(&state, Some(0), Some(0)).unwrap();
     fs::set_permissions(&state, Permissions::from_mode(0o755)).unwrap();
     fs::write(state.join("agent.json"), "{\"epoch\": 1, ").unwrap();
@@ -332,7 +331,7 @@ fn what_the_agent_may_not_is_named_although_root_looks() {
     fs::write(&key, HostKey::new(HOST, 3, [5; 32]).issued()).unwrap();
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
 
-    // The same node, as another configuration would have it: a thousand gateways on the node itself.
+    // Check the same node with another configuration: a thousand gateways on loopback addresses.
     let gateways: Vec<String> = (0..1000)
         .map(|number| format!("127.1.{}.{}", number / 250, number % 250 + 1))
         .collect();
@@ -350,65 +349,65 @@ fn what_the_agent_may_not_is_named_although_root_looks() {
     fs::write(&config, text).unwrap();
     fs::set_permissions(&config, Permissions::from_mode(0o644)).unwrap();
 
-    let told = check(&lab, &config);
-    assert!(!told.json.to_string().contains("hunter2"));
-    told.expect(("agent", ""), "fail", "no_permission", "grant CAP_NET_RAW");
-    told.expect(("icmp", "IPv4"), "fail", "user nobody", "ping_group_range");
-    told.expect(("buffer", ""), "warn", "one poll needs 12000", "rmem_max");
-    told.expect(
+    let report = check(&lab, &config);
+    assert!(!report.json.to_string().contains("hunter2"));
+    report.expect(("agent", ""), "fail", "no_permission", "grant CAP_NET_RAW");
+    report.expect(("icmp", "IPv4"), "fail", "user nobody", "ping_group_range");
+    report.expect(("buffer", ""), "warn", "one poll needs 12000", "rmem_max");
+    report.expect(
         ("secret", ""),
         "fail",
         "locally generated secret, which notifier://?topic=ha cannot verify",
         "telemetry_secret",
     );
     let file = config.to_str().unwrap();
-    told.expect(
+    report.expect(
         ("secret", file),
         "warn",
         "and is world-readable",
         "chmod o-r",
     );
-    told.expect(("key", ""), "fail", "key 3 of node-1", "chown");
-    told.expect(("state", ""), "fail", "not writable by the agent", "chown");
-    told.expect(
+    report.expect(("key", ""), "fail", "key 3 of node-1", "chown");
+    report.expect(("state", ""), "fail", "not writable by the agent", "chown");
+    report.expect(
         ("state", ""),
         "fail",
         "less than 1 MiB is free",
         "free up space",
     );
-    told.expect(
+    report.expect(
         ("state", ""),
         "fail",
         "agent.json is corrupt",
         "restart the agent",
     );
-    told.expect(
+    report.expect(
         ("self_fencing", ""),
         "fail",
         "/dev/nothing does not exist",
         "docs/guide/self-fencing.md",
     );
-    told.expect(
+    report.expect(
         ("spool", ""),
         "warn",
         "1 of 1 MiB used",
         "restore the connection",
     );
-    told.expect(
+    report.expect(
         ("broker", "127.0.0.1:1"),
         "fail",
         "refused",
         "transport_url",
     );
-    told.expect(
+    report.expect(
         ("publisher", "notifier://?topic=ha"),
         "fail",
         "no message broker node",
         "the broker",
     );
-    let findings = told.json["findings"].as_array().unwrap().iter();
+    let findings = report.json["findings"].as_array().unwrap().iter();
     let of = |check: &'static str| findings.clone().filter(move |it| it["check"] == check);
-    // On a machine that is busy enough it rightly says that it was too late to judge a round of 12,000 probes.
+    // On a very busy machine, the round of 12,000 probes may legitimately be reported as late.
     let was_late = of("storage").any(|it| it.to_string().contains("starved of CPU"));
     assert!(
         was_late || of("gateway").count() == 1000,
@@ -417,7 +416,7 @@ fn what_the_agent_may_not_is_named_although_root_looks() {
 }
 
 #[test]
-fn a_libvirt_that_is_gone_hangs_or_refuses_is_told_apart() {
+fn check_distinguishes_missing_hung_and_denied_libvirt() {
     let hypervisor = Hypervisor::new();
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
@@ -437,21 +436,26 @@ fn a_libvirt_that_is_gone_hangs_or_refuses_is_told_apart() {
         path
     };
     let as_user = |command: &mut Command, uri: &str| {
-        let told = Told::by(command.arg("--check").arg("--config-file").arg(config(uri)));
-        assert!(told.with("pass").iter().all(|name| *name != "gateway"));
-        told
+        let report = Told::by(command.arg("--check").arg("--config-file").arg(config(uri)));
+        assert!(report.with("pass").iter().all(|name| *name != "gateway"));
+        report
     };
-    let look = |uri: &str| as_user(&mut Command::new(program("ceilometer-polling-ha")), uri);
+    let run_check = |uri: &str| as_user(&mut Command::new(program("ceilometer-polling-ha")), uri);
     let uri = hypervisor.read_only_uri();
-    look(&uri).expect(("libvirt", &uri), "pass", "0 instances", "");
+    run_check(&uri).expect(("libvirt", &uri), "pass", "0 instances", "");
     let missing = uri.replace("libvirt-sock-ro", "nothing");
-    look(&missing).expect(
+    run_check(&missing).expect(
         ("libvirt", ""),
         "fail",
         "libvirt not found",
         "install and start libvirtd",
     );
-    look("test:///no/such.xml").expect(("libvirt", ""), "fail", "'/no/such.xml'", "libvirt_uri");
+    run_check("test:///no/such.xml").expect(
+        ("libvirt", ""),
+        "fail",
+        "'/no/such.xml'",
+        "libvirt_uri",
+    );
 
     hypervisor.forbid(true);
     let mut command = Command::new("setpriv");
@@ -462,8 +466,8 @@ fn a_libvirt_that_is_gone_hangs_or_refuses_is_told_apart() {
             "--ambient-caps=+dac_read_search",
         ])
         .arg(program("ceilometer-polling-ha"));
-    let told = as_user(&mut command, &uri);
-    told.expect(
+    let report = as_user(&mut command, &uri);
+    report.expect(
         ("libvirt", ""),
         "fail",
         "no permission for libvirt",
@@ -471,7 +475,7 @@ fn a_libvirt_that_is_gone_hangs_or_refuses_is_told_apart() {
     );
 
     hypervisor.freeze();
-    look(&uri).expect(
+    run_check(&uri).expect(
         ("libvirt", ""),
         "fail",
         "not responding",

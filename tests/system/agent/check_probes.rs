@@ -24,7 +24,7 @@ fn each_service_and_path_is_checked() {
     let config = AgentConfig::new(&["iscsi://10.77.1.11", "nfs://10.77.1.11"]).compute(&format!(
         "storage_paths = {local}, {empty}, {folder}, /missing"
     ));
-    let told = check(&lab, &config);
+    let findings = check(&lab, &config);
     for (name, verdict, found) in [
         ("iscsi://10.77.1.11:3260", "pass", "responded in"),
         (
@@ -37,9 +37,9 @@ fn each_service_and_path_is_checked() {
         (&format!("path:{folder}"), "fail", "not a regular file"),
         ("path:/missing", "fail", "No such file"),
     ] {
-        told.expect(("gateway", name), verdict, found, "");
+        findings.expect(("gateway", name), verdict, found, "");
     }
-    told.expect(("storage", ""), "pass", "reachable", "");
+    findings.expect(("storage", ""), "pass", "reachable", "");
 
     let mut once = lab.command("node", &program("ceilometer-polling-ha"));
     once.arg("--once").arg("--config-file");
@@ -82,18 +82,18 @@ fn probes_are_suggested_for_the_instances_disks() {
         ))
     };
 
-    let told = check(&lab, &config(&["10.77.1.11", "nfs://10.77.1.11"]));
+    let findings = check(&lab, &config(&["10.77.1.11", "nfs://10.77.1.11"]));
     let suggested = [
         ("rbd:vms", "ceph://10.0.0.1:6789, ceph://[fd00::2]:3300"),
         ("nfs:10.0.0.3:/nova", "nfs://10.0.0.3"),
         ("iscsi:iqn.2026-01.test:d", "iscsi://10.0.0.5:3260"),
     ];
     for (disk, entries) in suggested {
-        told.expect(("storage", disk), "warn", "no service or path", entries);
+        findings.expect(("storage", disk), "warn", "no service or path", entries);
     }
-    told.expect(("storage", "unknown:gluster"), "warn", "", "storage_paths");
+    findings.expect(("storage", "unknown:gluster"), "warn", "", "storage_paths");
 
-    let told = check(&lab, &config(&suggested.map(|(_, entries)| entries)));
-    let report = told.json.to_string();
+    let findings = check(&lab, &config(&suggested.map(|(_, entries)| entries)));
+    let report = findings.json.to_string();
     assert_eq!(report.matches("no service or path").count(), 1, "{report}");
 }

@@ -1,4 +1,4 @@
-//! What the node's BMC says, asked by the real ipmitool of a simulated BMC.
+//! The IPMI pollster, using the real ipmitool against a simulated BMC.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 const INTERVAL: Duration = Duration::from_secs(60);
-/// What a round may take beyond its deadline on a busy machine.
+/// How far a round may overrun its deadline on a busy machine.
 const SLACK: Duration = Duration::from_secs(3);
 
 fn settings(lines: &str) -> Settings {
@@ -51,7 +51,7 @@ fn poll(pollster: &mut Box<dyn Pollster>) -> Vec<Sample> {
     pollster.poll(clock::now())
 }
 
-/// Meter, unit, resource and volume.
+/// Reduces samples to meter, unit, resource and volume.
 fn short(samples: &[Sample]) -> Vec<(&str, &str, &str, f64)> {
     samples
         .iter()
@@ -77,13 +77,13 @@ fn assert_failed(samples: &[Sample], reason: FailReason) {
     assert_eq!(failed.volume, Volume::Int(reason.code()));
 }
 
-/// A port of this process's own, below those that the kernel gives away.
+/// Returns a port derived from the process ID, below the ephemeral range.
 fn port(offset: u32) -> u16 {
     u16::try_from(20_000 + (std::process::id() % 4000) * 3 + offset).unwrap()
 }
 
 #[test]
-fn chassis_power_and_sensors_are_what_the_bmc_says() {
+fn chassis_power_and_sensors_match_the_bmc() {
     let folder = TempDir::new().unwrap();
     let bmc = Bmc::start(folder.path(), port(0));
     let mut pollster = pollster(&format!("command = ipmitool {}", bmc.words()));
@@ -107,7 +107,7 @@ fn chassis_power_and_sensors_are_what_the_bmc_says() {
 }
 
 #[test]
-fn a_bmc_that_hangs_or_is_gone_is_silent_within_the_deadline() {
+fn hung_or_missing_bmc_is_reported_within_the_deadline() {
     let folder = TempDir::new().unwrap();
     let bmc = Bmc::start(folder.path(), port(1));
     let lines = format!("command = ipmitool {}\ntimeout = 1", bmc.words());
@@ -133,7 +133,7 @@ fn a_node_without_a_bmc_has_no_readings_and_no_failure() {
         .iter()
         .any(|device| Path::new(device).exists());
     if has_one {
-        eprintln!("this machine has a BMC, so what it would be without can't be seen here");
+        eprintln!("this machine has a BMC, so the case without one cannot be tested");
         return;
     }
     let mut pollster = pollster("");
@@ -143,7 +143,7 @@ fn a_node_without_a_bmc_has_no_readings_and_no_failure() {
 }
 
 #[test]
-fn an_ipmitool_that_is_missing_or_is_none_says_so() {
+fn missing_or_broken_ipmitool_reports_its_failure_reason() {
     let mut missing = pollster("command = /nowhere/ipmitool -I lan");
     assert_failed(&poll(&mut missing), FailReason::PluginMissing);
     let folder = TempDir::new().unwrap();
@@ -162,7 +162,7 @@ fn an_ipmitool_that_is_missing_or_is_none_says_so() {
 }
 
 #[test]
-fn what_was_found_out_before_the_bmc_failed_is_kept() {
+fn samples_read_before_a_bmc_failure_are_kept() {
     let folder = TempDir::new().unwrap();
     let program = folder.path().join("half");
     let lines =

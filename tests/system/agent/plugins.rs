@@ -1,5 +1,4 @@
-//! Pollsters of an operator's own, run for real: everything that a program can do wrong, and what it
-//! costs nobody else.
+//! Runs real plug-ins: every way in which one can misbehave, and its isolation from the other pollsters.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -30,26 +29,26 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use tempfile::TempDir;
 
-/// Long enough for a shell to start on a busy machine, short enough to wait for.
+/// Plug-in timeout: long enough for a shell to start on a busy machine, but short enough to keep the tests fast.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// What a run may take beyond its deadline: killing, reaping, and a busy machine.
+/// How far a run may overrun its deadline, for killing and reaping on a busy machine.
 const SLACK: Duration = Duration::from_secs(3);
 
-/// One test at a time where they share a process: each looks at all children of it, and whatever
-/// leaves the session of one plug-in may be killed after any other.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+/// Serializes the tests that share a process. Each inspects all of its children, and a process that leaves one
+/// plug-in's session may be killed by the sweep after any other plug-in.
+fn serialize() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A folder that everybody may enter, with programs in it.
-struct Folder(TempDir);
+/// A world-accessible temporary directory for test programs.
+struct ScriptDir(TempDir);
 
-impl Folder {
+impl ScriptDir {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        Folder(folder)
+        let scripts = tempfile::tempdir().unwrap();
+        fs::set_permissions(scripts.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        ScriptDir(scripts)
     }
 
     fn program(&self, name: &str, text: &str) -> PathBuf {
@@ -86,7 +85,7 @@ fn context(settings: Settings, interval: Duration) -> Context {
     }
 }
 
-/// The plug-in `p` as the agent builds it from its declaration.
+/// Builds the plug-in `p` from its configuration, as the agent does.
 fn plugin(format: &str, command: &str, more: &str) -> Box<dyn Pollster> {
     let settings = settings(&format!(
         "pollster = p {format} {command}\ntimeout = {}\n{more}",
@@ -102,7 +101,7 @@ fn poll(plugin: &mut Box<dyn Pollster>) -> Vec<Sample> {
     plugin.poll(clock::now())
 }
 
-/// What one round says: the reason of its failure, or its samples.
+/// Polls a plug-in once, and returns its samples or its failure reason.
 fn outcome(format: &str, command: &Path) -> Result<Vec<Sample>, FailReason> {
     outcome_of(&mut plugin(format, &command.display().to_string(), ""))
 }
@@ -122,13 +121,13 @@ fn outcome_of(plugin: &mut Box<dyn Pollster>) -> Result<Vec<Sample>, FailReason>
     }
 }
 
-/// The command lines of all processes with this argument, zombies left out.
+/// Returns the command lines of all processes that have this argument, excluding zombies.
 fn processes_with(word: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line);
-        // A whole argument: a shell's script that mentions it is no process of that kind.
+        // Match whole arguments, so that a shell whose script only mentions the word does not count.
         if line.split('\0').any(|one| one == word) {
             found.push(line.replace('\0', " "));
         }
@@ -136,13 +135,13 @@ fn processes_with(word: &str) -> Vec<String> {
     found
 }
 
-/// A number that no other test sleeps for, to know its sleepers by.
-fn sleepers(test: &str) -> String {
+/// Returns a `sleep` duration unique to this test, which identifies its processes.
+fn sleep_marker(test: &str) -> String {
     let id = std::process::id();
     format!("7{id}.{}", test.len())
 }
 
-fn children_of_ours() -> String {
+fn child_pids() -> String {
     let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
     tasks
         .filter_map(|task| fs::read_to_string(task.path().join("children")).ok())
@@ -151,17 +150,17 @@ fn children_of_ours() -> String {
 
 fn assert_nothing_is_left(sleeper: &str, case: &str) {
     assert_eq!(processes_with(sleeper), [""; 0], "{case}: still running");
-    assert_eq!(children_of_ours(), "", "{case}: still a child of ours");
+    assert_eq!(child_pids(), "", "{case}: still a child of ours");
 }
 
-// ------------------------------------------------------------------ one plug-in alone
+// ------------------------------------------------------------------ a single plug-in
 
 #[test]
-fn whatever_a_plug_in_does_wrong_has_its_reason_and_leaves_nothing_running() {
-    let _alone = alone();
+fn each_plugin_failure_has_a_reason_and_leaves_no_processes() {
+    let _guard = serialize();
     use FailReason::*;
-    let folder = Folder::new();
-    let sleeper = sleepers("wrong");
+    let scripts = ScriptDir::new();
+    let sleeper = sleep_marker("wrong");
     let json = r#"{"meter": "p", "type": "gauge", "unit": "", "volume": 1}"#;
     for (name, format, lines, expected) in [
         ("hangs", "nagios", format!("sleep {sleeper}"), PluginTimeout),
@@ -264,7 +263,7 @@ fn whatever_a_plug_in_does_wrong_has_its_reason_and_leaves_nothing_running() {
             PluginMissing,
         ),
     ] {
-        let command = folder.script(name, &lines);
+        let command = scripts.script(name, &lines);
         let started = clock::now();
         assert_eq!(outcome(format, &command), Err(expected), "{name}");
         let took = clock::now() - started;
@@ -274,13 +273,13 @@ fn whatever_a_plug_in_does_wrong_has_its_reason_and_leaves_nothing_running() {
 }
 
 #[test]
-fn what_cannot_be_started_is_missing() {
-    let _alone = alone();
-    let folder = Folder::new();
-    let data = folder.0.path().join("data");
+fn unstartable_plugin_is_reported_as_missing() {
+    let _guard = serialize();
+    let scripts = ScriptDir::new();
+    let data = scripts.0.path().join("data");
     fs::write(&data, "no program").unwrap();
-    let odd = folder.program("odd", "#!/nowhere/python\n");
-    for command in [Path::new("/nowhere/check"), folder.0.path(), &data, &odd] {
+    let odd = scripts.program("odd", "#!/nowhere/python\n");
+    for command in [Path::new("/nowhere/check"), scripts.0.path(), &data, &odd] {
         let expected = Err(FailReason::PluginMissing);
         assert_eq!(
             outcome("nagios", command),
@@ -289,20 +288,23 @@ fn what_cannot_be_started_is_missing() {
             command.display()
         );
     }
-    let good = folder.script("good", "echo OK");
+    let good = scripts.script("good", "echo OK");
     let command = good.display().to_string();
-    let mut nobodys = plugin("nagios", &command, "user = somebody-who-is-not-there");
-    assert_eq!(outcome_of(&mut nobodys), Err(FailReason::PluginMissing));
+    let mut unknown_user = plugin("nagios", &command, "user = somebody-who-is-not-there");
+    assert_eq!(
+        outcome_of(&mut unknown_user),
+        Err(FailReason::PluginMissing)
+    );
 }
 
 #[test]
-fn what_a_plug_in_leaves_behind_is_killed_and_what_it_said_counts() {
-    let _alone = alone();
-    let folder = Folder::new();
-    let sleeper = sleepers("leaves");
-    // Whatever the plug-in starts inherits the open pipe, so that even what is too fast to be found
-    // in a list of processes is known to live: the pipe has an end only when nobody holds it.
-    let held = folder.0.path().join("held");
+fn leftover_processes_are_killed_and_the_output_is_kept() {
+    let _guard = serialize();
+    let scripts = ScriptDir::new();
+    let sleeper = sleep_marker("leaves");
+    // All of the plug-in's descendants inherit this pipe, which reaches end-of-file only after they have all exited.
+    // That also detects processes that fork too fast to appear in a process list.
+    let held = scripts.0.path().join("held");
     mkfifo(&held, Mode::from_bits_truncate(0o666)).unwrap();
     fs::set_permissions(&held, fs::Permissions::from_mode(0o666)).unwrap();
     let mut pipe = File::options()
@@ -339,11 +341,11 @@ while True:
             ),
         ),
     ] {
-        // A moment, so that all of it is there before its parent goes.
+        // Wait until the leftover process has started before its parent exits.
         let wait = format!("until pgrep -f '^slee[p] {sleeper}$' >/dev/null; do :; done");
         let hold = format!("exec 9>{}\necho x >&9", held.display());
         let text = format!("{hold}\n{lines}\n{wait}\necho 'OK|x=1'");
-        let command = folder.script(name, &text);
+        let command = scripts.script(name, &text);
         let samples = outcome("nagios", &command).unwrap_or_else(|reason| {
             panic!("{name}: {reason}");
         });
@@ -356,10 +358,10 @@ while True:
 }
 
 #[test]
-fn a_fork_bomb_ends_with_its_plug_in() {
-    let _alone = alone();
-    let folder = Folder::new();
-    let bomb = folder.program("bomb", "#!/bin/bash\nb() { b | b & }\nb\nsleep 1000\n");
+fn fork_bomb_is_killed_with_its_plugin() {
+    let _guard = serialize();
+    let scripts = ScriptDir::new();
+    let bomb = scripts.program("bomb", "#!/bin/bash\nb() { b | b & }\nb\nsleep 1000\n");
     let word = bomb.display().to_string();
     let mut plugin = plugin("nagios", &word, "user = games\n");
     std::thread::scope(|scope| {
@@ -374,8 +376,8 @@ fn a_fork_bomb_ends_with_its_plug_in() {
 
 #[test]
 fn a_plug_in_has_no_privileges_no_environment_and_no_descriptors() {
-    let _alone = alone();
-    // Descriptors and variables that a careless program would inherit.
+    let _guard = serialize();
+    // Open descriptors that would leak into a carelessly spawned child.
     let here = File::open("/").unwrap();
     let leak = nix::unistd::dup(&here).unwrap();
     let report = shell(
@@ -405,7 +407,7 @@ fn a_plug_in_has_no_privileges_no_environment_and_no_descriptors() {
     let variables: Vec<&&str> = lines.iter().filter(|line| line.contains('=')).collect();
     let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let mut expected = vec!["LANG=C", path];
-    // What a shell adds for itself isn't in its environment at its start.
+    // Ignore `PWD`, which the shell adds itself.
     expected.sort_unstable();
     let mut found: Vec<&str> = variables.into_iter().copied().collect();
     found.sort_unstable();
@@ -415,15 +417,15 @@ fn a_plug_in_has_no_privileges_no_environment_and_no_descriptors() {
         .iter()
         .filter_map(|line| line.strip_prefix("fd "))
         .collect();
-    // The third is the folder that the shell lists.
+    // Descriptor 3 is the directory that the shell is listing.
     assert_eq!(open[..3], ["0", "1", "2"], "{text}");
     assert!(open.len() <= 4, "{text}");
     let limit = |name: &str, value: &str| {
-        let is_it = |line: &&str| {
+        let matches_limit = |line: &&str| {
             line.starts_with(name)
                 && line.split_whitespace().filter(|one| *one == value).count() == 2
         };
-        assert!(lines.iter().any(is_it), "{name} {value}: {text}");
+        assert!(lines.iter().any(matches_limit), "{name} {value}: {text}");
     };
     limit("Max address space", "268435456");
     limit("Max core file size", "0");
@@ -433,16 +435,16 @@ fn a_plug_in_has_no_privileges_no_environment_and_no_descriptors() {
 }
 
 #[test]
-fn privileges_that_are_meant_to_be_kept_are_kept_within_the_same_limits() {
-    let _alone = alone();
+fn command_that_keeps_privileges_still_has_resource_limits() {
+    let _guard = serialize();
     let report = shell("id -u; pwd; ulimit -v", None);
     assert_eq!(String::from_utf8_lossy(&report.output), "0\n/\n262144\n");
 }
 
 #[test]
-fn the_end_of_the_agent_is_the_end_of_its_commands() {
-    let _alone = alone();
-    let sleeper = sleepers("ending");
+fn agent_shutdown_kills_running_commands() {
+    let _guard = serialize();
+    let sleeper = sleep_marker("ending");
     let ending = AtomicBool::new(false);
     let command = shell_line(&format!("sleep {sleeper} & sleep {sleeper}"));
     let order = order(&command, Some("nobody"), Duration::from_secs(600));
@@ -458,10 +460,10 @@ fn the_end_of_the_agent_is_the_end_of_its_commands() {
 }
 
 #[test]
-fn two_commands_at_once_leave_each_other_alone() {
-    let _alone = alone();
-    let sleeper = sleepers("two at once");
-    // The first has an orphan in its own session while the second ends and is swept up after.
+fn concurrent_commands_do_not_kill_each_others_processes() {
+    let _guard = serialize();
+    let sleeper = sleep_marker("two at once");
+    // The first command has an orphan in its own session while the second exits and triggers a sweep.
     let flag = TempDir::new().unwrap();
     fs::set_permissions(flag.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let go = flag.path().join("go").display().to_string();
@@ -478,7 +480,11 @@ fn two_commands_at_once_leave_each_other_alone() {
             assert_eq!(other.output, b"well\n");
             assert!(other.is_clean);
         }
-        assert_eq!(processes_with(&sleeper).len(), 1, "it has a claim to live");
+        assert_eq!(
+            processes_with(&sleeper).len(),
+            1,
+            "a running command's orphan survives"
+        );
         fs::write(&go, "").unwrap();
         let report = running.join().unwrap();
         assert_eq!(report.output, b"well\n", "{report:?}");
@@ -487,23 +493,23 @@ fn two_commands_at_once_leave_each_other_alone() {
 }
 
 #[test]
-fn the_children_of_others_are_left_alone() {
-    let _alone = alone();
-    let sleeper = sleepers("children of others");
-    let mut ours = Command::new("sleep").arg(&sleeper).spawn().unwrap();
+fn unrelated_child_processes_are_not_killed_or_reaped() {
+    let _guard = serialize();
+    let sleeper = sleep_marker("children of others");
+    let mut own_child = Command::new("sleep").arg(&sleeper).spawn().unwrap();
     let mut ended = Command::new("true").spawn().unwrap();
     wait_for("the end of a child", || {
         let stat = fs::read_to_string(format!("/proc/{}/stat", ended.id())).unwrap();
         stat.contains(") Z ").then_some(())
     });
     assert!(shell("(setsid sleep 1000 &); echo well", None).is_clean);
-    assert_eq!(ours.try_wait().unwrap(), None, "still running");
+    assert_eq!(own_child.try_wait().unwrap(), None, "still running");
     assert!(
         ended.wait().unwrap().success(),
-        "its status is still to be had"
+        "its exit status is still available"
     );
-    ours.kill().unwrap();
-    ours.wait().unwrap();
+    own_child.kill().unwrap();
+    own_child.wait().unwrap();
 }
 
 fn shell_line(lines: &str) -> CommandLine {
@@ -532,11 +538,11 @@ fn shell(lines: &str, user: Option<&str>) -> CommandReport {
     exec::run(&order, &AtomicBool::new(false))
 }
 
-// ------------------------------------------------------------------ what they say
+// ------------------------------------------------------------------ plug-in output
 
 #[test]
-fn real_monitoring_plug_ins_are_read() {
-    let _alone = alone();
+fn real_monitoring_plugins_are_parsed() {
+    let _guard = serialize();
     for (command, meters) in [
         (
             "check_load -w 9000,9000,9000 -c 9001,9001,9001",
@@ -561,13 +567,13 @@ fn real_monitoring_plug_ins_are_read() {
 }
 
 #[test]
-fn a_wrong_sample_costs_itself_and_is_counted() {
-    let _alone = alone();
-    let folder = Folder::new();
+fn invalid_sample_is_rejected_and_counted() {
+    let _guard = serialize();
+    let scripts = ScriptDir::new();
     let good =
         r#"{"meter": "p.a", "type": "gauge", "unit": "C", "volume": 1, "resource_id": "other/1"}"#;
     let bad = good.replace("gauge", "guess");
-    let command = folder.script(
+    let command = scripts.script(
         "half",
         &format!("echo '{good}'\necho '{bad}'\necho nonsense"),
     );
@@ -584,42 +590,42 @@ fn a_wrong_sample_costs_itself_and_is_counted() {
 }
 
 #[test]
-fn a_plug_in_that_has_nothing_to_say_in_json_has_not_failed() {
-    let _alone = alone();
-    let folder = Folder::new();
+fn empty_json_output_is_not_a_failure() {
+    let _guard = serialize();
+    let scripts = ScriptDir::new();
     for (name, lines) in [
         ("quiet", "exit 0"),
         ("as_long_as_allowed", "printf '%65536s' ''"),
     ] {
-        let command = folder.script(name, lines);
+        let command = scripts.script(name, lines);
         assert_eq!(outcome("json", &command), Ok(vec![]), "{name}");
     }
 }
 
-/// The programs that docs/guide/plugins.md shows, by the name in their first line's comment.
+/// Runs the example plug-ins in docs/guide/plugins.md, found by the language of their code block.
 #[test]
-fn the_examples_of_the_documentation_run() {
-    let _alone = alone();
+fn documented_example_plugins_run() {
+    let _guard = serialize();
     let text = fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/docs/guide/plugins.md"
     ))
     .unwrap();
-    let folder = Folder::new();
-    for (language, format, least) in [("sh", "nagios", 2), ("python", "json", 1)] {
+    let scripts = ScriptDir::new();
+    for (language, format, min_samples) in [("sh", "nagios", 2), ("python", "json", 1)] {
         let fence = format!("```{language}\n");
         let (_, after) = text.split_once(&fence).expect("an example");
         let code = after.split("```").next().unwrap();
-        let command = folder.program(language, code);
-        let samples = outcome(format, &with_name(&command, code, &folder)).unwrap();
-        assert!(samples.len() >= least, "{language}: {samples:?}");
+        let command = scripts.program(language, code);
+        let samples = outcome(format, &with_name(&command, code, &scripts)).unwrap();
+        assert!(samples.len() >= min_samples, "{language}: {samples:?}");
     }
 }
 
-/// The examples have names of their own; here each is `p`.
-fn with_name(command: &Path, code: &str, folder: &Folder) -> PathBuf {
+/// Writes a copy of an example whose meter is renamed for plug-in `p`.
+fn with_name(command: &Path, code: &str, scripts: &ScriptDir) -> PathBuf {
     let name = command.file_name().unwrap().to_str().unwrap().to_owned();
-    folder.program(
+    scripts.program(
         &format!("{name}-p"),
         &code.replace("entropy.bits", "p.bits"),
     )
@@ -666,11 +672,11 @@ fn samples_of(site: &Site, meter: &str) -> u64 {
 }
 
 #[test]
-fn plug_ins_that_misbehave_cost_nobody_else_a_round() {
-    let _alone = alone();
+fn misbehaving_plugins_do_not_delay_other_pollsters() {
+    let _guard = serialize();
     let site = Site::new();
-    let folder = Folder::new();
-    let sleeper = sleepers("misbehave");
+    let scripts = ScriptDir::new();
+    let sleeper = sleep_marker("misbehave");
     let mut plugins = "timeout = 1\n".to_owned();
     let mut wanted = Vec::new();
     for (name, format, lines) in [
@@ -684,7 +690,7 @@ fn plug_ins_that_misbehave_cost_nobody_else_a_round() {
         ("garbage", "json", "echo well".into()),
         ("works", "nagios", "echo 'OK|speed=7km/h'".into()),
     ] {
-        let command = folder.script(name, &lines);
+        let command = scripts.script(name, &lines);
         plugins += &format!("pollster = {name} {format} {}\n", command.display());
         wanted.push(name);
     }
@@ -725,7 +731,7 @@ fn plug_ins_that_misbehave_cost_nobody_else_a_round() {
     });
     let refused = "plugin_samples_refused_total{pollster=\"garbage\",source=\"own\"}";
     assert!(site.metric(Daemon::Agent, refused) >= 3);
-    // Every round of the others took place: none was missed, and all are stored.
+    // The other pollsters missed no rounds, and all their readings are stored.
     for pollster in ["storage_connectivity", "heartbeat"] {
         let series = format!("{{pollster=\"{pollster}\",source=\"fast\"}}");
         let rounds = site.metric(Daemon::Agent, &format!("rounds_total{series}"));
@@ -772,12 +778,12 @@ fn plug_ins_that_misbehave_cost_nobody_else_a_round() {
 }
 
 #[test]
-fn an_agent_that_ends_or_is_killed_takes_its_plug_ins_along() {
-    let _alone = alone();
+fn plugins_die_when_the_agent_stops_or_is_killed() {
+    let _guard = serialize();
     let site = Site::new();
-    let folder = Folder::new();
-    let sleeper = sleepers("takes along");
-    let command = folder.script("hangs", &format!("exec sleep {sleeper}"));
+    let scripts = ScriptDir::new();
+    let sleeper = sleep_marker("takes along");
+    let command = scripts.script("hangs", &format!("exec sleep {sleeper}"));
     let plugins = format!(
         "timeout = 600\npollster = hangs nagios {}",
         command.display()
@@ -805,11 +811,11 @@ fn an_agent_that_ends_or_is_killed_takes_its_plug_ins_along() {
 }
 
 #[test]
-fn an_agent_that_is_not_root_keeps_its_capabilities_to_itself() {
-    let _alone = alone();
+fn plugins_do_not_inherit_a_non_root_agents_capabilities() {
+    let _guard = serialize();
     let site = Site::new();
-    let folder = Folder::new();
-    let command = folder.script(
+    let scripts = ScriptDir::new();
+    let command = scripts.script(
         "caps",
         "caps=$(sed -n 's/^Cap\\(Inh\\|Prm\\|Eff\\|Amb\\):\\t//p' /proc/self/status | sort -u)
 nnp=$(sed -n 's/^NoNewPrivs:\\t//p' /proc/self/status)
@@ -849,8 +855,8 @@ echo \"{\\\"meter\\\": \\\"caps\\\", \\\"type\\\": \\\"gauge\\\", \\\"unit\\\": 
 }
 
 #[test]
-fn the_check_of_the_configuration_lists_plug_ins_and_says_what_holds() {
-    let _alone = alone();
+fn check_config_lists_plugins_with_their_effective_timeout() {
+    let _guard = serialize();
     let site = Site::new();
     let plugins = "pollster = slow nagios /opt/check -p hunter2\npollster = unused json /opt/other";
     let sources = source("own", 2.0, "slow, slow.*");
@@ -872,8 +878,8 @@ fn the_check_of_the_configuration_lists_plug_ins_and_says_what_holds() {
 }
 
 #[test]
-fn a_source_runs_the_plug_ins_whose_meters_it_may_want() {
-    let _alone = alone();
+fn configured_plugins_are_listed_after_built_in_pollsters() {
+    let _guard = serialize();
     let settings = settings("pollster = a json /x\npollster = b nagios /y");
     let names: Vec<&str> = listed(&settings).map(PollsterEntry::name).collect();
     assert_eq!(names[names.len() - 2..], ["a", "b"]);

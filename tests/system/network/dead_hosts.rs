@@ -104,7 +104,7 @@ fn blocking_udp_on_both_controllers_makes_no_node_silent() {
 #[test]
 fn a_node_that_dies_with_its_collector_is_dead_in_a_two_node_cloud() {
     let mut cloud = Cloud::new(2, 0).start();
-    // Its own collector must be the last to store its readings.
+    // Make node-1's own collector the last one to store its readings.
     cloud.take("node-2", COLLECTOR).kill();
     let stored_by = "SELECT collector FROM ha_observer WHERE observer = 'node-1'";
     wait_for("its own collector to store it", || {
@@ -207,7 +207,7 @@ fn a_node_that_filters_icmp_is_flagged_and_never_dead() {
 }
 
 #[test]
-fn probes_under_another_spelling_count_for_the_agent() {
+fn probes_under_a_host_alias_count_for_the_same_host() {
     let mut cloud = Cloud::new(3, 1);
     let hosts = "NODE-1.cloud.example mg 10.79.2.11\nnode-2 mg 10.79.2.12\nnode-3. mg 10.79.2.13\n";
     fs::write(cloud.path("hosts"), hosts).unwrap();

@@ -1,6 +1,5 @@
-//! Hosts seen from outside: a controller that looks at many hosts over two networks, management in
-//! IPv4 and storage in IPv6, from its namespace to its database. What a silent host, a cut network
-//! and the controller's own faults read as.
+//! External probes, end to end: a controller probes many hosts over an IPv4 management network and an IPv6 storage
+//! network. Tests how a silent host, a cut network and the controller's own faults are reported.
 //!
 //! ```text
 //!   management 10.78.0.0/16 (bridge bm in `switch`)      storage fd78::/64 (bridge bs in `switch`)
@@ -32,8 +31,8 @@ const METERS: &str = "['host.*', 'host_network.*']";
 
 static LABS: AtomicU32 = AtomicU32::new(0);
 
-/// The networks, the hosts and the controller's files.
-struct Outside {
+/// The test lab: its networks, hosts and the controller's files.
+struct ProbeLab {
     name: String,
     namespaces: Vec<String>,
     folder: TempDir,
@@ -63,14 +62,14 @@ fn interface(network: &str) -> &'static str {
     }
 }
 
-impl Outside {
+impl ProbeLab {
     fn new(hosts: usize) -> Self {
         assert!(
             nix::unistd::geteuid().is_root(),
             "these tests make network namespaces and need root"
         );
         let number = LABS.fetch_add(1, Ordering::Relaxed);
-        let mut lab = Outside {
+        let mut lab = ProbeLab {
             name: format!("hao{}-{number}", std::process::id()),
             namespaces: Vec::new(),
             folder: tempfile::tempdir().expect("make a folder"),
@@ -95,7 +94,7 @@ impl Outside {
         let full = self.full(namespace);
         run(Command::new("ip").args(["netns", "add", &full]));
         self.namespaces.push(full);
-        // An address outlives its link, so that a test may take the link down and up again.
+        // Keep addresses when a link goes down, so that a test can bring it up again.
         self.inside(namespace, "ip link set lo up; sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0 net.ipv6.conf.all.keep_addr_on_down=1 net.ipv6.conf.default.accept_dad=0");
     }
 
@@ -110,7 +109,7 @@ impl Outside {
         self.inside(namespace, &format!("ip link set {interface} up"));
     }
 
-    /// Gives the farms their hosts' addresses.
+    /// Assigns the hosts' addresses in the farm namespaces.
     fn populate(&self) {
         for namespace in ["farm1", "farm2"] {
             let mut batch = String::new();
@@ -153,7 +152,7 @@ impl Outside {
         self.path("state/ceilometer_ha.sqlite")
     }
 
-    /// The file's lines for hosts from this one on.
+    /// Returns the hosts file for the hosts numbered `from` and above.
     fn list(&self, from: usize) -> String {
         let mut list = String::from("# HOST NETWORK ADDRESS\n\n");
         for n in from..self.hosts {
@@ -196,7 +195,7 @@ impl Outside {
             .arg(program(name))
             .arg("--config-file")
             .arg(config)
-            // Every reading, by which these tests count rounds.
+            // Store every reading, because these tests count rounds by them.
             .env("OS_DATABASE__HISTORY_INTERVAL", "0");
         Process::start(&mut command, &self.path(&format!("{name}.log")))
     }
@@ -205,7 +204,7 @@ impl Outside {
         write_config(&self.folder, list, resources)
     }
 
-    /// Every sample of a 0 so far: what it says of whom.
+    /// Returns the meter and resource of every connectivity sample with value 0.
     fn zeros(&self) -> BTreeSet<String> {
         let sql = "SELECT DISTINCT m.name || ' ' || r.resource_id AS what FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name IN ('host.connectivity', 'host_network.connectivity') AND s.volume = 0";
         let rows = query(&self.database(), sql);
@@ -225,8 +224,7 @@ impl Outside {
             .collect()
     }
 
-    /// Waits until the newest samples of a meter about a resource, as many as asked for, are all
-    /// this, in readings that came after the call.
+    /// Waits until the latest `rounds` samples of a meter and resource, all stored after this call, equal `volume`.
     #[track_caller]
     fn wait_for_latest(&self, meter: &str, resource: &str, volume: f64, rounds: usize) {
         let before = self.volumes(meter, resource).len();
@@ -244,19 +242,19 @@ impl Outside {
         );
     }
 
-    /// Waits until the observer has said several times why this pollster of it has no reading.
+    /// Waits until the observer has reported this failure reason for `pollster` three times in a row.
     #[track_caller]
     fn wait_for_failures(&self, pollster: &str, reason: i32) {
         let resource = format!("{OBSERVER}/{pollster}");
         self.wait_for_latest("pollster.failed", &resource, f64::from(reason), 3);
     }
 
-    /// How many rounds have said anything.
+    /// Returns the number of rounds that have stored samples.
     fn rounds(&self) -> u64 {
         self.number("SELECT count(DISTINCT timestamp) AS n FROM sample")
     }
 
-    /// How many readings of a network were withheld because nobody witnessed a loss.
+    /// Returns the number of `no_witness` failures.
     fn without_witness(&self) -> u64 {
         self.number("SELECT count(*) AS n FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'pollster.failed' AND s.volume = 24")
     }
@@ -266,7 +264,7 @@ impl Outside {
         rows.first().and_then(|row| row["n"].as_u64()).unwrap_or(0)
     }
 
-    /// Waits until every host has so many verdicts.
+    /// Waits until every host has at least `each` verdicts.
     #[track_caller]
     fn wait_for_verdicts(&self, each: usize) {
         let sql = "SELECT count(*) AS hosts, min(n) AS least FROM (SELECT count(*) AS n FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'host.connectivity' GROUP BY s.resource_id)";
@@ -284,10 +282,10 @@ impl Outside {
     }
 }
 
-impl Drop for Outside {
+impl Drop for ProbeLab {
     fn drop(&mut self) {
         for namespace in &self.namespaces {
-            // A namespace that is already gone is as good as deleted.
+            // Ignore errors, because the namespace may already be gone.
             let _ = Command::new("ip")
                 .args(["netns", "del", namespace])
                 .output();
@@ -329,13 +327,13 @@ fn write_config(folder: &TempDir, list: &str, resources: &[String]) -> PathBuf {
 }
 
 #[test]
-fn three_hundred_hosts_are_seen_without_a_false_loss_and_the_cut_one_is_known() {
-    let lab = Outside::new(300);
+fn probing_300_hosts_detects_only_the_cut_ones() {
+    let lab = ProbeLab::new(300);
     let (_collector, agent) = lab.start();
     lab.wait_for_verdicts(6);
-    assert_eq!(lab.zeros(), BTreeSet::new(), "nobody was cut");
+    assert_eq!(lab.zeros(), BTreeSet::new(), "no host was cut");
 
-    // One host loses all its networks, another one of them.
+    // One host loses both networks, and another loses only storage.
     let (dead, half) = (host(7), host(208));
     for network in NETWORKS {
         lab.cut(7, network, true);
@@ -361,8 +359,8 @@ fn three_hundred_hosts_are_seen_without_a_false_loss_and_the_cut_one_is_known() 
         format!("host_network.connectivity {dead}/storage"),
         format!("host_network.connectivity {half}/storage"),
     ];
-    assert_eq!(lab.zeros(), expected.into(), "and nobody else");
-    wait_for("the log to say so", || {
+    assert_eq!(lab.zeros(), expected.into(), "no other host is lost");
+    wait_for("the loss to be logged", || {
         let log = agent.log();
         (log.contains("unreachable on every network") && log.contains(&format!("{half}/storage")))
             .then_some(())
@@ -374,18 +372,22 @@ fn three_hundred_hosts_are_seen_without_a_false_loss_and_the_cut_one_is_known() 
     lab.wait_for_latest("host.connectivity", &dead, 1.0, 2);
 }
 
-/// A small lab that has been seen whole.
-fn watched(hosts: usize) -> (Outside, Process, Process) {
-    let lab = Outside::new(hosts);
+/// Starts a small lab and waits for verdicts on all hosts.
+fn start_lab(hosts: usize) -> (ProbeLab, Process, Process) {
+    let lab = ProbeLab::new(hosts);
     let (collector, agent) = lab.start();
     lab.wait_for_verdicts(2);
     (lab, collector, agent)
 }
 
-/// The controller's own side fails: first on one network, then on both. Whatever it is, no host is
-/// lost by it; and once it is over, a host that is really cut is known again.
-fn own_fault_is_no_loss(reason: i32, fail: impl Fn(&Outside, &str), heal: impl Fn(&Outside, &str)) {
-    let (lab, _collector, agent) = watched(12);
+/// Injects a fault on the controller's side, first on one network and then on both, and checks that no host is reported
+/// as lost. After recovery, a host that is really cut off must be detected.
+fn assert_observer_fault_is_not_a_loss(
+    reason: i32,
+    fail: impl Fn(&ProbeLab, &str),
+    heal: impl Fn(&ProbeLab, &str),
+) {
+    let (lab, _collector, agent) = start_lab(12);
     fail(&lab, "management");
     lab.wait_for_failures("host_network/management", reason);
     lab.wait_for_latest("host.connectivity", &host(3), 1.0, 2);
@@ -401,7 +403,7 @@ fn own_fault_is_no_loss(reason: i32, fail: impl Fn(&Outside, &str), heal: impl F
         "host_network.connectivity",
         &format!("{}/management", host(3)),
     );
-    assert_eq!(known.len(), still.len(), "and neither is anybody well");
+    assert_eq!(known.len(), still.len(), "no host is reported as up either");
 
     for network in NETWORKS {
         heal(&lab, network);
@@ -418,7 +420,7 @@ fn own_fault_is_no_loss(reason: i32, fail: impl Fn(&Outside, &str), heal: impl F
         1.0,
         2,
     );
-    wait_for("the log to say that it is over", || {
+    wait_for("the recovery to be logged", || {
         agent.log().contains("recovered").then_some(())
     });
     assert_eq!(lab.zeros(), BTreeSet::new());
@@ -434,8 +436,8 @@ fn own_fault_is_no_loss(reason: i32, fail: impl Fn(&Outside, &str), heal: impl F
 }
 
 #[test]
-fn the_observers_own_link_down_is_no_loss() {
-    own_fault_is_no_loss(
+fn observer_link_down_marks_no_host_as_lost() {
+    assert_observer_fault_is_not_a_loss(
         8,
         |lab, network| {
             lab.inside("ctl", &format!("ip link set {} down", interface(network)));
@@ -446,7 +448,7 @@ fn the_observers_own_link_down_is_no_loss() {
     );
 }
 
-/// The name of the switch's port that leads to the controller, and of its bridge.
+/// Returns the names of the controller's switch port and its bridge.
 fn port(network: &str) -> (&'static str, &'static str) {
     if network == "management" {
         ("ctl-bm", "bm")
@@ -456,8 +458,8 @@ fn port(network: &str) -> (&'static str, &'static str) {
 }
 
 #[test]
-fn the_observers_own_cable_pulled_is_no_loss() {
-    own_fault_is_no_loss(
+fn observer_cable_pull_marks_no_host_as_lost() {
+    assert_observer_fault_is_not_a_loss(
         24,
         |lab, network| {
             lab.inside("switch", &format!("ip link set {} down", port(network).0));
@@ -469,8 +471,8 @@ fn the_observers_own_cable_pulled_is_no_loss() {
 }
 
 #[test]
-fn the_observers_dead_switch_port_is_no_loss() {
-    own_fault_is_no_loss(
+fn observer_switch_port_failure_marks_no_host_as_lost() {
+    assert_observer_fault_is_not_a_loss(
         24,
         |lab, network| {
             lab.inside(
@@ -486,7 +488,7 @@ fn the_observers_dead_switch_port_is_no_loss() {
 }
 
 #[test]
-fn the_observers_own_firewall_is_no_loss() {
+fn observer_firewall_marks_no_host_as_lost() {
     let rule = |network: &str, verb: &str| {
         if network == "management" {
             format!("iptables {verb} OUTPUT -p icmp --icmp-type echo-request -j DROP")
@@ -494,7 +496,7 @@ fn the_observers_own_firewall_is_no_loss() {
             format!("ip6tables {verb} OUTPUT -p ipv6-icmp --icmpv6-type echo-request -j DROP")
         }
     };
-    own_fault_is_no_loss(
+    assert_observer_fault_is_not_a_loss(
         2,
         |lab, network| {
             lab.inside("ctl", &rule(network, "-A"));
@@ -506,19 +508,19 @@ fn the_observers_own_firewall_is_no_loss() {
 }
 
 #[test]
-fn an_observer_that_is_stopped_calls_nobody_lost() {
-    let (lab, _collector, agent) = watched(12);
+fn paused_observer_marks_no_host_as_lost() {
+    let (lab, _collector, agent) = start_lab(12);
     let late = format!("{OBSERVER}/host.connectivity");
-    // A stop may fall between two rounds, where it does no harm; so until one falls into a round.
+    // A pause between two rounds is harmless, so retry until one falls within a round.
     let mut tries = 0;
     wait_for("a stop in the middle of a round", || {
         let before = lab.rounds();
         wait_for("a round", || (lab.rounds() > before).then_some(()));
-        // The readings come when a round is over, about 0.35 s after the second.
+        // Readings arrive at the end of a round, about 0.35 s after its start.
         tries += 1;
-        pass(650 + 50 * (tries % 6));
+        wait_ms(650 + 50 * (tries % 6));
         agent.signal(Signal::SIGSTOP);
-        pass(250);
+        wait_ms(250);
         agent.signal(Signal::SIGCONT);
         lab.volumes("pollster.failed", &late)
             .contains(&10.0)
@@ -528,17 +530,16 @@ fn an_observer_that_is_stopped_calls_nobody_lost() {
     assert_eq!(lab.zeros(), BTreeSet::new());
 }
 
-/// Lets time pass that a situation is made of: how long an outage lasts, or when it begins.
-fn pass(ms: u64) {
+/// Waits for a time that is part of the scenario, such as the start or duration of an outage.
+fn wait_ms(ms: u64) {
     let until = clock::now() + Duration::from_millis(ms);
     wait_for("time to pass", || (clock::now() >= until).then_some(()));
 }
 
-/// Outages of our own that begin and end in the middle of a round: on both networks at once, and
-/// never two in one round.
+/// The observer's outages begin and end within a round, on both networks at once, with at most one per round.
 #[test]
-fn the_observers_short_outages_are_no_loss() {
-    let (lab, _collector, _agent) = watched(60);
+fn short_observer_outages_mark_no_host_as_lost() {
+    let (lab, _collector, _agent) = start_lab(60);
     for (after_round_ms, outage_ms) in [
         (0, 600),
         (250, 300),
@@ -548,17 +549,17 @@ fn the_observers_short_outages_are_no_loss() {
         (500, 450),
         (650, 300),
         (650, 500),
-        // Retries can bridge all of the above. This one covers a whole round, so it must be noticed.
+        // Probe retries can bridge all outages above. This one covers a whole round, so it must be noticed.
         (250, 2200),
     ] {
         let before = lab.rounds();
         wait_for("the next round", || (lab.rounds() > before).then_some(()));
-        pass(after_round_ms);
+        wait_ms(after_round_ms);
         lab.inside(
             "switch",
             "for p in ctl-bm ctl-bs; do ip link set $p nomaster; done",
         );
-        pass(outage_ms);
+        wait_ms(outage_ms);
         lab.inside(
             "switch",
             "ip link set ctl-bm master bm; ip link set ctl-bs master bs",
@@ -571,20 +572,20 @@ fn the_observers_short_outages_are_no_loss() {
     assert_eq!(lab.zeros(), BTreeSet::new());
     assert!(
         lab.without_witness() > 0,
-        "no outage lost anything: this test doesn't test"
+        "no outage was noticed, so the test proves nothing"
     );
 }
 
 #[test]
 fn under_packet_loss_a_dead_host_stays_down_and_live_hosts_stay_up() {
-    let (lab, _collector, _agent) = watched(4);
+    let (lab, _collector, _agent) = start_lab(4);
     for rule in ["INPUT -i", "OUTPUT -o"] {
         for farm in ["farm1", "farm2"] {
             let loss = "-m statistic --mode random --probability 0.3 -j DROP";
             lab.inside(farm, &format!("iptables -A {rule} mg0 {loss}"));
         }
     }
-    // Only the lossy network shows that this one is alive.
+    // Host 2 is then reachable only over the lossy network.
     lab.cut(2, "storage", true);
     for network in NETWORKS {
         lab.cut(3, network, true);
@@ -605,7 +606,7 @@ fn under_packet_loss_a_dead_host_stays_down_and_live_hosts_stay_up() {
 }
 
 /// Agents in the farms, and a controller with the shipped pipeline and no list of hosts.
-impl Outside {
+impl ProbeLab {
     fn start_shipped(&self, name: &str, namespace: &str, host: &str, more: &str) -> Process {
         let pipeline = self.path("shipped.yaml");
         fs::write(&pipeline, include_str!("../../../pipeline_ha.yaml")).unwrap();
@@ -644,7 +645,7 @@ impl Outside {
 
 #[test]
 fn targets_are_learned_from_agents_until_they_are_forgotten() {
-    let lab = Outside::new(0);
+    let lab = ProbeLab::new(0);
     // Both nodes have one address in common, and a subnet that only the controller's default route leads to.
     for n in 0..2 {
         let own = format!("10.79.0.{}/24", n + 1);
@@ -661,7 +662,7 @@ fn targets_are_learned_from_agents_until_they_are_forgotten() {
         lab.wait_for_latest("host.connectivity", &host(n), 1.0, 1);
     }
 
-    // Control: a stopped agent leaves its host up.
+    // Control case: a host whose agent is stopped stays up.
     nodes[0].signal(Signal::SIGKILL);
     lab.power_off(1, &nodes[1]);
     lab.wait_for_latest("host.connectivity", &host(1), 0.0, 1);
@@ -697,8 +698,8 @@ fn targets_are_learned_from_agents_until_they_are_forgotten() {
 }
 
 #[test]
-fn with_host_keys_one_node_and_a_router_a_dead_node_is_down() {
-    let lab = Outside::new(0);
+fn single_dead_node_is_detected_with_host_keys_and_a_router() {
+    let lab = ProbeLab::new(0);
     lab.inside("ctl", "ip route add default via 10.78.0.3");
     let keys = format!("{CENTRAL}\n[collector]\nhost_keys_file = host_keys\n");
     let conf = format!("[DEFAULT]\n{keys}[publisher]\ntelemetry_secret = {SECRET}\n");
@@ -722,8 +723,8 @@ fn with_host_keys_one_node_and_a_router_a_dead_node_is_down() {
 }
 
 #[test]
-fn a_single_host_has_no_witness_and_the_observer_itself_is_none() {
-    let lab = Outside::new(1);
+fn single_host_loss_is_unknown_as_the_observer_is_no_witness() {
+    let lab = ProbeLab::new(1);
     let list = format!(
         "{OBSERVER} management 10.78.0.1\n{} management {}\n",
         host(0),
@@ -742,19 +743,19 @@ fn a_single_host_has_no_witness_and_the_observer_itself_is_none() {
     assert_eq!(
         lab.volumes("host.connectivity", OBSERVER),
         Vec::<f64>::new(),
-        "no look from outside"
+        "the observer does not probe itself"
     );
 }
 
 #[test]
-fn no_list_of_hosts_is_said() {
-    let lab = Outside::new(0);
+fn empty_host_list_is_reported_as_a_failure() {
+    let lab = ProbeLab::new(0);
     let (_collector, _agent) = lab.start_with("# nobody yet\n", &[]);
     lab.wait_for_failures("host.connectivity", 25);
 }
 
 #[test]
-fn wrong_hosts_and_resources_are_found_by_check_config() {
+fn check_config_reports_invalid_hosts_and_resources() {
     let folder = tempfile::tempdir().expect("make a folder");
     let check = |list: &str, resource: &str| {
         let config = write_config(&folder, list, &[resource.to_owned()]);
@@ -783,14 +784,14 @@ fn wrong_hosts_and_resources_are_found_by_check_config() {
         assert!(plan.lines().any(|it| it == line), "{plan}");
     }
 
-    let (code, _, told) = check("compute-1 10.0.0.1\ncompute-1 a gw.example\n", "icmp://x");
-    assert_eq!(code, Some(2), "{told}");
+    let (code, _, stderr_text) = check("compute-1 10.0.0.1\ncompute-1 a gw.example\n", "icmp://x");
+    assert_eq!(code, Some(2), "{stderr_text}");
     for part in [
         "hosts:1: found 2 fields, expected HOST NETWORK ADDRESS",
         "hosts:2: found the name \"gw.example\", expected an IPv4 or IPv6 address",
         "source outside: resources: found \"icmp://x\", expected icmp://ADDRESS?host=",
     ] {
-        assert!(told.contains(part), "{told}");
+        assert!(stderr_text.contains(part), "{stderr_text}");
     }
 
     let many: String = (0..400)
@@ -807,10 +808,10 @@ fn wrong_hosts_and_resources_are_found_by_check_config() {
             .arg("--config-file")
             .arg(config),
     );
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr_text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2));
     assert!(
-        told.contains("[compute] ping_count: found 40100 probes per round"),
-        "{told}"
+        stderr_text.contains("[compute] ping_count: found 40100 probes per round"),
+        "{stderr_text}"
     );
 }

@@ -1,5 +1,5 @@
-//! Faults of the agent's own side: whatever is wrong here must not read as a dead gateway, must be
-//! said with its reason, and must not stop the heartbeat.
+//! Local faults of the agent. Each must be reported with its reason, must not look like a dead gateway, and must not
+//! stop the heartbeat.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use crate::support::{program, query, run, sqlite3, volumes, wait_for, wait_until
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-/// Waits until this reason is shown for this pollster, and then for some heartbeats more.
+/// Waits until `pollster` reports this failure reason, and then for three more heartbeats.
 fn expect_failure(lab: &Lab, pollster: &str, reason: &str) -> Value {
     let node = lab.wait_for_node(reason, |node| {
         node["failures"].as_array().is_some_and(|failures| {
@@ -24,16 +24,16 @@ fn expect_failure(lab: &Lab, pollster: &str, reason: &str) -> Value {
     node
 }
 
-fn no_zero(lab: &Lab) {
+fn assert_storage_never_lost(lab: &Lab) {
     let zeros = lab
         .verdicts()
         .iter()
         .filter(|verdict| **verdict == 0.0)
         .count();
-    assert_eq!(zeros, 0, "a fault of our own read as a lost storage");
+    assert_eq!(zeros, 0, "a local fault was reported as a storage loss");
 }
 
-/// The agent as a user without any privilege.
+/// Starts the agent as an unprivileged user.
 fn unprivileged_agent(lab: &Lab, wanted: &AgentConfig) -> Process {
     let config = lab.agent_config(wanted);
     fs::create_dir_all(lab.path("agent")).unwrap();
@@ -59,7 +59,7 @@ fn unprivileged_agent(lab: &Lab, wanted: &AgentConfig) -> Process {
 }
 
 #[test]
-fn no_permission_for_icmp() {
+fn missing_icmp_permission_is_reported_until_granted() {
     let lab = Lab::new();
     let _collector = lab.collector();
     lab.inside("node", "sysctl -qw net.ipv4.ping_group_range='1 0'");
@@ -67,13 +67,13 @@ fn no_permission_for_icmp() {
     let node = expect_failure(&lab, "storage_connectivity", "no_permission");
     assert_eq!(verdict(&node), "unknown");
     let ready = || lab.inside("node", "curl -s http://127.0.0.1:9180/readyz");
-    let troubles = wait_for("the agent to say that it isn't ready", || {
-        Some(ready()).filter(|said| said.contains(": no_permission for "))
+    let troubles = wait_for("the agent to report that it is not ready", || {
+        Some(ready()).filter(|output| output.contains(": no_permission for "))
     });
     assert!(troubles.contains("grant CAP_NET_RAW"), "{troubles}");
     assert_eq!(lab.verdicts(), Vec::<f64>::new());
 
-    // Granted while it runs, it is used at once.
+    // Permission granted at run time takes effect immediately.
     lab.inside(
         "node",
         "sysctl -qw net.ipv4.ping_group_range='0 2147483647'",
@@ -82,11 +82,11 @@ fn no_permission_for_icmp() {
         verdict(node) == "reachable"
     });
     assert_eq!(ready(), "ok\n");
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
 }
 
 #[test]
-fn no_gateway_configured() {
+fn missing_gateway_configuration_is_reported() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let _agent = lab.agent(&AgentConfig::new(&[]));
@@ -95,20 +95,20 @@ fn no_gateway_configured() {
 }
 
 #[test]
-fn a_name_that_does_not_resolve() {
+fn unresolvable_gateway_name_is_reported() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let _agent = lab.agent(&AgentConfig::new(&["gateway.invalid", "10.77.1.11"]));
     let node = expect_failure(&lab, "storage_gateway/gateway.invalid", "name_unresolved");
     assert_eq!(verdict(&node), "reachable", "the other one answers");
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
 }
 
 #[test]
-fn a_name_that_resolves_is_probed() {
+fn named_gateway_is_probed_at_its_last_known_address() {
     let lab = Lab::new();
     let _collector = lab.collector();
-    // `ip netns exec` puts files of /etc/netns/NAME in the place of those in /etc.
+    // `ip netns exec` mounts the files in /etc/netns/NAME over those in /etc.
     let etc = lab.private_etc("node");
     fs::write(
         etc.join("hosts"),
@@ -120,14 +120,14 @@ fn a_name_that_resolves_is_probed() {
     // The first round may have come before the first lookup.
     let failures = || volumes(&lab.database(), "pollster.failed");
     let at_first = failures();
-    // The address that is known outlives the name.
+    // The last known address is kept when the name stops resolving.
     fs::write(etc.join("hosts"), "127.0.0.1 localhost\n").unwrap();
     lab.silence("gw1", true);
     let node = lab.wait_for_node("the named gateway to be lost", |node| {
         verdict(node) == "lost"
     });
 
-    // And it outlives the agent.
+    // The address also survives an agent restart.
     let epoch = |node: &Value| node["heartbeat"]["epoch"].as_u64().unwrap();
     let before = epoch(&node);
     wait_for("its address on the disk", || {
@@ -143,12 +143,12 @@ fn a_name_that_resolves_is_probed() {
 }
 
 #[test]
-fn out_of_descriptors() {
+fn descriptor_exhaustion_is_not_a_storage_loss() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    // Nothing that is open is taken away, but nothing more can be opened.
+    // Open descriptors remain usable, but no new ones can be opened.
     let pid = agent.pid();
     run(Command::new("prlimit").args(["--pid", &pid.to_string(), "--nofile=4:4096"]));
     expect_failure(&lab, "storage_connectivity", "descriptor_limit");
@@ -156,10 +156,10 @@ fn out_of_descriptors() {
     lab.wait_for_node("storage to be reached again", |node| {
         verdict(node) == "reachable"
     });
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
 }
 
-fn blocked_by_our_own_side(family: Family) {
+fn assert_local_block_is_reported(family: Family) {
     let lab = Lab::new();
     let _collector = lab.collector();
     let _agent = lab.agent(&AgentConfig::new(&family.gateways()));
@@ -171,28 +171,28 @@ fn blocked_by_our_own_side(family: Family) {
     );
     expect_failure(&lab, "storage_connectivity", "output_blocked");
 
-    // Nor does anything leave while our own transmit queue is full.
+    // A full local transmit queue also blocks the probes.
     lab.inside("node", &format!("{iptables} -F OUTPUT"));
     lab.wait_for_node("storage to be reached again", |node| {
         verdict(node) == "reachable"
     });
     lab.inside("node", "tc qdisc add dev st0 root bfifo limit 1");
     expect_failure(&lab, "storage_connectivity", "no_buffers");
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
 }
 
 #[test]
-fn blocked_by_our_own_firewall_or_queue_v4() {
-    blocked_by_our_own_side(Family::V4);
+fn local_firewall_or_full_queue_is_not_a_storage_loss_v4() {
+    assert_local_block_is_reported(Family::V4);
 }
 
 #[test]
-fn blocked_by_our_own_firewall_or_queue_v6() {
-    blocked_by_our_own_side(Family::V6);
+fn local_firewall_or_full_queue_is_not_a_storage_loss_v6() {
+    assert_local_block_is_reported(Family::V6);
 }
 
 #[test]
-fn a_source_address_that_was_never_there() {
+fn nonexistent_source_address_is_not_a_storage_loss() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let wanted =
@@ -208,12 +208,12 @@ fn heartbeat_age(lab: &Lab) -> Option<f64> {
 }
 
 #[test]
-fn stopped_for_five_seconds() {
+fn paused_agent_is_not_a_storage_loss() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    // Several times, so that stops fall into every part of a round.
+    // Repeat, so that the pauses hit different phases of a round.
     for _ in 0..3 {
         agent.signal(Signal::SIGSTOP);
         wait_for("five seconds without a heartbeat", || {
@@ -229,7 +229,7 @@ fn stopped_for_five_seconds() {
         });
         lab.wait_for_rounds(2);
     }
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
     agent.wait_for_log("rounds skipped");
     let metrics = lab.inside("node", "curl -s http://127.0.0.1:9180/metrics");
     let missed = metrics
@@ -244,9 +244,9 @@ fn stopped_for_five_seconds() {
     );
 }
 
-/// A round that was slept through says nothing, whatever it saw before and after.
+/// A round that spans a process pause is void, regardless of its replies.
 #[test]
-fn stopped_in_the_middle_of_a_round() {
+fn pause_during_a_round_voids_the_round() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let [first, _] = Family::V4.gateways();
@@ -254,7 +254,7 @@ fn stopped_in_the_middle_of_a_round() {
     wanted.interval = "4";
     let agent = lab.agent(&wanted);
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    // The one probe of the next round is dropped, so that the round waits for three seconds.
+    // Drop the next round's only probe, so that the round waits for three seconds.
     lab.inside(
         "gw1",
         "iptables -A INPUT -p icmp --icmp-type echo-request -j DROP",
@@ -270,15 +270,15 @@ fn stopped_in_the_middle_of_a_round() {
     });
     lab.inside("gw1", "iptables -F INPUT");
     agent.signal(Signal::SIGCONT);
-    wait_for("the round to say nothing", || {
+    wait_for("the round to be void", || {
         let (failed, reason) = lab.failures().pop()?;
         let expected = format!("{HOST}/storage_connectivity");
         (failed == expected && reason == "timers_late").then_some(())
     });
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
 }
 
-/// A control group that gives the process a thousandth of a core, in the layout of this machine.
+/// A cgroup (v1 or v2, as available) that limits a process to a thousandth of a core.
 struct Starved {
     folder: std::path::PathBuf,
 }
@@ -322,14 +322,14 @@ impl Drop for Starved {
 }
 
 #[test]
-fn starved_of_cpu() {
+fn cpu_starvation_is_not_a_storage_loss() {
     let lab = Lab::new();
     let _collector = lab.collector();
-    // No quota holds a thread that goes before all others.
+    // CPU quotas do not apply to real-time threads.
     let ordinary = "[DEFAULT]\nrealtime_scheduling = false";
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()).compute(ordinary));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    // A round in which all answer is over before it can be late.
+    // Silence one gateway, because a fully answered round ends before it can be late.
     lab.silence("gw2", true);
     let starved = Starved::new(agent.pid());
     wait_for("rounds that ran late", || {
@@ -345,12 +345,12 @@ fn starved_of_cpu() {
     lab.wait_for_node("storage to be reached again", |node| {
         verdict(node) == "reachable"
     });
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
 }
 
-/// Steps the agent's wall clock, and nobody else's, by libfaketime.
+/// Steps only the agent's wall clock, using libfaketime.
 #[test]
-fn the_clock_set_back_an_hour() {
+fn clock_set_back_an_hour_does_not_affect_verdicts() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let config = lab.agent_config(&AgentConfig::new(&Family::V4.gateways()));
@@ -380,10 +380,10 @@ fn the_clock_set_back_an_hour() {
         "reachable",
         "order is by epoch and sequence, age by the database's clock"
     );
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
     assert_eq!(lab.failures(), []);
 
-    // Neither does a restart an hour ago lose its place: the epoch grows all the same.
+    // The epoch still increases on a restart while the clock is an hour behind.
     let epochs = || {
         query(
             &lab.database(),
@@ -398,14 +398,14 @@ fn the_clock_set_back_an_hour() {
     wait_for("a greater epoch", || (epochs() > before).then_some(()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
 
-    // And a real loss is still seen.
+    // A real loss is still detected.
     lab.silence("gw1", true);
     lab.silence("gw2", true);
     lab.wait_for_node("storage to be lost", |node| verdict(node) == "lost");
     assert!(!volumes(&lab.database(), "compute.heartbeat").is_empty());
 }
 
-/// Makes every look-up of a name inside a namespace wait for a server that never answers.
+/// Makes every DNS lookup in a namespace wait for a server that never answers.
 fn hang_the_resolver(lab: &Lab, namespace: &str) {
     let etc = lab.private_etc(namespace);
     fs::write(
@@ -417,7 +417,7 @@ fn hang_the_resolver(lab: &Lab, namespace: &str) {
     lab.inside("ctl", "iptables -A INPUT -p udp --dport 53 -j DROP");
 }
 
-/// The sum of a metric's series whose labels hold `label`.
+/// Returns the sum of a metric's series whose labels contain `label`.
 fn metric(lab: &Lab, namespace: &str, port: u16, name: &str, label: &str) -> f64 {
     let metrics = lab.inside(
         namespace,
@@ -440,7 +440,7 @@ fn a_resolver_that_hangs_delays_no_round() {
     assert_eq!(verdict(&node), "reachable", "the other one is probed");
     let missed = metric(&lab, "node", 9180, "ceilometer_ha_rounds_missed_total", "");
     assert_eq!(missed, 0.0, "rounds missed");
-    no_zero(&lab);
+    assert_storage_never_lost(&lab);
     assert!(agent.terminate().success());
 }
 
@@ -467,9 +467,9 @@ fn a_publisher_that_hangs_delays_no_round_and_no_other_publisher() {
     );
 }
 
-/// Opening the state file waits for ever, as it does on a disk that hangs.
+/// A FIFO makes opening the state file block forever, as a hung disk would.
 #[test]
-fn a_disk_that_hangs_delays_no_start() {
+fn hung_disk_does_not_block_startup() {
     let lab = Lab::new();
     let _collector = lab.collector();
     fs::create_dir_all(lab.path("agent")).unwrap();
@@ -480,9 +480,9 @@ fn a_disk_that_hangs_delays_no_start() {
     assert!(agent.terminate().success());
 }
 
-/// Its standard error is a pipe that is full and that nobody reads.
+/// The agent's stderr is a full pipe that is never read.
 #[test]
-fn a_log_that_nobody_reads_delays_nothing() {
+fn blocked_stderr_does_not_delay_polling() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let config = lab.agent_config(&AgentConfig::new(&Family::V4.gateways()));
@@ -501,9 +501,9 @@ fn a_log_that_nobody_reads_delays_nothing() {
     assert!(agent.terminate().success());
 }
 
-/// Somebody else holds the database's lock for longer than a statement waits for it.
+/// Another process holds the database lock for longer than the busy timeout.
 #[test]
-fn a_locked_database_stops_no_receiving_and_loses_nothing() {
+fn locked_database_blocks_no_reception_and_loses_no_readings() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
@@ -516,14 +516,14 @@ fn a_locked_database_stops_no_receiving_and_loses_nothing() {
         .unwrap();
     let mut lines = holder.stdin.take().unwrap();
     writeln!(lines, "BEGIN IMMEDIATE;\nSELECT 'held';").unwrap();
-    let mut said = [0; 4];
+    let mut output = [0; 4];
     holder
         .stdout
         .as_mut()
         .unwrap()
-        .read_exact(&mut said)
+        .read_exact(&mut output)
         .unwrap();
-    assert_eq!(&said, b"held");
+    assert_eq!(&output, b"held");
     let received = |lab: &Lab| metric(lab, "ctl", 9181, "ceilometer_ha_datagrams_total", "");
     let before = received(&lab);
     wait_for("a batch that could not be stored", || {
@@ -537,7 +537,7 @@ fn a_locked_database_stops_no_receiving_and_loses_nothing() {
     drop(lines);
     holder.wait().unwrap();
 
-    // Every number of the agent's that was given is in the history once.
+    // Every sequence number that the agent assigned is stored exactly once.
     assert!(agent.terminate().success());
     let sql = "SELECT (SELECT count(*) FROM sample) AS stored, (SELECT max(seq) FROM ha_observer) AS numbered";
     wait_for("all of it to be stored", || {
@@ -546,29 +546,29 @@ fn a_locked_database_stops_no_receiving_and_loses_nothing() {
     });
 }
 
-/// A kernel tells a sender of one refusal a second, as outside of tests; of a host that is gone, that nobody has its
-/// address.
+/// Uses the default ICMP rate limit of one error per second. A closed port gives "connection refused", and a missing
+/// host "no route to host".
 #[test]
-fn an_agent_says_that_its_collector_or_that_one_s_host_is_gone_as_long_as_it_is() {
+fn readyz_reports_an_unreachable_collector_until_it_recovers() {
     let lab = Lab::new();
     lab.inside("ctl", "sysctl -qw net.ipv4.icmp_ratelimit=1000");
     let _agent = lab.agent(&AgentConfig {
         interval: "0.25",
         ..AgentConfig::new(&Family::V4.gateways())
     });
-    let said = |error: &str| {
+    let expect_unready = |error: &str| {
         wait_until(error, || {
             let troubles = lab.inside("node", "curl -s http://127.0.0.1:9180/readyz || true");
-            let is_said = troubles.contains("has been unreachable") && troubles.contains(error);
-            is_said.then_some(()).ok_or(troubles)
+            let is_reported = troubles.contains("has been unreachable") && troubles.contains(error);
+            is_reported.then_some(()).ok_or(troubles)
         });
     };
-    said("Connection refused");
+    expect_unready("Connection refused");
     let _collector = lab.collector();
     wait_for("the agent to be ready", || {
         (lab.inside("node", "curl -s http://127.0.0.1:9180/readyz") == "ok\n").then_some(())
     });
     lab.inside("ctl", "ip addr del 10.77.2.1/24 dev mg0");
     lab.inside("node", "ip neigh flush dev mg0");
-    said("No route to host");
+    expect_unready("No route to host");
 }

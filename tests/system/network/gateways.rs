@@ -1,5 +1,5 @@
-//! Real ICMP over real links: what dying gateways, loss, refusals and cut paths read as, from the
-//! agent in its namespace to the database on the controller. See docs/reference/evidence.md.
+//! Real ICMP over real links, end to end from the agent to the database: how dead gateways, packet loss, ICMP errors
+//! and cut paths are reported. See docs/reference/evidence.md.
 
 use crate::support::lab::{AgentConfig, Family, Lab, gateway, gateway_status, verdict};
 use crate::support::process::Process;
@@ -7,7 +7,7 @@ use crate::support::site::series_value;
 use crate::support::{first_zero_after, query, volumes, wait_for, wall_clock};
 use nix::sys::signal::Signal;
 
-/// A lab whose node has been seen to reach both gateways.
+/// Starts a lab and waits until its node reaches both gateways.
 fn healthy(family: Family, compute: &str) -> (Lab, Process, Process) {
     let lab = Lab::new();
     let collector = lab.collector();
@@ -39,21 +39,21 @@ fn gateways_die_and_come_back(family: Family) {
     lab.wait_for_node("storage to be lost", |node| verdict(node) == "lost");
     lab.silence("gw1", false);
     lab.wait_for_node("storage to be back", |node| verdict(node) == "reachable");
-    assert_eq!(lab.failures(), [], "a dead gateway is no fault of ours");
+    assert_eq!(lab.failures(), [], "a dead gateway is not a local fault");
 }
 
 #[test]
-fn dead_gateways_v4() {
+fn dead_gateways_are_detected_and_recover_v4() {
     gateways_die_and_come_back(Family::V4);
 }
 
 #[test]
-fn dead_gateways_v6() {
+fn dead_gateways_are_detected_and_recover_v6() {
     gateways_die_and_come_back(Family::V6);
 }
 
 #[test]
-fn metrics_show_each_gateway_and_what_became_of_every_probe() {
+fn metrics_show_each_gateway_and_every_probe_result() {
     let (lab, _collector, _agent) = healthy(Family::V4, "");
     let [first, second] = Family::V4.gateways();
     lab.silence("gw1", true);
@@ -123,7 +123,7 @@ fn metrics_show_each_gateway_and_what_became_of_every_probe() {
     );
 }
 
-/// Lets `of` in every `every` probes through to a gateway and drops the rest.
+/// Lets `passes.len()` of every `every` probes through to a gateway and drops the rest.
 fn drop_all_but(lab: &Lab, family: Family, namespace: &str, every: u32, passes: &[u32]) {
     let (iptables, icmp, request) = (family.iptables(), family.icmp(), family.echo_request());
     // Each rule counts only the packets that reach it, so the modulus shrinks from rule to rule.
@@ -168,16 +168,16 @@ fn loss_is_compared_with_the_accepted_ratio(family: Family) {
 }
 
 #[test]
-fn half_lost_is_reachable_three_quarters_are_not_v4() {
+fn gateway_is_up_at_50_percent_loss_and_down_at_75_v4() {
     loss_is_compared_with_the_accepted_ratio(Family::V4);
 }
 
 #[test]
-fn half_lost_is_reachable_three_quarters_are_not_v6() {
+fn gateway_is_up_at_50_percent_loss_and_down_at_75_v6() {
     loss_is_compared_with_the_accepted_ratio(Family::V6);
 }
 
-/// A lab whose node reaches its storage, with a raw socket or with one that needs no privilege.
+/// Starts a lab whose node reaches its storage, using a raw or an unprivileged socket.
 fn healthy_on(family: Family, unprivileged: bool) -> (Lab, Process, Process) {
     let lab = Lab::new();
     if unprivileged {
@@ -192,9 +192,9 @@ fn healthy_on(family: Family, unprivileged: bool) -> (Lab, Process, Process) {
     (lab, collector, agent)
 }
 
-/// ICMP errors, on a raw socket (where they arrive like replies) and on an unprivileged one (where
-/// they come through the error queue).
-fn refusals_are_losses(family: Family, unprivileged: bool) {
+/// Checks that ICMP errors count as losses. They arrive like replies on a raw socket, and through the error queue on an
+/// unprivileged one.
+fn assert_icmp_errors_are_losses(family: Family, unprivileged: bool) {
     let (unreachable, prohibited) = match family {
         Family::V4 => ("icmp-host-unreachable", "icmp-host-prohibited"),
         Family::V6 => ("icmp6-addr-unreachable", "icmp6-adm-prohibited"),
@@ -223,32 +223,32 @@ fn refusals_are_losses(family: Family, unprivileged: bool) {
 
 #[test]
 fn icmp_errors_are_losses_on_a_raw_socket_v4() {
-    refusals_are_losses(Family::V4, false);
+    assert_icmp_errors_are_losses(Family::V4, false);
 }
 
 #[test]
 fn icmp_errors_are_losses_on_a_raw_socket_v6() {
-    refusals_are_losses(Family::V6, false);
+    assert_icmp_errors_are_losses(Family::V6, false);
 }
 
 #[test]
 fn icmp_errors_are_losses_on_an_unprivileged_socket_v4() {
-    refusals_are_losses(Family::V4, true);
+    assert_icmp_errors_are_losses(Family::V4, true);
 }
 
 #[test]
 fn icmp_errors_are_losses_on_an_unprivileged_socket_v6() {
-    refusals_are_losses(Family::V6, true);
+    assert_icmp_errors_are_losses(Family::V6, true);
 }
 
-/// Nobody answers the neighbour's question: our own stack says so, and it is evidence.
-fn neighbours_are_gone(family: Family, unprivileged: bool) {
+/// Checks that failed neighbour resolution, reported by the local stack, counts as a loss.
+fn assert_missing_neighbours_are_a_loss(family: Family, unprivileged: bool) {
     let (lab, _collector, _agent) = healthy_on(family, unprivileged);
     lab.inside("gw1", "ip link set st0 down");
     lab.inside("gw2", "ip link set st0 down");
     lab.inside("node", "ip neigh flush dev st0");
     let [first, _] = family.gateways();
-    lab.wait_for_node("the stack to say unreachable", |node| {
+    lab.wait_for_node("the stack to report unreachable", |node| {
         gateway_status(node, first) == "unreachable"
     });
     lab.wait_for_node("storage to be lost", |node| verdict(node) == "lost");
@@ -256,28 +256,28 @@ fn neighbours_are_gone(family: Family, unprivileged: bool) {
 }
 
 #[test]
-fn a_neighbour_that_is_gone_is_a_loss_v4() {
-    neighbours_are_gone(Family::V4, false);
+fn failed_neighbour_resolution_is_a_loss_v4() {
+    assert_missing_neighbours_are_a_loss(Family::V4, false);
 }
 
 #[test]
-fn a_neighbour_that_is_gone_is_a_loss_v6() {
-    neighbours_are_gone(Family::V6, false);
+fn failed_neighbour_resolution_is_a_loss_v6() {
+    assert_missing_neighbours_are_a_loss(Family::V6, false);
 }
 
 #[test]
-fn a_neighbour_that_is_gone_is_a_loss_on_an_unprivileged_socket_v4() {
-    neighbours_are_gone(Family::V4, true);
+fn failed_neighbour_resolution_is_a_loss_on_an_unprivileged_socket_v4() {
+    assert_missing_neighbours_are_a_loss(Family::V4, true);
 }
 
 #[test]
-fn a_neighbour_that_is_gone_is_a_loss_on_an_unprivileged_socket_v6() {
-    neighbours_are_gone(Family::V6, true);
+fn failed_neighbour_resolution_is_a_loss_on_an_unprivileged_socket_v6() {
+    assert_missing_neighbours_are_a_loss(Family::V6, true);
 }
 
-/// With `storage_interface`, other routes neither help nor hurt.
+/// With `storage_interface` or a source address configured, other routes do not affect the verdict.
 #[test]
-fn a_configured_interface_is_the_only_one_that_counts() {
+fn only_the_configured_interface_counts() {
     for compute in [
         "storage_interface = st0",
         "storage_source_address = 10.77.1.2",
@@ -295,10 +295,10 @@ fn a_configured_interface_is_the_only_one_that_counts() {
     }
 }
 
-/// On a link that is up, an address without a route still answers whoever insists on that link;
-/// storage traffic doesn't insist, so it doesn't count.
+/// A ping bound to the interface succeeds even without a route. Storage traffic is not bound that way, so such a reply
+/// does not count.
 #[test]
-fn a_configured_interface_needs_a_route_by_it() {
+fn configured_interface_without_a_route_is_a_loss() {
     let (lab, _collector, _agent) = healthy(Family::V4, "storage_interface = st0");
     lab.default_route_over_management();
     lab.inside("node", "ip route del 10.77.1.0/24 dev st0");
@@ -311,9 +311,9 @@ fn a_configured_interface_needs_a_route_by_it() {
     assert_eq!(lab.failures(), []);
 }
 
-/// The link goes down between the probes and the verdict: the round that runs names the reason.
+/// The link goes down between the probes and the verdict, and that same round reports the cause.
 #[test]
-fn a_link_lost_while_a_round_runs_is_named_by_that_round() {
+fn link_lost_during_a_round_is_reported_by_that_round() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let [first, _] = Family::V4.gateways();
@@ -321,7 +321,7 @@ fn a_link_lost_while_a_round_runs_is_named_by_that_round() {
     wanted.interval = "4";
     let _agent = lab.agent(&wanted);
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    // From now on a round takes three of its four seconds.
+    // With the probe dropped, each round takes three of its four seconds.
     lab.inside(
         "gw1",
         "iptables -A INPUT -p icmp --icmp-type echo-request -j DROP",
@@ -349,7 +349,7 @@ fn a_link_lost_while_a_round_runs_is_named_by_that_round() {
     assert_eq!(status, 4.0, "local_path_lost");
 }
 
-/// The peer that everybody trusts sees the same.
+/// Cross-checks the measured loss against fping.
 #[test]
 fn loss_and_status_agree_with_fping() {
     let (lab, _collector, agent) = healthy(Family::V4, "storage_quorum = all");
@@ -360,9 +360,9 @@ fn loss_and_status_agree_with_fping() {
         gateway(node, first)["loss_ratio"] == 0.5 && gateway(node, second)["loss_ratio"] == 1.0
     });
     let node = lab.wait_for_node("all are wanted", |node| verdict(node) == "lost");
-    // The filter counts whoever's probes, so only one may probe at a time.
+    // The filter counts all probes, so stop the agent before running fping.
     agent.terminate();
-    // Four probes to each, spaced like ours. fping ends with 1 when somebody is silent.
+    // Four probes per gateway, with the agent's spacing. fping exits with 1 if a target is silent.
     let report = lab.inside(
         "node",
         &format!("fping -q -c4 -p100 -t500 {first} {second} 2>&1 || true"),
@@ -389,9 +389,9 @@ fn loss_and_status_agree_with_fping() {
     }
 }
 
-/// Two networks carry every reading: it is stored once, and both paths are remembered.
+/// Each reading travels over two networks. It is stored once, and both paths are recorded.
 #[test]
-fn two_publishers_store_one_reading_and_remember_two_paths() {
+fn reading_from_two_publishers_is_stored_once_with_both_paths() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&Family::V4.gateways());
@@ -423,9 +423,9 @@ fn two_publishers_store_one_reading_and_remember_two_paths() {
     );
 }
 
-/// The storage network carries one of the two publishers: cutting it must not take the other along.
+/// One of two publishers uses the storage network. Cutting that network must not affect the other.
 #[test]
-fn a_publisher_over_the_cut_network_doesnt_hold_up_the_other() {
+fn publisher_on_a_cut_network_does_not_block_the_other() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&Family::V4.gateways());
@@ -445,7 +445,7 @@ fn a_publisher_over_the_cut_network_doesnt_hold_up_the_other() {
         query(&lab.database(), &first_zero_after(cut_at))[0]["at"].as_f64()
     });
     lab.wait_for_node("one path to be quiet", |node| fresh_paths(node) == 1);
-    // And it is used again once it is back.
+    // The publisher resumes when the network is back.
     lab.inside(
         "node",
         "ip link set st0 up; ip route replace 10.77.1.0/24 dev st0 src 10.77.1.2",
@@ -453,9 +453,9 @@ fn a_publisher_over_the_cut_network_doesnt_hold_up_the_other() {
     lab.wait_for_node("both paths again", |node| fresh_paths(node) == 2);
 }
 
-/// A publisher's socket has a source address, and that address goes.
+/// The source address of the publisher's socket is removed.
 #[test]
-fn a_publisher_outlives_its_own_address() {
+fn publisher_survives_a_source_address_change() {
     let (lab, _collector, _agent) = healthy(Family::V4, "");
     lab.inside(
         "node",
@@ -464,9 +464,9 @@ fn a_publisher_outlives_its_own_address() {
     lab.wait_for_rounds(3);
 }
 
-/// Gateways, publisher and collector without a single IPv4 packet.
+/// Gateways, publisher and collector work without any IPv4.
 #[test]
-fn everything_over_ipv6() {
+fn pipeline_works_on_an_ipv6_only_network() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&Family::V6.gateways());

@@ -72,7 +72,7 @@ fn the_host_reports_its_identity_and_only_its_own_addresses() {
     let expected = json!([&["10.1.0.2/24"], &ADDRESSES[..]].concat());
     wait_for_metadata(&lab, "compute.host", |host| host["addresses"] == expected);
 
-    // With a carrier, the removal counts.
+    // Once the link has a carrier again, the address removal is reported.
     lab.inside("switch", "ip link set node up");
     let expected = json!([&["10.1.0.2/24"], &ADDRESSES[1..]].concat());
     wait_for_metadata(&lab, "compute.host", |host| host["addresses"] == expected);

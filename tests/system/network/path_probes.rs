@@ -38,7 +38,7 @@ fn a_hung_or_failing_mount_is_lost_and_a_replaced_one_recovers() {
     let mut mount = HangingMount::at(&lab.path("mnt"));
     let (config, name) = probing(&lab, "");
     let _collector = lab.collector();
-    // Without a mount namespace of its own, so that it sees later mounts.
+    // Start the agent without its own mount namespace, so that it sees later mounts.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", lab.network("node").display()));
     command.arg(program("ceilometer-polling-ha"));
@@ -171,7 +171,7 @@ mod long {
     use crate::support::{volumes, wait_within};
 
     #[test]
-    fn a_thousand_rounds_against_a_hung_mount_cost_no_ping_round_and_one_process() {
+    fn long_hung_mount_skips_no_ping_rounds_and_leaks_no_processes() {
         let lab = Lab::new();
         let mount = HangingMount::at(&lab.path("mnt"));
         let (mut config, name) = probing(&lab, "storage_probe_interval = 0.1");

@@ -1,4 +1,4 @@
-//! What the agent may do, and what it gives up: seen in `/proc`, thread by thread.
+//! The agent's capabilities and scheduling policy, checked per thread in `/proc`.
 
 use std::fs;
 use std::path::Path;
@@ -8,13 +8,13 @@ use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
 use crate::support::process::Process;
 use crate::support::{program, run, wait_for};
 
-/// CAP_NET_RAW in a set of capabilities.
+/// The `CAP_NET_RAW` bit of a capability set.
 const NET_RAW: u64 = 1 << 13;
-/// CAP_NET_ADMIN, which an agent of root's keeps.
+/// The `CAP_NET_ADMIN` bit, which an agent running as root keeps.
 const NET_ADMIN: u64 = 1 << 12;
 const SETS: [&str; 5] = ["CapInh:", "CapPrm:", "CapEff:", "CapBnd:", "CapAmb:"];
 
-/// What a file of each thread's in `/proc` says; one that ends meanwhile says nothing.
+/// Reads a `/proc` file of each thread, skipping threads that exit meanwhile.
 fn of_threads(process: &Process, file: &str) -> Vec<String> {
     let folder = format!("/proc/{}/task", process.pid());
     let threads = fs::read_dir(folder).unwrap();
@@ -23,7 +23,7 @@ fn of_threads(process: &Process, file: &str) -> Vec<String> {
         .collect()
 }
 
-/// The threads of a process: each one's name, and one of its sets of capabilities.
+/// Returns each thread's name and the given capability set.
 fn threads(process: &Process, set: &str) -> Vec<(String, u64)> {
     let field = |status: &str, name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name));
@@ -44,9 +44,9 @@ fn allow_unprivileged_icmp(lab: &Lab, is_allowed: bool) {
     );
 }
 
-/// As root, whose agent would have all capabilities, and with nothing else that it loses.
+/// Runs as root, so the agent starts with all capabilities and must drop only `CAP_NET_RAW`.
 #[test]
-fn no_thread_keeps_a_right_that_the_agent_has_no_use_for() {
+fn all_threads_drop_cap_net_raw_when_it_is_not_needed() {
     let lab = Lab::new();
     let _collector = lab.collector();
     allow_unprivileged_icmp(&lab, true);
@@ -56,16 +56,16 @@ fn no_thread_keeps_a_right_that_the_agent_has_no_use_for() {
     for set in SETS {
         let threads = threads(&agent, set);
         assert!(threads.len() > 5, "{threads:?}");
-        let with = |right| threads.iter().filter(move |(_, set)| set & right != 0);
+        let with = |capability| threads.iter().filter(move |(_, set)| set & capability != 0);
         assert_eq!(with(NET_RAW).count(), 0, "{set} of {threads:?}");
-        let is_root_s = ["CapPrm:", "CapEff:"].contains(&set);
-        assert!(!is_root_s || with(NET_ADMIN).count() == threads.len());
+        let is_kept_by_root = ["CapPrm:", "CapEff:"].contains(&set);
+        assert!(!is_kept_by_root || with(NET_ADMIN).count() == threads.len());
     }
     agent.wait_for_log("dropped CAP_NET_RAW");
 
-    // Narrowed later, there is no way back but a restart.
+    // If `ping_group_range` is narrowed later, only a restart regains the capability.
     allow_unprivileged_icmp(&lab, false);
-    wait_for("probes that need the right", || {
+    wait_for("probes that need the capability", || {
         let failures = lab.failures();
         failures
             .iter()
@@ -80,7 +80,7 @@ fn no_thread_keeps_a_right_that_the_agent_has_no_use_for() {
 }
 
 #[test]
-fn the_right_stays_where_unprivileged_sockets_are_not_allowed() {
+fn cap_net_raw_is_kept_without_unprivileged_icmp_sockets() {
     let lab = Lab::new();
     let _collector = lab.collector();
     allow_unprivileged_icmp(&lab, false);
@@ -94,11 +94,11 @@ fn the_right_stays_where_unprivileged_sockets_are_not_allowed() {
     agent.wait_for_log("keeping CAP_NET_RAW");
 }
 
-/// A thread's name, its policy and its priority, from its `stat`.
+/// Parses a thread's name, scheduling policy and priority from its `stat` file.
 fn scheduling(stat: &str) -> (String, u32, u32) {
     let (name, rest) = stat.split_once('(').unwrap().1.rsplit_once(") ").unwrap();
     let fields: Vec<&str> = rest.split_whitespace().collect();
-    // Fields 41 and 40 of proc(5), of which two stand before the name's end.
+    // Fields 41 and 40 of proc(5). The first two fields, pid and name, are already split off.
     let number = |at: usize| fields[at - 3].parse().unwrap();
     (name.to_owned(), number(41), number(40))
 }
@@ -124,7 +124,7 @@ fn agent_with(
 }
 
 #[test]
-fn who_probes_beats_and_publishes_goes_first_and_nobody_else_does() {
+fn only_probe_heartbeat_and_publisher_threads_are_realtime() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let (plugin, seen) = (lab.path("plugin"), lab.path("seen"));
@@ -169,14 +169,14 @@ fn who_probes_beats_and_publishes_goes_first_and_nobody_else_does() {
         others.iter().all(|(_, policy, _)| *policy == SCHED_OTHER),
         "{others:?}"
     );
-    // Whatever they start is ordinary again.
-    let is_first = |stat: &&String| scheduling(stat).1 == SCHED_RR;
-    for stat in of_threads(&agent, "stat").iter().filter(is_first) {
+    // Children of real-time threads revert to normal scheduling.
+    let is_round_robin = |stat: &&String| scheduling(stat).1 == SCHED_RR;
+    for stat in of_threads(&agent, "stat").iter().filter(is_round_robin) {
         let thread = stat.split(' ').next().unwrap();
         let policy = run(Command::new("chrt").args(["--pid", thread]));
         assert!(policy.contains("SCHED_RESET_ON_FORK"), "{policy}");
     }
-    // A bug of ours can't take a core for ever.
+    // `RLIMIT_RTTIME` stops a runaway real-time thread from occupying a core forever.
     let limits = fs::read_to_string(format!("/proc/{}/limits", agent.pid())).unwrap();
     let line = limits
         .lines()
@@ -184,9 +184,9 @@ fn who_probes_beats_and_publishes_goes_first_and_nobody_else_does() {
     assert!(line.unwrap().contains(" 10000000 "), "{limits}");
 }
 
-/// As a user without rights, in whose session nothing may have it.
+/// Runs without `CAP_SYS_NICE` and with an `RLIMIT_RTPRIO` of 0.
 #[test]
-fn where_nobody_may_go_first_it_runs_all_the_same_and_says_so_once() {
+fn agent_runs_without_realtime_permission_and_logs_it_once() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let before = [
@@ -214,7 +214,7 @@ fn where_nobody_may_go_first_it_runs_all_the_same_and_says_so_once() {
     );
 }
 
-/// Processes that compute without end, on the first core alone: nobody else's tests are to suffer.
+/// Busy-loop processes, pinned to the first core so that other tests are not affected.
 struct Busy(Vec<Process>);
 
 impl Busy {
@@ -223,7 +223,7 @@ impl Busy {
     fn new(lab: &Lab) -> Self {
         let start = |_| {
             let mut command = Command::new("taskset");
-            // Bounded, if the test can't end them.
+            // Limit their CPU time, in case the test fails to kill them.
             command.args(["-c", "0", "nice", "-n", "-20", "prlimit", "--cpu=20"]);
             command.args(["sh", "-c", "while :; do :; done"]);
             Process::start(&mut command, &lab.path("busy.log"))
@@ -233,7 +233,7 @@ impl Busy {
 }
 
 #[test]
-fn rounds_are_in_time_although_others_have_taken_the_agents_core() {
+fn realtime_rounds_stay_on_time_on_a_saturated_core() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let late = || {
@@ -243,23 +243,23 @@ fn rounds_are_in_time_although_others_have_taken_the_agents_core() {
             "timers_late".to_owned(),
         ))
     };
-    // A round in which all answer is over before it can be late.
+    // Silence one gateway, because a fully answered round ends before it can be late.
     lab.silence("gw2", true);
-    for goes_first in [true, false] {
-        let options = [("OS_DEFAULT__REALTIME_SCHEDULING", goes_first.to_string())];
+    for is_realtime in [true, false] {
+        let options = [("OS_DEFAULT__REALTIME_SCHEDULING", is_realtime.to_string())];
         let wanted = AgentConfig::new(&Family::V4.gateways());
         let _agent = agent_with(&lab, &wanted, &["taskset", "-c", "0"], &options);
         lab.wait_for_rounds(2);
         let busy = Busy::new(&lab);
-        if goes_first {
+        if is_realtime {
             lab.wait_for_rounds(4);
-            assert!(!late(), "a round was late although its thread goes first");
+            assert!(!late(), "a round was late despite real-time priority");
         } else {
             wait_for("a round that is late", || late().then_some(()));
         }
         let metrics = lab.inside("node", "curl -s http://127.0.0.1:9180/metrics");
         let of_storage = |line: &&str| line.contains("round_lateness") && line.contains("storage");
-        println!("goes first: {goes_first}, {} loops", busy.0.len());
+        println!("real-time:{is_realtime}, {} loops", busy.0.len());
         metrics
             .lines()
             .filter(of_storage)

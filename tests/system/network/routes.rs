@@ -1,5 +1,5 @@
-//! A 0 needs proof that the gateway answered this node before, and a 1 a route that is as good as before: what each
-//! situation reads as, on real links and routes. See docs/reference/evidence.md.
+//! Storage verdicts on real links and routes. A 0 requires that the gateway has answered this node before, and a 1
+//! requires a route as good as before. See docs/reference/evidence.md.
 
 use std::fs;
 
@@ -13,16 +13,16 @@ use serde_json::Value;
 
 const FIRST: &str = "10.77.1.11";
 const SECOND: &str = "10.77.1.12";
-/// Nobody has this address.
+/// An unassigned address.
 const MISTYPED: &str = "10.77.1.99";
-/// Behind a router of the storage network, by a route of its own.
+/// An address behind a router on the storage network, reached by a specific route.
 const ROUTED: &str = "10.9.0.5";
-/// Makes the storage link of the node as it was, whatever was done to it.
-const MEND: &str = "ip link set st0 up; ip addr flush dev st0 scope global; \
+/// Shell commands that restore the node's storage link and addresses.
+const RESTORE_LINK: &str = "ip link set st0 up; ip addr flush dev st0 scope global; \
     ip addr add 10.77.1.2/24 dev st0; ip addr add fd77:1::2/64 dev st0 nodad";
 
-/// One round by an agent with these settings, which writes nothing: 1, 0 or the reason for neither, and then the same of
-/// each gateway, by its status.
+/// Runs one round with `--once`, which saves no state. Returns the verdict (1, 0 or the failure reason), followed by
+/// each gateway's status or failure reason.
 #[track_caller]
 fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
     let config = lab.agent_config(wanted);
@@ -43,8 +43,8 @@ fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
         .collect();
     let of = |meter: &str, resource: &str, pollster: &str| {
         let find = |meter: &str, resource: String| {
-            let is_it = |one: &&&Value| one["meter"] == meter && one["resource_id"] == resource;
-            readings.iter().find(is_it).copied()
+            let is_match = |one: &&&Value| one["meter"] == meter && one["resource_id"] == resource;
+            readings.iter().find(is_match).copied()
         };
         let failed = find("pollster.failed", format!("{HOST}/{pollster}"));
         let reason = failed.map(|failed| failed["reason"].as_str().unwrap().to_owned());
@@ -52,7 +52,7 @@ fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
         (volume, reason)
     };
     let connectivity = of("storage_connectivity", HOST, "storage_connectivity");
-    let mut said = match connectivity {
+    let mut summary = match connectivity {
         (Some(volume), None) => volume.to_string(),
         (None, Some(reason)) => reason,
         other => panic!("{other:?} in {report:#}"),
@@ -60,8 +60,8 @@ fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
     for gateway in &wanted.gateways {
         let resource = format!("{HOST}/{gateway}");
         let pollster = format!("storage_gateway/{gateway}");
-        said += " ";
-        said += &match of("storage_gateway.status", &resource, &pollster) {
+        summary += " ";
+        summary += &match of("storage_gateway.status", &resource, &pollster) {
             (Some(code), None) => {
                 let mut all = GatewayStatus::ALL.iter();
                 let status = all.find(|status| status.code().to_string() == code.to_string());
@@ -71,10 +71,10 @@ fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
             other => panic!("{other:?} in {report:#}"),
         };
     }
-    said
+    summary
 }
 
-/// An agent that has learnt by which routes so many gateways answer, and ended.
+/// Runs an agent until it has saved the routes of all gateways, and then stops it.
 fn learn(lab: &Lab, wanted: &AgentConfig) {
     let agent = lab.agent(wanted);
     wait_until_remembered(lab, wanted);
@@ -88,7 +88,7 @@ fn wait_until_remembered(lab: &Lab, wanted: &AgentConfig) {
     });
 }
 
-/// What is remembered of each gateway's route.
+/// Returns the saved route of each gateway.
 fn remembered(lab: &Lab) -> Option<Value> {
     let text = fs::read_to_string(lab.path("agent/agent.json")).ok()?;
     let state: Value = serde_json::from_str(&text).ok()?;
@@ -100,15 +100,15 @@ fn silence(lab: &Lab, silent: bool) {
     lab.silence("gw2", silent);
 }
 
-/// A storage address behind the first gateway, which management leads around to once it has a default route.
+/// Adds a storage address behind the first gateway. A default route over management provides a detour to it.
 fn add_routed_storage(lab: &Lab) {
     lab.inside("gw1", &format!("ip addr add {ROUTED}/32 dev lo"));
     lab.inside("ctl", &format!("ip route add 10.9.0.0/24 via {FIRST}"));
 }
 
-/// One word of a configuration, or one name, is wrong or new; the storage is as well or as dead as ever.
+/// Each case has one wrong or new setting or name, while the real state of the storage is unchanged.
 #[test]
-fn no_setting_makes_a_healthy_storage_lost_or_a_lost_one_healthy() {
+fn misconfiguration_causes_no_false_storage_verdict() {
     let lab = Lab::new();
     add_routed_storage(&lab);
     let etc = lab.private_etc("node");
@@ -116,29 +116,29 @@ fn no_setting_makes_a_healthy_storage_lost_or_a_lost_one_healthy() {
         10.77.1.11 two.example\n10.77.1.11 first.example\n";
     fs::write(etc.join("hosts"), hosts).unwrap();
     let set = |gateways: &[&str], compute: &str| {
-        // Nothing here is far away, and most of it is silent.
+        // Use short timeouts, because all targets are local and most are silent.
         let quick = "ping_interval = 0.02\nping_timeout = 0.2\n";
         AgentConfig::new(gateways).compute(&format!("{quick}{compute}"))
     };
     let silent = "never_answered never_answered";
 
-    // The first install, with a dead storage and then without our own side of the path.
+    // A first install: with dead storage, and then with a broken local path.
     silence(&lab, true);
     let both = [FIRST, SECOND];
     assert_eq!(
         one_round(&lab, &set(&both, "")),
         format!("never_answered {silent}")
     );
-    for (namespace, cut, mend) in [
-        ("node", "ip link set st0 down", MEND),
+    for (namespace, cut, restore) in [
+        ("node", "ip link set st0 down", RESTORE_LINK),
         ("switch", "ip link set node down", "ip link set node up"),
-        ("node", "ip addr flush dev st0 scope global", MEND),
-        ("node", "ip route del 10.77.1.0/24 dev st0", MEND),
+        ("node", "ip addr flush dev st0 scope global", RESTORE_LINK),
+        ("node", "ip route del 10.77.1.0/24 dev st0", RESTORE_LINK),
     ] {
         lab.inside(namespace, cut);
-        let said = one_round(&lab, &set(&[FIRST], ""));
-        assert_eq!(said, "path_never_seen path_never_seen", "{cut}");
-        lab.inside(namespace, mend);
+        let summary = one_round(&lab, &set(&[FIRST], ""));
+        assert_eq!(summary, "path_never_seen path_never_seen", "{cut}");
+        lab.inside(namespace, restore);
     }
     silence(&lab, false);
     learn(&lab, &set(&both, ""));
@@ -205,7 +205,7 @@ fn no_setting_makes_a_healthy_storage_lost_or_a_lost_one_healthy() {
                 "1 answered",
                 "never_answered never_answered",
             ),
-            // Names: one that leads elsewhere since today, one whose first address is dead, one for a known address.
+            // Names: one that has moved to another address, one with a dead address, and one for a known address.
             (
                 &["moved.example"],
                 "",
@@ -215,13 +215,13 @@ fn no_setting_makes_a_healthy_storage_lost_or_a_lost_one_healthy() {
             (&["two.example"], "", "1 answered", "0 silent"),
             (&["first.example"], "", "1 answered", "0 silent"),
         ] {
-            let said = one_round(&lab, &set(gateways, compute));
+            let summary = one_round(&lab, &set(gateways, compute));
             let expected = if is_dead { dead } else { alive };
-            assert_eq!(said, expected, "{gateways:?} {compute}, dead: {is_dead}");
+            assert_eq!(summary, expected, "{gateways:?} {compute}, dead: {is_dead}");
         }
     }
 
-    // The storage's link is gone, and a router of management answers ARP for the gateway.
+    // The storage link is down, and a management router answers for the gateway by proxy ARP.
     silence(&lab, false);
     lab.inside("gw1", "ip route add 10.77.3.0/24 via 10.77.1.254");
     lab.inside(
@@ -236,18 +236,21 @@ fn no_setting_makes_a_healthy_storage_lost_or_a_lost_one_healthy() {
         one_round(&lab, &set(&[FIRST], "")),
         "path_changed path_changed"
     );
-    lab.inside("node", &format!("ip addr del 10.77.3.2/16 dev mg0; {MEND}"));
+    lab.inside(
+        "node",
+        &format!("ip addr del 10.77.3.2/16 dev mg0; {RESTORE_LINK}"),
+    );
     assert_eq!(one_round(&lab, &set(&[FIRST], "")), "1 answered");
 
-    // This node takes the address over, as one that is cut off from the others may: it only hears itself.
+    // The node takes over the gateway's address, as an isolated node may, and would only ping itself.
     lab.inside("node", &format!("ip addr add {FIRST}/32 dev lo"));
     for compute in ["", "storage_interface = st0"] {
-        let said = one_round(&lab, &set(&[FIRST], compute));
-        assert_eq!(said, "own_address own_address", "{compute}");
+        let summary = one_round(&lab, &set(&[FIRST], compute));
+        assert_eq!(summary, "own_address own_address", "{compute}");
     }
     lab.inside("node", &format!("ip addr del {FIRST}/32 dev lo"));
 
-    // What was remembered is lost.
+    // The state file is lost.
     silence(&lab, true);
     fs::remove_file(lab.path("agent/agent.json")).unwrap();
     assert_eq!(
@@ -261,7 +264,7 @@ fn zeros(lab: &Lab) -> usize {
     verdicts.iter().filter(|verdict| **verdict == 0.0).count()
 }
 
-/// Waits until some rounds more were stored, and expects that none of them, nor any before, lost the storage.
+/// Waits for three more rounds, and asserts that no round so far has reported a storage loss.
 #[track_caller]
 fn expect_no_loss(lab: &Lab, what: &str) {
     lab.wait_for_rounds(3);
@@ -269,8 +272,8 @@ fn expect_no_loss(lab: &Lab, what: &str) {
     assert_eq!(zeros(lab), 0, "{what}");
 }
 
-/// The interface of the storage gets another name, gives its name to that of management, and joins a bridge.
-fn the_interface_is_called_otherwise(compute: &str) {
+/// Renames the storage interface, gives its old name to the management interface, and adds it to a bridge.
+fn assert_renaming_is_not_a_loss(compute: &str) {
     let lab = Lab::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&[FIRST, SECOND]).compute(compute);
@@ -295,19 +298,19 @@ fn the_interface_is_called_otherwise(compute: &str) {
     }
     assert_eq!(lab.failures(), []);
 
-    // The storage's link is gone, and management leads around to the gateways.
+    // The storage link goes down, leaving only a detour over the management network.
     lab.inside("node", "ip link set bond0 down");
     lab.wait_for_node("storage to be lost", |node| verdict(node) == "lost");
 }
 
 #[test]
-fn a_storage_interface_that_is_called_otherwise_is_no_loss() {
-    the_interface_is_called_otherwise("storage_interface = st0");
+fn renaming_the_configured_storage_interface_is_not_a_loss() {
+    assert_renaming_is_not_a_loss("storage_interface = st0");
 }
 
 #[test]
-fn an_interface_that_is_called_otherwise_is_no_loss() {
-    the_interface_is_called_otherwise("");
+fn renaming_an_unconfigured_interface_is_not_a_loss() {
+    assert_renaming_is_not_a_loss("");
 }
 
 /// Waits until a 0 is stored after `since`. `benches/cut.rs` measures how long that takes.
@@ -322,8 +325,8 @@ fn restart(lab: &Lab, agent: Process, wanted: &AgentConfig) -> Process {
     lab.agent(wanted)
 }
 
-/// The node loses its own side of the path, with and without a way around.
-fn what_the_node_loses_of_its_own(family: Family) {
+/// Checks that losing the local end of the path is a storage loss, with and without a detour.
+fn assert_local_path_failure_is_a_loss(family: Family) {
     let lab = Lab::new();
     let _collector = lab.collector();
     let (flag, network) = (family.flag(), family.storage_network());
@@ -353,7 +356,7 @@ fn what_the_node_loses_of_its_own(family: Family) {
         let node = lab.wait_for_node(cut, |node| gateway_status(node, first) == status);
         let is_fresh = node["heartbeat"]["fresh"].as_bool().unwrap();
         assert!(is_fresh, "management still carries the heartbeat");
-        // It is known after a restart as well, as after a reboot.
+        // The loss is still reported after an agent restart, as it would be after a reboot.
         wait_until_remembered(&lab, &wanted);
         let restarted_at = wall_clock();
         agent = restart(&lab, agent, &wanted);
@@ -362,25 +365,25 @@ fn what_the_node_loses_of_its_own(family: Family) {
             lab.inside("node", "ip route del default; ip -6 route del default");
         }
         lab.inside("switch", "ip link set node up");
-        lab.inside("node", MEND);
+        lab.inside("node", RESTORE_LINK);
         reached();
     }
     assert_eq!(lab.failures(), [], "a loss is no fault of the agent");
 }
 
 #[test]
-fn what_a_node_loses_of_its_own_path_is_a_loss_v4() {
-    what_the_node_loses_of_its_own(Family::V4);
+fn local_path_failure_is_a_storage_loss_v4() {
+    assert_local_path_failure_is_a_loss(Family::V4);
 }
 
 #[test]
-fn what_a_node_loses_of_its_own_path_is_a_loss_v6() {
-    what_the_node_loses_of_its_own(Family::V6);
+fn local_path_failure_is_a_storage_loss_v6() {
+    assert_local_path_failure_is_a_loss(Family::V6);
 }
 
-/// The storage's link comes up after the agent has found the gateways by way of management; later its card dies.
+/// The storage link comes up after the agent has reached the gateways over management. Later its NIC fails.
 #[test]
-fn a_gateway_that_was_first_reached_around_is_lost_with_its_own_link() {
+fn gateway_first_seen_over_a_detour_is_lost_with_its_direct_link() {
     let lab = Lab::new();
     add_routed_storage(&lab);
     let _collector = lab.collector();
@@ -390,7 +393,7 @@ fn a_gateway_that_was_first_reached_around_is_lost_with_its_own_link() {
     let agent = lab.agent(&wanted);
     let is_reached = |node: &Value| verdict(node) == "reachable";
     lab.wait_for_node("the gateways by way of management", is_reached);
-    lab.inside("node", MEND);
+    lab.inside("node", RESTORE_LINK);
     lab.inside("node", &format!("ip route add 10.9.0.0/24 via {FIRST}"));
     wait_for("the better routes on the disk", || {
         let known = remembered(&lab)?;
@@ -406,15 +409,15 @@ fn a_gateway_that_was_first_reached_around_is_lost_with_its_own_link() {
         [FIRST, ROUTED].map(|gateway| gateway_status(node, gateway)) == ["came_around"; 2]
     });
 
-    // It was moved on purpose: one command forgets how it was.
+    // After an intentional route change, deleting the state file makes the agent accept the new route.
     fs::remove_file(lab.path("agent/agent.json")).unwrap();
     let _agent = restart(&lab, agent, &wanted);
     lab.wait_for_node("storage by its new route", is_reached);
 }
 
-/// The gateways' answers come back by another interface than our probes left by.
+/// The gateways' replies arrive on another interface than the one that the probes left on.
 #[test]
-fn an_answer_counts_by_whichever_interface_it_comes() {
+fn reply_counts_on_any_interface() {
     let lab = Lab::new();
     let no_redirects = "sysctl -qw net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.st0.send_redirects=0 \
         net.ipv4.conf.st0.accept_redirects=0 net.ipv6.conf.st0.accept_redirects=0";
@@ -432,12 +435,16 @@ fn an_answer_counts_by_whichever_interface_it_comes() {
             );
         }
         lab.inside("node", "ip link set mg0 down");
-        assert_eq!(one_round(&lab, &wanted), "0 silent", "they come that way");
+        assert_eq!(
+            one_round(&lab, &wanted),
+            "0 silent",
+            "replies return over management"
+        );
         lab.inside(
             "node",
             "ip link set mg0 up; ip addr replace fd77:2::2/64 dev mg0 nodad",
         );
-        // Who asked in vain where it is asks again after a while.
+        // Wait for neighbour resolution, which failed while the link was down, to be retried.
         lab.inside("ctl", &format!("ping -q -c1 -w9 {management}"));
         assert_eq!(one_round(&lab, &wanted), "1 answered");
         fs::remove_file(lab.path("agent/agent.json")).unwrap();
@@ -445,7 +452,7 @@ fn an_answer_counts_by_whichever_interface_it_comes() {
 }
 
 #[test]
-fn an_outage_during_an_upgrade_is_reported_from_each_release_s_state_file() {
+fn outage_during_an_upgrade_is_reported_from_released_state_files() {
     let lab = Lab::new();
     let wanted = AgentConfig::new(&[FIRST]).compute("ping_interval = 0.02\nping_timeout = 0.2\n");
     fs::create_dir_all(lab.path("agent")).unwrap();
@@ -460,7 +467,7 @@ fn an_outage_during_an_upgrade_is_reported_from_each_release_s_state_file() {
         .unwrap();
         lab.inside("node", "ip link set st0 down");
         assert_eq!(one_round(&lab, &wanted), "0 local_path_lost");
-        lab.inside("node", MEND);
+        lab.inside("node", RESTORE_LINK);
         wait_until("storage to recover", || {
             let round = one_round(&lab, &wanted);
             (round == "1 answered").then_some(()).ok_or(round)

@@ -1,5 +1,5 @@
-//! When an agent opens the watchdog of its node and when it closes it, quickly and without a watchdog: a device that
-//! does nothing stands in its place. `tests/hosts/watchdog.rs` has a real one, in a machine that is reset.
+//! When the agent opens and closes the watchdog, tested quickly with a dummy device. `tests/hosts/watchdog.rs` uses a
+//! real watchdog on a machine that is reset.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,25 +14,25 @@ use ceilometer_ha::clock;
 
 const RESET_AFTER: Duration = Duration::from_secs(10);
 
-/// What the kernel would tell of a watchdog, told of the device 1:3 to those in one mount namespace.
-const TELL: &str = "mount -t tmpfs none /sys/dev/char
+/// A script that fakes a watchdog's sysfs attributes for device 1:3, within one mount namespace.
+const FAKE_SYSFS: &str = "mount -t tmpfs none /sys/dev/char
 mkdir /sys/dev/char/1:3
 cd /sys/dev/char/1:3
 echo 60 >timeout; echo 0 >nowayout; echo inactive >state; echo Idle >identity
 cd /
 exec \"$0\" \"$@\"";
 
-/// An agent on the lab's node that may reset it by this device.
+/// Starts an agent on the lab's node with this watchdog device.
 fn agent(lab: &Lab, device: &Path) -> Process {
     agent_with(lab, device, &AgentConfig::new(&Family::V4.gateways()), "")
 }
 
-/// The same with other publishers, and where the message broker is.
+/// Like [`agent`], with a custom configuration and message broker URL.
 fn agent_with(lab: &Lab, device: &Path, wanted: &AgentConfig, broker: &str) -> Process {
     let config = lab.agent_config(wanted);
     let mut command = lab.command("node", "sh".as_ref());
     command
-        .args(["-ec", TELL])
+        .args(["-ec", FAKE_SYSFS])
         .arg(program("ceilometer-polling-ha"))
         .arg("--config-file")
         .arg(config)
@@ -45,7 +45,7 @@ fn agent_with(lab: &Lab, device: &Path, wanted: &AgentConfig, broker: &str) -> P
     Process::start(&mut command, &lab.path("agent.log"))
 }
 
-/// The same device as /dev/null, by a name of its own.
+/// Creates a device node equivalent to /dev/null, under its own name.
 fn idle_device(lab: &Lab) -> PathBuf {
     let device = lab.path("watchdog");
     run(Command::new("mknod").arg(&device).args(["c", "1", "3"]));
@@ -58,8 +58,8 @@ fn is_open(agent: &Process, device: &Path) -> bool {
         .any(|file| file == device)
 }
 
-/// A node that knows its storage and its way to report, and its agent.
-fn watched(lab: &Lab) -> (Process, PathBuf) {
+/// Starts an agent and waits until self-fencing is ready. Returns the agent and its watchdog device.
+fn ready_agent(lab: &Lab) -> (Process, PathBuf) {
     let device = idle_device(lab);
     let agent = agent(lab, &device);
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
@@ -67,21 +67,21 @@ fn watched(lab: &Lab) -> (Process, PathBuf) {
     (agent, device)
 }
 
-/// Waits until the agent has reached its storage and knows who answers at the other ends of its ways.
+/// Waits until the agent has reached its storage and all publisher destinations.
 fn wait_until_ready(lab: &Lab) {
     let needed = [
         "ceilometer_ha_self_fencing_ready 1\n",
         "ceilometer_ha_storage_reachable{source=\"ha_source\"} 1\n",
     ];
-    wait_until("storage and ways to be known", || {
+    wait_until("storage and destinations to be reached", || {
         let metrics = lab.inside("node", "curl -s http://127.0.0.1:9180/metrics || true");
         let is_ready = needed.iter().all(|line| metrics.contains(line));
         is_ready.then_some(()).ok_or(metrics)
     });
 }
 
-/// Cuts a node without its storage off from all others for as long as it takes to open the watchdog, which is
-/// closed when the way is back.
+/// Isolates a node that has already lost storage until the watchdog opens, then reconnects it and waits for the
+/// watchdog to close.
 fn cut_off(lab: &Lab, agent: &Process, device: &Path) {
     let cut = clock::now();
     lab.inside("node", "ip link set mg0 down");
@@ -97,30 +97,30 @@ fn cut_off(lab: &Lab, agent: &Process, device: &Path) {
 }
 
 #[test]
-fn the_watchdog_is_opened_when_all_is_lost_for_long_enough_and_closed_when_a_way_is_back() {
+fn watchdog_opens_after_isolation_and_closes_on_reconnection() {
     let lab = Lab::new();
     let _collector = lab.collector();
-    let (agent, device) = watched(&lab);
+    let (agent, device) = ready_agent(&lab);
     let sql = "SELECT DISTINCT value FROM metadata_int WHERE meta_key = 'self_fencing'";
     assert_eq!(query(&lab.database(), sql)[0]["value"], 70);
 
-    // Without its storage, but heard.
+    // The node loses storage but still reaches the collector.
     lab.inside("node", "ip link set st0 down");
     lab.wait_for_node("the loss to be known", |node| verdict(node) == "lost");
     cut_off(&lab, &agent, &device);
-    wait_until("it to be said", || match agent.log() {
+    wait_until("the cancellation to be logged", || match agent.log() {
         log if log.contains("self-fencing cancelled") => Ok(()),
         log => Err(log),
     });
-    lab.wait_for_node("the node to be heard again", |node| verdict(node) == "lost");
+    lab.wait_for_node("the node to report again", |node| verdict(node) == "lost");
 }
 
-/// To the node's probes a filter for pings looks as if all was lost.
+/// An ICMP filter makes all of the node's pings fail, just like isolation.
 #[test]
-fn who_filters_pings_resets_nobody_and_a_dead_switch_does() {
+fn icmp_filter_does_not_start_the_watchdog_but_a_dead_switch_does() {
     let lab = Lab::new();
     let _collector = lab.collector();
-    let (agent, device) = watched(&lab);
+    let (agent, device) = ready_agent(&lab);
     lab.inside("node", "iptables -A INPUT -p icmp -j DROP");
     lab.wait_for_node("the loss to be known", |node| verdict(node) == "lost");
     let rounds = usize::try_from(RESET_AFTER.as_secs()).unwrap() + 4;
@@ -128,8 +128,8 @@ fn who_filters_pings_resets_nobody_and_a_dead_switch_does() {
     let log = agent.log();
     assert!(!log.contains("self-fencing pending"), "{log}");
 
-    // The link stays up, and nobody at its other end answers any more. What the kernel knows of him it would
-    // believe for half a minute.
+    // The link stays up, but the peer stops answering ARP. Flush the neighbour cache, which would otherwise stay valid
+    // for half a minute.
     lab.inside("ctl", "ip link set mg0 arp off");
     lab.inside("node", "ip neigh flush dev mg0");
     wait_for("the watchdog to be opened", || {
@@ -137,15 +137,15 @@ fn who_filters_pings_resets_nobody_and_a_dead_switch_does() {
     });
 }
 
-/// Its connection is the only evidence, and outlives the cable by what the publisher grants a broker.
+/// The broker connection is the only evidence. After the cut, it lasts until the publisher's broker timeout.
 #[test]
-fn a_broker_that_is_cut_off_is_no_way_to_report() {
+fn losing_storage_and_the_broker_starts_the_watchdog() {
     let (lab, server) = (Lab::new(), Server::start());
     let device = idle_device(&lab);
-    let (port, here) = (server.port(), format!("127.0.0.1:{}", server.port()));
-    let there = format!("{}:5672", Family::V4.controller_mgmt());
-    relay::open(&lab.network("ctl"), there.parse().unwrap(), port);
-    let broker = server.url().replace(&here, &there);
+    let (port, local) = (server.port(), format!("127.0.0.1:{}", server.port()));
+    let remote = format!("{}:5672", Family::V4.controller_mgmt());
+    relay::open(&lab.network("ctl"), remote.parse().unwrap(), port);
+    let broker = server.url().replace(&local, &remote);
     let mut wanted = AgentConfig::new(&Family::V4.gateways());
     wanted.publishers = vec!["notifier://".to_owned()];
     let agent = agent_with(&lab, &device, &wanted, &broker);
@@ -155,7 +155,7 @@ fn a_broker_that_is_cut_off_is_no_way_to_report() {
 }
 
 #[test]
-fn a_node_that_cannot_reset_itself_says_so_and_is_watched() {
+fn missing_watchdog_is_reported_and_polling_continues() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let _agent = agent(&lab, &lab.path("missing"));

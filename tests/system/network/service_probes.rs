@@ -114,7 +114,7 @@ fn a_frozen_firewalled_or_killed_ceph_monitor_is_lost() {
 }
 
 #[test]
-fn a_majority_of_monitors_stands_for_the_quorum_of_ceph() {
+fn majority_quorum_detects_the_loss_of_ceph_quorum() {
     let lab = Lab::new();
     // The third monitor runs on the node itself, as in a converged cluster.
     let places = [

@@ -14,7 +14,7 @@ fn wait_for_verdict(lab: &Lab, value: u8, paths: Option<&str>) {
     wait_for_value("the verdict", &expected, || query(&lab.database(), sql));
 }
 
-fn a_lost_verdict_names_the_publishers_on_the_storage_network(family: Family, on_storage: &str) {
+fn check_storage_network_paths(family: Family, on_storage: &str) {
     let lab = Lab::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&family.gateways()[..1]);
@@ -41,17 +41,11 @@ fn a_lost_verdict_names_the_publishers_on_the_storage_network(family: Family, on
 }
 
 #[test]
-fn over_ipv4() {
-    a_lost_verdict_names_the_publishers_on_the_storage_network(
-        Family::V4,
-        "udp://10.77.1.254:4953",
-    );
+fn lost_verdict_lists_publishers_on_the_storage_network_v4() {
+    check_storage_network_paths(Family::V4, "udp://10.77.1.254:4953");
 }
 
 #[test]
-fn over_ipv6() {
-    a_lost_verdict_names_the_publishers_on_the_storage_network(
-        Family::V6,
-        "udp://[fd77:1::254]:4953",
-    );
+fn lost_verdict_lists_publishers_on_the_storage_network_v6() {
+    check_storage_network_paths(Family::V6, "udp://[fd77:1::254]:4953");
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::Backing;
 
-/// The most layers of device-mapper and RAID devices that are followed.
+/// Maximum number of device-mapper and RAID layers to follow.
 const LAYERS_MAX: usize = 8;
 
 /// The block devices in sysfs.
@@ -27,12 +27,12 @@ impl BlockDevices {
         }
     }
 
-    /// What is behind a device number, given as `MAJOR:MINOR`.
+    /// Returns the backing storage of a device number, given as `MAJOR:MINOR`.
     pub(super) fn by_number(&self, number: &str) -> Vec<Backing> {
         self.trace(&self.sys.join("dev/block").join(number), LAYERS_MAX)
     }
 
-    /// What is behind a path in `/dev`.
+    /// Returns the backing storage of a path in `/dev`.
     pub(super) fn by_path(&self, path: &str) -> Vec<Backing> {
         let parts: Vec<&str> = path.split('/').collect();
         let alias = |alias: &str| self.aliases().get(alias).cloned();

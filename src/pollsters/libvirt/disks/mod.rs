@@ -19,14 +19,14 @@ pub(super) use self::nova_storage::HostStorage;
 use super::domain::{DiskSource, Domain};
 use crate::pollsters::mounts::Mount;
 
-/// The most bytes in one instance's list, so that its state fits a small datagram. An `unknown` entry replaces the rest.
+/// Maximum size of one instance's list, so that its state fits a small datagram. An `unknown` entry replaces the rest.
 const LIST_BYTES_MAX: usize = 320;
-/// The most symbolic links followed in one path.
+/// Maximum number of symbolic links to follow in one path.
 const LINKS_MAX: usize = 8;
 /// Where Nova mounts volumes, and only while they are in use.
 const NOVA_MOUNTS: &str = "/var/lib/nova/mnt";
 
-/// What a disk is stored on.
+/// The backing storage of a disk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Backing {
     Rbd(String),
@@ -56,19 +56,20 @@ impl Backing {
     }
 }
 
-/// What a file is stored on, given its path without symbolic links.
+/// Returns the backing storage of a file, given its path without symbolic links.
 pub(crate) fn of_mounted_file(path: &Path) -> Vec<String> {
     let backings = Resolver::new().file_system(path);
     backings.iter().map(Backing::text).collect()
 }
 
-/// What is behind a block device, given as `MAJOR:MINOR`.
+/// Returns the backing storage of a block device, given as `MAJOR:MINOR`.
 pub(crate) fn of_device(number: &str) -> Vec<String> {
     let backings = Resolver::new().devices.by_number(number);
     backings.iter().map(Backing::text).collect()
 }
 
-/// What the disks of these domains are stored on, each with the `HOST[:PORT]` of the servers that the domains name.
+/// Returns the backing storage of these domains' disks, each with the `HOST[:PORT]` of the servers that the domains
+/// name.
 pub(crate) fn with_servers(domains: &[Domain]) -> BTreeMap<String, BTreeSet<String>> {
     let resolver = Resolver::new();
     let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -92,14 +93,14 @@ fn servers(disk: &DiskSource) -> Vec<String> {
     }
 }
 
-/// What is known about one instance's disks.
+/// The storage details of one instance's disks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct DiskReport {
     pub(super) disks: Vec<String>,
     pub(super) rbd_monitors: Vec<String>,
-    /// Where the disks are that a new host must find, or else rebuilds.
+    /// Locations of the disks that an evacuation rebuilds unless the new host can access them.
     pub(super) nova_storage: Vec<String>,
-    /// The same for those that Nova created, which show where it keeps disks on this host.
+    /// Locations of only those disks that Nova created, which show where it keeps disks on this host.
     pub(super) host_storage: Vec<String>,
 }
 
@@ -130,7 +131,7 @@ impl Resolver {
         }
     }
 
-    /// What an instance's disks are stored on.
+    /// Resolves the backing storage of an instance's disks.
     pub(super) fn report(&self, domain: &Domain) -> DiskReport {
         let stores = |disks: &mut dyn Iterator<Item = &DiskSource>| {
             bounded(disks.flat_map(|disk| self.nova_storage(disk, &domain.uuid)))
@@ -222,7 +223,7 @@ impl Resolver {
         match mount.kind.as_str() {
             "nfs" | "nfs4" => vec![Backing::Nfs(mount.source.clone())],
             "ext2" | "ext3" | "ext4" | "xfs" => self.devices.by_number(&mount.device),
-            // Its mounts have anonymous device numbers.
+            // Btrfs mounts have anonymous device numbers.
             "btrfs" => self.devices.by_path(&mount.source),
             "tmpfs" => vec![Backing::Local("tmpfs".to_owned())],
             other => Backing::unknown(other),
@@ -230,7 +231,7 @@ impl Resolver {
     }
 }
 
-/// A disk that QEMU accesses over the network itself.
+/// Returns the backing storage of a disk that QEMU accesses directly over the network.
 fn network(protocol: &str, host: Option<&str>, name: &str) -> Option<Backing> {
     match protocol {
         // POOL/IMAGE

@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use crate::config::ini::{self, Entry};
 
-/// The most bytes read of one file. Nova's sample configuration has 200 kB.
+/// Maximum bytes read from one file. Nova's sample configuration has 200 kB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The settings that matter to an evacuation.
@@ -29,7 +29,7 @@ pub(super) enum ImageBackend {
 }
 
 impl NovaConfig {
-    /// Reads Nova's files or, since few users may, the excerpt that the systemd unit makes of them.
+    /// Reads Nova's configuration files or, since few users may read them, the excerpt that the systemd unit creates.
     pub(in crate::pollsters::libvirt) fn read() -> Option<Self> {
         let excerpt = env::var_os("RUNTIME_DIRECTORY").map(|it| Path::new(&it).join("nova.conf"));
         Self::read_from(Path::new("/etc/nova"), excerpt.as_deref())
@@ -65,10 +65,10 @@ impl NovaConfig {
     }
 }
 
-/// The last assignment wins.
+/// Returns an option's value. The last assignment wins.
 fn value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> {
-    let is_it = |it: &&Entry| it.section.eq_ignore_ascii_case(section) && it.key == key;
-    let value = entries.iter().rfind(is_it).map(|entry| &*entry.value);
+    let is_match = |it: &&Entry| it.section.eq_ignore_ascii_case(section) && it.key == key;
+    let value = entries.iter().rfind(is_match).map(|entry| &*entry.value);
     value.filter(|value| !value.is_empty())
 }
 
@@ -105,7 +105,8 @@ fn read_file(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Ceph's files may be indented, which in Nova's would continue the previous value.
+/// Reads the cluster ID from `ceph.conf`. Lines are trimmed first: Ceph allows indentation, which Nova's INI syntax
+/// treats as a continuation.
 fn fsid(ceph_conf: &Path) -> Option<String> {
     let text = read_file(ceph_conf).ok()?;
     let lines = Vec::from_iter(text.lines().map(str::trim));

@@ -13,13 +13,14 @@ use crate::pollsters::mounts::Mount;
 /// Where Nova keeps disks on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::pollsters::libvirt) struct HostStorage {
-    /// Empty if it is unknown.
+    /// The storage locations; empty if unknown.
     pub(in crate::pollsters::libvirt) stores: Vec<String>,
     pub(in crate::pollsters::libvirt) ceph_fsid: Option<String>,
 }
 
 impl Resolver {
-    /// The guests' disks show what Nova really does. Its configuration counts on a host that has no such guest.
+    /// Determines where Nova keeps disks on this host. Existing guest disks take precedence; Nova's configuration is
+    /// the fallback on a host without any.
     pub(in crate::pollsters::libvirt) fn host_storage<'a>(
         &self,
         of_guests: impl Iterator<Item = &'a String>,
@@ -38,7 +39,7 @@ impl Resolver {
         HostStorage { stores, ceph_fsid }
     }
 
-    /// The places of a disk of the instance with this UUID.
+    /// Returns the storage locations of a disk of the instance with this UUID.
     pub(super) fn nova_storage(&self, disk: &DiskSource, uuid: &str) -> Vec<String> {
         match disk {
             DiskSource::File(path) => {
@@ -53,7 +54,7 @@ impl Resolver {
         }
     }
 
-    /// The places of the directory that is so many levels above a path.
+    /// Returns the storage locations of the directory `levels` above `path`.
     fn directory(&self, path: &Path, levels: usize) -> Vec<String> {
         let Some(path) = self.locate(path, LINKS_MAX) else {
             return Backing::unknown("file").iter().map(Backing::text).collect();
@@ -77,7 +78,7 @@ fn unshared(backing: &Backing) -> String {
     }
 }
 
-/// `KIND:SERVER:/DIRECTORY`, however much of the directory is mounted.
+/// Returns `KIND:SERVER:/DIRECTORY` for a shared directory, independent of which part of the export is mounted.
 fn shared_directory(mount: &Mount, below: &Path) -> Option<String> {
     let (kind, (server, export)) = match mount.kind.as_str() {
         "nfs" | "nfs4" => ("nfs", mount.source.split_once(":/")?),
@@ -90,7 +91,7 @@ fn shared_directory(mount: &Mount, below: &Path) -> Option<String> {
         _ => return None,
     };
     let servers = Vec::from_iter(BTreeSet::from_iter(server.split(','))).join(",");
-    // Each host that mounts from itself has a server of its own.
+    // A loopback NFS server is a different server on each host.
     if kind == "nfs" && (server == "localhost" || server.starts_with("127.") || server == "[::1]") {
         return Some(format!("local:nfs:{server}:/{export}"));
     }

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use super::{Backing, Resolver};
 use crate::pollsters::libvirt::domain::DiskSource;
 
-/// The most bytes in one instance's list, so that its state fits a small datagram. A longer one is `unknown`.
+/// Maximum size of one instance's list, so that its state fits a small datagram. A longer list becomes `unknown`.
 const LIST_BYTES_MAX: usize = 200;
 
-/// How many monitors of a disk are listed. One that is still in the cluster is enough to identify it.
+/// Maximum number of monitors listed per disk. One that is still in the cluster is enough to identify it.
 const MONITORS_MAX: usize = 3;
 
 const UNKNOWN: &str = "unknown";
 
 impl Resolver {
-    /// One entry for each distinct list of monitors, sorted. A disk that the kernel has mapped names none.
+    /// Returns one entry for each distinct list of monitors, sorted. A kernel-mapped disk names no monitors.
     pub(super) fn rbd_monitors(&self, disks: &[DiskSource]) -> Vec<String> {
         let is_rbd = |disk: &&DiskSource| {
             let mut backings = self.resolve(disk).into_iter();
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_of_one_name_on_two_clusters_have_different_monitors() {
+    fn same_named_pools_on_two_clusters_have_different_monitors() {
         let [a, b] = ["name='10.0.0.1' port='6789'", "name='10.0.0.2'"];
         let sources = [
             source("rbd", &[a, b]),

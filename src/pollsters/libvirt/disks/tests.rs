@@ -206,7 +206,7 @@ fn network_disks_are_listed_once_without_read_only_media() {
 }
 
 #[test]
-fn a_truncated_list_says_so() {
+fn truncated_disk_list_ends_with_a_marker() {
     let disk =
         |n| format!("<disk type='network'><source protocol='rbd' name='pool-{n}/a'/></disk>");
     let list = Host::new().describe(&(0..200).map(disk).collect::<String>());
@@ -216,7 +216,7 @@ fn a_truncated_list_says_so() {
 }
 
 #[test]
-fn only_shared_directories_and_pools_are_storage_that_another_host_can_have() {
+fn only_shared_directories_and_pools_count_as_shared_storage() {
     let host = Host::new();
     host.write(&format!("local/{UUID}/disk"), "");
     let root = host.root.display();
@@ -244,7 +244,7 @@ fn only_shared_directories_and_pools_are_storage_that_another_host_can_have() {
 }
 
 #[test]
-fn volumes_and_swap_need_no_storage_of_nova() {
+fn volumes_and_swap_are_excluded_from_nova_storage() {
     let host = Host::new();
     host.write("local/disk.swap", "");
     let root = host.root.display();
@@ -264,7 +264,7 @@ fn volumes_and_swap_need_no_storage_of_nova() {
 }
 
 #[test]
-fn a_host_without_guests_knows_its_storage_from_novas_configuration() {
+fn host_without_guests_reads_its_storage_from_nova_conf() {
     let host = Host::new();
     let (root, excerpt) = (host.root.display(), host.root.join("excerpt"));
     let storage = |of_guests: &[String]| {

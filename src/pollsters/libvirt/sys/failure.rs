@@ -10,24 +10,24 @@ use crate::model::FailReason;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct LibvirtFailure {
-    /// What to make of it. `HypervisorNeverSeen` says that there is no socket where it should be, and
-    /// `HypervisorError` that libvirt answered, and the answer was an error.
+    /// The failure reason. `HypervisorNeverSeen` means that the socket does not exist, and `HypervisorError` that
+    /// libvirt responded with an error.
     pub reason: FailReason,
-    /// libvirt's own words.
+    /// libvirt's error message.
     pub text: String,
 }
 
 impl LibvirtFailure {
-    /// A failure with this reason and these words.
+    /// Creates a failure from a reason and a message.
     pub fn new(reason: FailReason, text: impl Into<String>) -> Self {
         let text = text.into();
         LibvirtFailure { reason, text }
     }
 }
 
-/// What libvirt says about the last call of this thread.
+/// Returns the error of this thread's last libvirt call.
 pub(super) fn last_failure() -> LibvirtFailure {
-    // SAFETY: the error is this thread's own and lives until its next call.
+    // SAFETY: the error is thread-local and valid until this thread's next libvirt call.
     let Some(error) = (unsafe { sys::virGetLastError().as_ref() }) else {
         return LibvirtFailure::new(
             FailReason::HypervisorError,
@@ -35,17 +35,17 @@ pub(super) fn last_failure() -> LibvirtFailure {
         );
     };
     let code = u32::try_from(error.code).unwrap_or(sys::VIR_ERR_INTERNAL_ERROR);
-    let is_of_connection = u32::try_from(error.domain) == Ok(sys::VIR_FROM_RPC);
+    let is_rpc_error = u32::try_from(error.domain) == Ok(sys::VIR_FROM_RPC);
     let reason = match reason_of(code, error.int1) {
-        FailReason::HypervisorError if is_of_connection => FailReason::HypervisorSilent,
+        FailReason::HypervisorError if is_rpc_error => FailReason::HypervisorSilent,
         other => other,
     };
-    // SAFETY: libvirt ends its texts by a zero byte.
+    // SAFETY: libvirt's strings are NUL-terminated.
     let text = unsafe { text_of(error.message) };
     LibvirtFailure { reason, text }
 }
 
-/// What to make of an error number. With a system error libvirt keeps the errno in `int1`.
+/// Maps a libvirt error code to a failure reason. For a system error, libvirt stores the errno in `int1`.
 fn reason_of(code: u32, errno: c_int) -> FailReason {
     match code {
         sys::VIR_ERR_SYSTEM_ERROR => match errno {
@@ -70,15 +70,15 @@ fn reason_of(code: u32, errno: c_int) -> FailReason {
     }
 }
 
-/// A copy of a C text, empty where there is none.
+/// Copies a C string. A null pointer gives an empty string.
 ///
 /// # Safety
-/// It must be null or end in a zero byte.
+/// `text` must be null or NUL-terminated.
 pub(super) unsafe fn text_of(text: *const c_char) -> String {
     if text.is_null() {
         return String::new();
     }
-    // SAFETY: the caller's.
+    // SAFETY: guaranteed by the caller.
     let text = unsafe { CStr::from_ptr(text) };
     text.to_string_lossy().into_owned()
 }

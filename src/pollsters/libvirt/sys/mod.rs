@@ -27,34 +27,34 @@ use crate::model::FailReason;
 
 pub use self::failure::LibvirtFailure;
 
-/// Takes events, in libvirt's own thread: must not block and must not panic.
+/// Receives events on libvirt's event loop thread. Must not block or panic.
 pub type EventListener = dyn Fn(Event) + Send + Sync;
 
-/// The most domains that are looked at. A host has some hundreds at most; what claims to have more
-/// is refused, because a round that leaves some out would not be complete.
+/// Maximum number of domains. A real host has a few hundred at most. A longer list is rejected, because a round that
+/// omits domains would be incomplete.
 pub const DOMAINS_MAX: usize = 10_000;
 
-/// The groups of statistics that Ceilometer's meters are made from. All but the last enter the
-/// guest's QEMU, and block as long as that doesn't answer.
+/// The statistics groups needed for Ceilometer's meters. All but the last query the guest's QEMU, and block until it
+/// responds.
 const GROUPS: u32 = sys::VIR_DOMAIN_STATS_CPU_TOTAL
     | sys::VIR_DOMAIN_STATS_BALLOON
     | sys::VIR_DOMAIN_STATS_VCPU
     | sys::VIR_DOMAIN_STATS_BLOCK
     | sys::VIR_DOMAIN_STATS_INTERFACE;
 
-/// Seconds between two keepalive messages on an idle connection, and how many may go unanswered: a
-/// hung libvirtd is noticed after three seconds, also where nobody asks it anything.
+/// Keepalive interval on an idle connection, and the number of messages that may go unanswered. A hung libvirtd is
+/// detected after three seconds, even without requests.
 const KEEPALIVE_SECONDS: i32 = 1;
 const KEEPALIVE_COUNT: u32 = 2;
 
-/// A connection for reading.
+/// A read-only libvirt connection.
 pub struct LibvirtConnection {
     connect: ManuallyDrop<Connect>,
     callbacks: Vec<c_int>,
 }
 
 impl LibvirtConnection {
-    /// Opens one. May block for ever: a libvirtd that is stopped accepts and never answers.
+    /// Opens a connection. May block forever, because a stopped libvirtd accepts connections but never responds.
     pub fn open(uri: &str) -> Result<Self, LibvirtFailure> {
         start_event_loop()?;
         let connect = open_read_only(uri)?;
@@ -66,11 +66,11 @@ impl LibvirtConnection {
         })
     }
 
-    /// Hands what happens from now on to `listener`, as long as somebody else keeps that.
+    /// Subscribes `listener` to events. It receives them for as long as a strong reference to it exists.
     pub fn listen(&mut self, listener: &Weak<EventListener>) -> Result<(), LibvirtFailure> {
         let connection = self.ptr();
-        // SAFETY: the connection lives; each callback has the signature that libvirt documents for its
-        // event; `opaque` is released by `release` alone, once.
+        // SAFETY: the connection is valid, each callback has the signature that libvirt documents for its event, and
+        // only `release` frees `opaque`, once.
         register(listener, |opaque| unsafe {
             sys::virConnectRegisterCloseCallback(connection, Some(closed), opaque, Some(release))
         })?;
@@ -91,17 +91,17 @@ impl LibvirtConnection {
         Ok(())
     }
 
-    /// Whether it answers: the smallest question that goes to libvirtd and back.
+    /// Checks that libvirtd responds, using the cheapest request that makes a round trip.
     pub fn ping(&self) -> Result<(), LibvirtFailure> {
         let domains = self.connect.num_of_domains();
         domains.map(drop).map_err(|_| self.failure())
     }
 
-    /// The state of every domain, running or not, in one call that enters no QEMU.
+    /// Returns the state of every domain, running or not, in one call that does not contact QEMU.
     pub fn states(&self) -> Result<Vec<DomainState>, LibvirtFailure> {
         let mut records = ptr::null_mut();
         let group = sys::VIR_DOMAIN_STATS_STATE;
-        // SAFETY: the connection lives, and the place for the records is ours.
+        // SAFETY: the connection is valid, and `records` is a local variable.
         let count =
             unsafe { sys::virConnectGetAllDomainStats(self.ptr(), group, &raw mut records, 0) };
         if count < 0 {
@@ -114,7 +114,7 @@ impl LibvirtConnection {
                 format!("libvirt reports {found} domains, more than the limit of {DOMAINS_MAX}");
             return Err(LibvirtFailure::new(FailReason::HypervisorError, text));
         }
-        // A domain that vanished while it was looked at has no state.
+        // A domain that vanished during the call has no state.
         let states = records.into_iter().filter_map(|(uuid, counters)| {
             Some(DomainState {
                 uuid,
@@ -125,10 +125,10 @@ impl LibvirtConnection {
         Ok(states.collect())
     }
 
-    /// The definition of one domain; None if there is no such domain.
+    /// Returns a domain's XML definition; `None` if there is no such domain.
     pub fn xml_of(&self, uuid: Uuid) -> Result<Option<String>, LibvirtFailure> {
-        self.about(uuid, |domain| {
-            // SAFETY: the domain lives; libvirt hands over a text of its own, for us to free.
+        self.with_domain(uuid, |domain| {
+            // SAFETY: the domain is valid, and the caller owns the returned string and must free it.
             unsafe {
                 let text = sys::virDomainGetXMLDesc(domain, 0);
                 let copy = (!text.is_null()).then(|| text_of(text));
@@ -140,7 +140,7 @@ impl LibvirtConnection {
 
     /// Whether libvirt starts a domain when the host boots; None if there is no such domain.
     pub(super) fn autostart_of(&self, uuid: Uuid) -> Result<Option<bool>, LibvirtFailure> {
-        self.about(uuid, |domain| {
+        self.with_domain(uuid, |domain| {
             let mut autostart = 0;
             // SAFETY: the domain is valid, and the result goes to a local variable.
             let status = unsafe { sys::virDomainGetAutostart(domain, &raw mut autostart) };
@@ -148,12 +148,12 @@ impl LibvirtConnection {
         })
     }
 
-    /// What Ceilometer's meters are made from, of one domain; None if there is no such domain.
+    /// Returns a domain's statistics for Ceilometer's meters; `None` if there is no such domain.
     pub fn statistics_of(&self, uuid: Uuid) -> Result<Option<Counters>, LibvirtFailure> {
-        self.about(uuid, |domain| {
+        self.with_domain(uuid, |domain| {
             let mut list = [domain, ptr::null_mut()];
             let mut records = ptr::null_mut();
-            // SAFETY: the list ends in a null, its domain lives, and the place for the records is ours.
+            // SAFETY: the list is null-terminated, its domain is valid, and `records` is a local variable.
             let count = unsafe {
                 sys::virDomainListGetStats(list.as_mut_ptr(), GROUPS, &raw mut records, 0)
             };
@@ -162,18 +162,19 @@ impl LibvirtConnection {
         })
     }
 
-    /// Asks about one domain; None if there is no such domain. The question gives None if it failed.
-    fn about<T>(
+    /// Looks up a domain and runs `request` on it; `None` if there is no such domain. `request` returns `None` on
+    /// failure.
+    fn with_domain<T>(
         &self,
         uuid: Uuid,
-        question: impl FnOnce(sys::virDomainPtr) -> Option<T>,
+        request: impl FnOnce(sys::virDomainPtr) -> Option<T>,
     ) -> Result<Option<T>, LibvirtFailure> {
-        // SAFETY: the connection lives, and the UUID has VIR_UUID_BUFLEN bytes. The domain is released
-        // once, after the question; with that the last error may be gone.
+        // SAFETY: the connection is valid, and the UUID has `VIR_UUID_BUFLEN` bytes. The domain is freed once, at the
+        // end, because freeing it may reset the last error.
         unsafe {
             let domain = sys::virDomainLookupByUUID(self.ptr(), uuid.as_bytes().as_ptr());
-            let answer = (!domain.is_null()).then(|| question(domain)).flatten();
-            // Of a domain that vanished on the way there are no statistics, and no error.
+            let answer = (!domain.is_null()).then(|| request(domain)).flatten();
+            // A domain that vanished during the call yields neither statistics nor an error.
             let code = u32::try_from(sys::virGetLastErrorCode());
             let is_gone = matches!(code, Ok(sys::VIR_ERR_NO_DOMAIN | sys::VIR_ERR_OK));
             let answer = match answer {
@@ -188,14 +189,14 @@ impl LibvirtConnection {
         }
     }
 
-    /// The last error, where a connection that is gone outweighs what the error calls itself.
+    /// Returns the last error. A dead connection takes precedence over the error's own code.
     fn failure(&self) -> LibvirtFailure {
         let LibvirtFailure { reason, text } = last_failure();
-        // SAFETY: the connection lives.
+        // SAFETY: the connection is valid.
         let is_alive = unsafe { sys::virConnectIsAlive(self.ptr()) } != 0;
         let reason = match reason {
             _ if !is_alive => FailReason::HypervisorSilent,
-            // Of an open connection these two say something about the question.
+            // On an open connection, these two reasons concern only the request.
             FailReason::HypervisorUnusable | FailReason::HypervisorNeverSeen => {
                 FailReason::HypervisorError
             }
@@ -212,8 +213,7 @@ impl LibvirtConnection {
 
 impl Drop for LibvirtConnection {
     fn drop(&mut self) {
-        // SAFETY: each registration is undone once, and the one reference that we hold is given
-        // back last. What libvirt says to it changes nothing.
+        // SAFETY: each callback is deregistered once, and the only reference is released last. Errors are ignored.
         unsafe {
             for callback in &self.callbacks {
                 sys::virConnectDomainEventDeregisterAny(self.ptr(), *callback);
@@ -258,7 +258,7 @@ fn open_read_only(uri: &str) -> Result<Connect, LibvirtFailure> {
     })
 }
 
-/// Registers a callback that finds the listener behind its last argument.
+/// Registers a callback whose opaque argument points to the listener.
 fn register(
     listener: &Weak<EventListener>,
     with: impl FnOnce(*mut c_void) -> c_int,
@@ -269,7 +269,7 @@ fn register(
         return Ok(registered);
     }
     let failure = last_failure();
-    // SAFETY: libvirt took nothing over.
+    // SAFETY: registration failed, so libvirt did not take ownership.
     unsafe { release(opaque) };
     Err(failure)
 }

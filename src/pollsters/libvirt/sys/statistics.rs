@@ -11,7 +11,7 @@ use super::failure::text_of;
 use crate::model::Value;
 use crate::pollsters::libvirt::report::Counters;
 
-/// Copies the records that a call of libvirt gave, and frees them. A call that failed gave none.
+/// Copies and frees the records that a libvirt call returned. A failed call has none.
 pub(super) fn take_records(
     records: *mut sys::virDomainStatsRecordPtr,
     count: c_int,
@@ -19,7 +19,7 @@ pub(super) fn take_records(
     let Some(count) = usize::try_from(count).ok().filter(|_| !records.is_null()) else {
         return Vec::new();
     };
-    // SAFETY: libvirt gave an array of this many pointers to records, which live until it is freed, once.
+    // SAFETY: libvirt returned an array of `count` record pointers, which are valid until the array is freed, once.
     unsafe {
         let all = slice::from_raw_parts(records, count).iter();
         let copies = all.filter_map(|record| {
@@ -37,8 +37,8 @@ fn counters_of(record: &sys::virDomainStatsRecord) -> Counters {
     if record.params.is_null() {
         return Counters::default();
     }
-    // SAFETY: the record says how many there are, and they live as long as it does. libvirt ends each name
-    // within its 80 bytes by a zero byte.
+    // SAFETY: `params` has `nparams` entries, which live as long as the record. Each name is NUL-terminated within its
+    // 80 bytes.
     let named = unsafe { slice::from_raw_parts(record.params, count) }
         .iter()
         .filter_map(|one| Some((unsafe { text_of(one.field.as_ptr()) }, value_of(one)?)));
@@ -47,7 +47,7 @@ fn counters_of(record: &sys::virDomainStatsRecord) -> Counters {
 
 fn value_of(parameter: &sys::virTypedParameter) -> Option<Value> {
     let value = &parameter.value;
-    // SAFETY: the type says which member of the union is set.
+    // SAFETY: `type_` identifies the active member of the union.
     unsafe {
         match u32::try_from(parameter.type_).ok()? {
             sys::VIR_TYPED_PARAM_INT => Some(Value::Int(value.i.into())),
@@ -55,7 +55,7 @@ fn value_of(parameter: &sys::virTypedParameter) -> Option<Value> {
             sys::VIR_TYPED_PARAM_LLONG => Some(Value::Int(value.l.into())),
             sys::VIR_TYPED_PARAM_ULLONG => Some(Value::Int(value.ul.into())),
             sys::VIR_TYPED_PARAM_STRING => Some(Value::Text(text_of(value.s))),
-            // No meter is made from fractions and truth values.
+            // No meter uses floating-point or boolean values.
             _ => None,
         }
     }

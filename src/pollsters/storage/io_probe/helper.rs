@@ -29,15 +29,15 @@ pub(super) const NAME: &str = "ha-io-probe";
 
 /// The size and alignment of a read, which suits 512-byte and 4 KiB sectors.
 const BLOCK_BYTES: usize = 4096;
-/// The most reads of one path that may hang on replaced mounts. Beyond this, the path is unknown.
+/// Maximum number of reads of one path that may hang on replaced mounts. Beyond this, the path is unknown.
 const ABANDONED_READS_MAX: usize = 8;
 /// A timeout is waited out in this many steps, so that a pause of this process uses up only one.
 const TIMEOUT_STEPS: u32 = 10;
 
-/// What is known about one path.
+/// The probe state of one path.
 #[derive(Default)]
 struct PathState {
-    /// The file that the last successful read opened, and what it is stored on.
+    /// The file that the last successful read opened, and its backing storage.
     known: Option<(Opened, PathLocation)>,
     stuck: Option<StuckRead>,
     abandoned: Vec<JoinHandle<()>>,
@@ -52,10 +52,10 @@ struct StuckRead {
 /// Identifies a file that was read.
 #[derive(PartialEq)]
 struct Opened {
-    /// Without symbolic links.
+    /// The path with symbolic links resolved.
     path: PathBuf,
     file_system: u64,
-    /// The device number, if it is a block device.
+    /// The device number, if the file is a block device.
     device: Option<u64>,
 }
 

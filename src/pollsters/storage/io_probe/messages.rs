@@ -25,12 +25,12 @@ pub(super) struct Response {
 /// The result of one direct read.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ReadResult {
-    /// It succeeded in this time.
+    /// The read succeeded, with this latency and backing storage.
     Done(Duration, PathLocation),
-    /// It has not returned, or an earlier read of this path still has not.
+    /// The read, or an earlier read of this path, has not returned.
     TimedOut,
     /// The storage reported this error.
     IoError(String),
-    /// It says nothing about the storage, for this reason.
+    /// The result is not evidence about the storage, for this reason.
     Inconclusive(String),
 }

@@ -116,7 +116,7 @@ impl Helper {
         Ok(receiver)
     }
 
-    /// Does not wait: a read in uninterruptible sleep delays the exit.
+    /// Kills the helper without waiting, because a read in uninterruptible sleep delays its exit.
     fn kill(&mut self) {
         let _ = self.child.kill();
         self.waiting.lock().take();

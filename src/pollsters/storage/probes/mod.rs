@@ -240,7 +240,7 @@ impl Probes {
         }
     }
 
-    /// The state of an entry, from that of its addresses as for a gateway's name.
+    /// Merges the reports of an entry's addresses, by the same rule as for a named gateway.
     fn merge(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
         let mut addresses = addresses.to_vec();
         addresses.sort_by_key(|report| (!report.is_reached, report.is_local));

@@ -12,7 +12,7 @@ use crate::pollsters::storage::io_probe::{self, ReadResult};
 /// One file or block device.
 pub(super) struct PathProbe {
     pub(super) path: PathBuf,
-    /// Its canonical name.
+    /// The probe's canonical name.
     pub(super) name: String,
     pub(super) timeout: Duration,
     pub(super) memory: SharedMemory,

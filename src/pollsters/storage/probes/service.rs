@@ -36,7 +36,7 @@ pub(super) struct ServiceProbe {
     /// None if connecting is the whole probe.
     pub(super) protocol: Option<Protocol>,
     pub(super) address: SocketAddr,
-    /// Its key among the remembered routes.
+    /// The key of this address among the saved routes.
     pub(super) key: String,
     pub(super) timeout: Duration,
     pub(super) settings: ComputeSettings,
@@ -44,9 +44,9 @@ pub(super) struct ServiceProbe {
 }
 
 enum Failure {
-    /// Of the server or the network.
+    /// A failure of the server or the network.
     Remote(GatewayStatus, &'static str),
-    /// Of this node.
+    /// A failure on this node.
     Local(io::Error),
 }
 
@@ -171,7 +171,7 @@ impl ServiceProbe {
         }
         match socket.take_error()? {
             None => Ok(Ok(socket)),
-            // At this point it stems from an ICMPv6 error, not from a local rule.
+            // At this point `EACCES` comes from an ICMPv6 error, not from a local rule.
             Some(error) if errno(&error) == Errno::EACCES => {
                 let error = "connection prohibited";
                 Ok(Err(Failure::Remote(GatewayStatus::Prohibited, error)))

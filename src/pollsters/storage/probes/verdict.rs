@@ -15,9 +15,9 @@ use crate::pollsters::storage::judge::{self, GatewayVerdict};
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Outcome {
     pub(super) verdict: PingVerdict,
-    /// What went wrong, more exactly than the status or reason.
+    /// The error message, which is more specific than the status or reason.
     pub(super) error: Option<String>,
-    /// The target is on this node, so its reply says nothing about the network.
+    /// Whether the target is on this node, so that its reply is not evidence about the network.
     pub(super) is_local: bool,
 }
 
@@ -65,23 +65,24 @@ impl Outcome {
 /// A configured service or path after a round.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ProbeReport {
-    /// Its canonical name.
+    /// The probe's canonical name.
     pub(crate) name: String,
     pub(crate) result: GatewayVerdict,
-    /// What went wrong, more exactly than the status or reason.
+    /// The error message, which is more specific than the status or reason.
     pub(crate) error: Option<String>,
-    /// Its first attempt is still running, so there is nothing to report yet.
+    /// Whether the first attempt is still running, so that there is nothing to report yet.
     pub(crate) is_pending: bool,
-    /// It is on this node.
+    /// Whether the target is on this node.
     pub(crate) is_local: bool,
-    /// It was reached over the network since the pings were lost.
+    /// Whether the target was reached over the network since the pings were lost.
     pub(crate) is_reached: bool,
-    /// The entries of `lost_storage` that its loss causes.
+    /// The entries to add to `lost_storage` if the target is lost.
     pub(crate) storage: Vec<String>,
 }
 
 impl ProbeReport {
-    /// What tells the decider whether two hosts test the same storage under this name.
+    /// Identifies the backing storage, so that the decider can check whether two hosts probe the same storage under
+    /// this name.
     pub(crate) fn stored_on(&self) -> Option<String> {
         if self.is_local {
             return Some(LOCAL_DISK.to_owned());

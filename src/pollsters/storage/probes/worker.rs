@@ -18,7 +18,7 @@ pub(super) struct Progress {
     pub(super) last: Option<Outcome>,
     /// When the latest attempt began.
     pub(super) started: Option<Instant>,
-    /// When the latest attempt began that reached the server, unless a later one failed to.
+    /// Start time of the latest attempt that reached the server; cleared when a later attempt fails to.
     pub(super) contact: Option<Instant>,
     /// The running attempt has had no response to its connection request for an unusually long time.
     pub(super) is_stalled: bool,
