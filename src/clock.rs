@@ -4,14 +4,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::model::UtcTime;
 
-/// The monotonic clock: what intervals, timeouts and lateness are measured by.
-#[allow(clippy::disallowed_methods)] // this is the place
+/// Reads the monotonic clock, which measures intervals, timeouts and lateness.
+#[allow(clippy::disallowed_methods)] // the only permitted caller
 pub fn now() -> Instant {
     Instant::now()
 }
 
-/// The same clock as the kernel counts it, since a start of the machine: what is told to systemd.
-/// Zero where it can't be read.
+/// Reads the raw `CLOCK_MONOTONIC` value (time since boot) for systemd notifications. Zero if it cannot be read.
 pub fn monotonic() -> Duration {
     use nix::time::{ClockId, clock_gettime};
     clock_gettime(ClockId::CLOCK_MONOTONIC)
@@ -28,16 +27,16 @@ pub fn uptime() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
 }
 
-/// The wall clock in UTC: what a reading is stamped with. It may be set back or jump, so nothing
-/// is ever ordered or timed by it.
+/// Reads the wall clock in UTC, for timestamping readings. This clock can jump in either direction, so it is never used
+/// for ordering or for measuring durations.
 pub fn utc() -> UtcTime {
     let since_epoch = wall();
     UtcTime::from_unix_micros(i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX))
 }
 
-/// The wall clock as the kernel's packet timestamps count it: time since 1970-01-01 UTC, zero for a
-/// clock that stands before that.
-#[allow(clippy::disallowed_methods)] // this is the place
+/// Reads the wall clock as time since the Unix epoch, like the kernel's packet timestamps. Zero if the clock is set
+/// before 1970.
+#[allow(clippy::disallowed_methods)] // the only permitted caller
 pub fn wall() -> Duration {
     SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)

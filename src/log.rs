@@ -6,35 +6,36 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// One line for each kind of event in this time.
+/// Minimum interval between log lines of the same kind and subject.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// When a line of each kind was last written, and how many were kept back since. Kinds come from closed lists or
-/// from the configuration, so it stays small.
-type Written = HashMap<(&'static str, String), (Instant, u64)>;
+/// For each kind and subject, when a line was last logged and how many were suppressed since. Keys come from enums or
+/// the configuration, so the map stays small.
+type LastLogged = HashMap<(&'static str, String), (Instant, u64)>;
 
-/// Whether to write a line of this kind about `subject` now: Some with how many were kept back since the last one, or None.
+/// Rate-limits log lines of this `kind` about `subject`. Returns the number of lines suppressed since the last one if
+/// this line should be logged, or `None` to suppress it.
 pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u64> {
-    static WRITTEN: LazyLock<Mutex<Written>> = LazyLock::new(Mutex::default);
-    let mut written = WRITTEN.lock();
-    match written.get_mut(&(kind, subject.to_owned())) {
-        Some((last, kept_back)) if now.saturating_duration_since(*last) < PERIOD => {
-            *kept_back += 1;
+    static LAST_LOGGED: LazyLock<Mutex<LastLogged>> = LazyLock::new(Mutex::default);
+    let mut last_logged = LAST_LOGGED.lock();
+    match last_logged.get_mut(&(kind, subject.to_owned())) {
+        Some((last, suppressed)) if now.saturating_duration_since(*last) < PERIOD => {
+            *suppressed += 1;
             None
         }
-        Some((last, kept_back)) => {
+        Some((last, suppressed)) => {
             *last = now;
-            Some(std::mem::take(kept_back))
+            Some(std::mem::take(suppressed))
         }
         None => {
-            written.insert((kind, subject.to_owned()), (now, 0));
+            last_logged.insert((kind, subject.to_owned()), (now, 0));
             Some(0)
         }
     }
 }
 
-/// An error with its causes, in one line. Some libraries' errors end with the text of their cause
-/// already; it is said once.
+/// Displays an error and its causes on one line. A cause is skipped if the preceding error's text already ends with it,
+/// as in some libraries.
 pub struct Chain<'a>(pub &'a dyn std::error::Error);
 
 impl std::fmt::Display for Chain<'_> {
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_says_every_cause_once() {
+    fn error_chain_shows_each_cause_once() {
         assert_eq!(
             chain(&["opening x", "no such file"]),
             "opening x: no such file"
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_each_kind_at_once_then_one_a_period_with_the_count() {
+    fn repeated_lines_are_suppressed_and_counted_per_period() {
         let start = clock::now();
         assert_eq!(now_and_then("forged", "a", start), Some(0));
         assert_eq!(now_and_then("broken", "a", start), Some(0));

@@ -13,27 +13,27 @@ use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Regist
 
 use crate::clock;
 
-/// Counts events; begins with 0 as soon as its labels are known.
+/// A counter. Each series is initialised to 0 as soon as its labels are known.
 pub type Counter = Family<CounterVec>;
-/// Holds what is so now; absent while that isn't known.
+/// A gauge. A series is absent while its value is unknown.
 pub type Gauge = Family<GaugeVec>;
-/// Counts durations or sizes by how large they are.
+/// A histogram of durations or sizes.
 pub type Histogram = Family<HistogramVec>;
 
-/// A gauge of how long ago something last happened, or began if it never did.
+/// A gauge of the seconds since an event last occurred, or since the series was initialised if it never did.
 pub struct Age(Gauge);
 
 /// The metrics that a file declares.
 pub type Metrics = &'static [&'static dyn Metric];
 
-/// Declares metrics: makes a static of each entry, and one list of them all.
+/// Declares a static for each metric, and a static list of all of them.
 macro_rules! metrics {
     (
         $(#[$about:meta])* $list:ident:
-        $($own:vis $name:ident = $kind:ident::new($($told:expr),+ $(,)?) $(.$more:ident($value:expr))*;)+
+        $($own:vis $name:ident = $kind:ident::new($($argument:expr),+ $(,)?) $(.$more:ident($value:expr))*;)+
     ) => {
         $($own static $name: $crate::metrics::$kind =
-            $crate::metrics::$kind::new($($told),+)$(.$more($value))*;)+
+            $crate::metrics::$kind::new($($argument),+)$(.$more($value))*;)+
         $(#[$about])* pub(crate) static $list: $crate::metrics::Metrics = &[$(&$name),+];
     };
 }
@@ -47,7 +47,7 @@ pub struct Family<V> {
 }
 
 impl<V: Kind> Family<V> {
-    /// With this name, these labels, and help for whoever reads the metric.
+    /// Declares a metric with a name, label names and help text.
     pub const fn new(
         name: &'static str,
         labels: &'static [&'static str],
@@ -66,13 +66,13 @@ impl<V: Kind> Family<V> {
         }
     }
 
-    /// The last label holds a member of this closed list.
+    /// Declares the possible values of the last label.
     pub const fn last_label_is(mut self, one_of: fn() -> Vec<&'static str>) -> Self {
         self.declared.last_label_is = Some(one_of);
         self
     }
 
-    /// The upper bounds of a histogram's buckets.
+    /// Sets the upper bounds of a histogram's buckets.
     pub const fn buckets(mut self, bounds: &'static [f64]) -> Self {
         self.buckets = bounds;
         self
@@ -80,38 +80,38 @@ impl<V: Kind> Family<V> {
 }
 
 impl Counter {
-    /// One more.
+    /// Increments the series by 1.
     pub fn inc(&self, labels: &[&str]) {
         self.one(labels).inc();
     }
 
-    /// So many more.
+    /// Increments the series by `more`.
     pub fn add(&self, labels: &[&str], more: impl Amount) {
         self.one(labels).inc_by(more.amount());
     }
 }
 
 impl Gauge {
-    /// This is so now.
+    /// Sets the value of the series.
     pub fn set(&self, labels: &[&str], value: impl Amount) {
         self.one(labels).set(value.amount());
     }
 
-    /// The same; None if it isn't known.
+    /// Sets the value of the series, or removes the series if the value is `None`.
     pub fn show(&self, labels: &[&str], value: Option<impl Amount>) {
         match value {
             Some(value) => self.set(labels, value),
-            // One that isn't there can't be removed, and needn't be.
+            // Removal fails only if the series is already absent.
             None => drop(self.series().remove_label_values(labels)),
         }
     }
 
-    /// These are all series whose first label is this, each with its last label.
+    /// Replaces all series whose first label is `first` with `series`, given as pairs of last label and value.
     pub fn show_all(&self, first: &str, series: &[(&str, f64)]) {
         for (last, value) in series {
             self.set(&[first, last], *value);
         }
-        // Shown first and removed then: a scrape in between finds no gap.
+        // Set the new series before removing the old ones, so that a concurrent scrape sees no gap.
         let [first_name, last_name] = self.declared.labels else {
             return;
         };
@@ -121,14 +121,14 @@ impl Gauge {
         });
     }
 
-    /// Nothing is known any more.
+    /// Removes all series.
     pub fn clear(&self) {
         self.series().reset();
     }
 }
 
 impl Age {
-    /// With this name, these labels, and help for whoever reads the metric.
+    /// Declares an age gauge with a name, label names and help text.
     pub const fn new(
         name: &'static str,
         labels: &'static [&'static str],
@@ -137,23 +137,23 @@ impl Age {
         Age(Gauge::new(name, labels, help))
     }
 
-    /// It happened at this time.
+    /// Records that the event occurred at `at`.
     pub fn restart(&self, labels: &[&str], at: Instant) {
         self.0.set(labels, seconds_at(at));
     }
 
-    /// How long ago that was.
+    /// Returns the seconds since the event last occurred.
     pub fn of(&self, labels: &[&str], now: Instant) -> f64 {
         seconds_at(now) - self.0.one(labels).get()
     }
 
-    /// Nothing is known any more.
+    /// Removes all series.
     pub fn clear(&self) {
         self.0.clear();
     }
 }
 
-/// A time as a number, which may be negative.
+/// Converts an instant to seconds relative to a process-wide reference. The result may be negative.
 fn seconds_at(time: Instant) -> f64 {
     static ZERO: LazyLock<Instant> = LazyLock::new(clock::now);
     let since = time.saturating_duration_since(*ZERO).as_secs_f64();
@@ -161,15 +161,15 @@ fn seconds_at(time: Instant) -> f64 {
 }
 
 impl Histogram {
-    /// One more of this size or duration.
+    /// Records one size or duration.
     pub fn observe(&self, labels: &[&str], value: impl Amount) {
         self.one(labels).observe(value.amount());
     }
 }
 
-/// What Prometheus takes as a number. Times are seconds, as it wants them.
+/// A value that converts to a Prometheus sample. Durations convert to seconds, by Prometheus convention.
 pub trait Amount {
-    /// The number.
+    /// Returns the value as a float.
     fn amount(self) -> f64;
 }
 
@@ -193,31 +193,31 @@ amounts! {
     Duration: |time: Duration| time.as_secs_f64();
 }
 
-/// What a family does whatever its type.
+/// Operations common to all metric types.
 pub trait Metric: Sync {
-    /// What is declared of it.
+    /// Returns the metric's declaration.
     fn declaration(&self) -> &Declaration;
-    /// Begins the series with these labels at 0, one for each member of a closed list of the label behind them. An alert on a rate
-    /// misses the first event of a series that only begins with it.
+    /// Initialises the series with these labels to 0. If one label remains and its values are declared, initialises one
+    /// series per value. Without this, an alert on a rate would miss the first event.
     fn begin(&self, labels: &[(&str, &str)]);
     /// Removes every series that has all of these labels.
     fn forget(&self, labels: &[(&str, &str)]);
-    /// What a registry takes.
+    /// Returns a collector to register with a Prometheus registry.
     fn collector(&self, now: Instant) -> Box<dyn Collector>;
 }
 
-/// What is declared of a metric.
+/// The static description of a metric.
 #[derive(Debug, Clone)]
 pub struct Declaration {
-    /// Its name.
+    /// The metric's name.
     pub name: &'static str,
     /// `counter`, `gauge` or `histogram`.
     pub kind: &'static str,
-    /// The names of its labels.
+    /// The label names.
     pub labels: &'static [&'static str],
-    /// What it measures.
+    /// The help text.
     pub help: &'static str,
-    /// What the last label can hold, if that is a closed list.
+    /// Returns the possible values of the last label, if they are a fixed set.
     pub last_label_is: Option<fn() -> Vec<&'static str>>,
 }
 
@@ -230,33 +230,33 @@ where
         self.series.get_or_init(|| {
             let about = Opts::new(declared.name, declared.help);
             let made = MetricVec::make(about, declared.labels, self.buckets);
-            // A name that Prometheus doesn't allow: tests/quick/docs.rs would have met it.
+            // Fails only for an invalid metric name, which `tests/quick/docs.rs` would catch.
             made.unwrap_or_else(|error| unreachable!("{}: {error}", declared.name))
         })
     }
 
-    /// One series, for whoever counts too often to look it up each time.
+    /// Returns a handle to one series, so that hot paths can avoid repeated lookups.
     pub fn one(&self, labels: &[&str]) -> B::M {
         self.series().with_label_values(labels)
     }
 
-    /// Removes every series with labels of which this is so.
-    fn forget_if(&self, is_gone: impl Fn(&HashMap<&str, &str>) -> bool) {
+    /// Removes every series whose labels satisfy the predicate.
+    fn forget_if(&self, should_remove: impl Fn(&HashMap<&str, &str>) -> bool) {
         self.each(|labels, _| {
-            if is_gone(labels) {
-                // Somebody else may have removed it already.
+            if should_remove(labels) {
+                // Another thread may have removed the series already.
                 let _ = self.series().remove(labels);
             }
         });
     }
 
-    /// Looks at every series, by its labels and its value if it is a gauge.
-    fn each(&self, mut look: impl FnMut(&HashMap<&str, &str>, f64)) {
+    /// Calls `visit` with the labels of each series and, for gauges, its value.
+    fn each(&self, mut visit: impl FnMut(&HashMap<&str, &str>, f64)) {
         let families = self.series().collect();
         for metric in families.iter().flat_map(|family| family.get_metric()) {
             let labels = metric.get_label().iter();
             let labels = labels.map(|label| (label.name(), label.value())).collect();
-            look(&labels, metric.get_gauge().get_value());
+            visit(&labels, metric.get_gauge().get_value());
         }
     }
 }
@@ -305,7 +305,7 @@ impl Metric for Age {
 
     fn begin(&self, labels: &[(&str, &str)]) {
         let (names, values): (Vec<&str>, Vec<&str>) = labels.iter().copied().unzip();
-        // What goes on isn't younger for it.
+        // Keep the timestamp of a series that already exists.
         if names == self.0.declared.labels && self.0.one(&values).get() == 0.0 {
             self.restart(&values, clock::now());
         }
@@ -319,7 +319,7 @@ impl Metric for Age {
         let declared = &self.0.declared;
         let ages = Gauge::new(declared.name, declared.labels, declared.help);
         self.0.each(|labels, at| {
-            // Nobody needs more than milliseconds.
+            // Round to milliseconds.
             let age = ((seconds_at(now) - at) * 1e3).round() / 1e3;
             ages.series().with(labels).set(age.max(0.0));
         });
@@ -327,11 +327,11 @@ impl Metric for Age {
     }
 }
 
-/// How the series of each type are made.
+/// A Prometheus metric vector type and its constructor.
 pub trait Kind: Sized {
-    /// Its name in Prometheus' text format.
+    /// The type's name in the Prometheus text format.
     const KIND: &'static str;
-    /// Makes them.
+    /// Creates the metric vector.
     fn make(about: Opts, labels: &[&str], buckets: &[f64]) -> prometheus::Result<Self>;
 }
 
@@ -356,31 +356,32 @@ impl Kind for HistogramVec {
     }
 }
 
-/// Begins the series of something that begins; a daemon is what has no labels.
+/// Initialises the series of a component that is starting. For the daemon itself, `labels` is empty.
 pub fn begin(lists: &[Metrics], labels: &[(&str, &str)]) {
     let all = lists.iter().copied().flatten();
     all.for_each(|metric| metric.begin(labels));
 }
 
-/// Removes the series of something that is gone: names that a configuration once had must not pile up.
+/// Removes the series of a component that no longer exists, so that names from earlier configurations do not
+/// accumulate.
 pub fn forget(lists: &[Metrics], labels: &[(&str, &str)]) {
     let all = lists.iter().copied().flatten();
     all.for_each(|metric| metric.forget(labels));
 }
 
-/// Held while metrics are shown, or changed all at once. Two daemons may share a process, and with it the metrics that both have.
-static SHOWING: Mutex<()> = Mutex::new(());
+/// Held while metrics are rendered or updated as a group. Two daemons in one process share their common metrics.
+static RENDER_LOCK: Mutex<()> = Mutex::new(());
 
-/// Changes metrics so that nobody sees half of it.
+/// Runs `change` under the rendering lock, so that no scrape sees a partial update.
 pub fn change(change: impl FnOnce()) {
-    let _alone = SHOWING.lock();
+    let _guard = RENDER_LOCK.lock();
     change();
 }
 
-/// Everything in these lists in Prometheus' text format, after `measure` has brought up to date what nobody
-/// measures until it is asked for.
+/// Renders these metrics in the Prometheus text format. `measure` runs first and updates the metrics that are computed
+/// only on demand.
 pub fn render(lists: &[Metrics], now: Instant, measure: impl FnOnce()) -> String {
-    let _alone = SHOWING.lock();
+    let _guard = RENDER_LOCK.lock();
     measure();
     let registry = Registry::new();
     for metric in lists.iter().copied().flatten() {
@@ -412,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_begin_with_zero_gauges_with_a_value_and_all_end_with_what_they_name() {
+    fn counters_start_at_zero_gauges_when_set_and_forget_removes_both() {
         let took = [
             "took_seconds_bucket{le=\"1\"} 0",
             "took_seconds_bucket{le=\"+Inf\"} 0",
@@ -435,11 +436,11 @@ mod tests {
         assert_eq!(series(), [&begun[2..3], &took].concat());
         LEFT.show(&["b"], Some(1.0));
         LEFT.show(&["b"], None::<f64>);
-        assert_eq!(series().len(), 5, "what isn't known isn't there");
+        assert_eq!(series().len(), 5, "an unknown value has no series");
     }
 
     #[test]
-    fn an_age_grows_from_when_it_last_happened() {
+    fn age_is_measured_from_the_last_event() {
         let now = clock::now();
         let shown = |seconds| {
             let text = render(&[AGES], now + Duration::from_secs(seconds), || {});
@@ -450,7 +451,7 @@ mod tests {
         };
         AGE.restart(&["c"], now - Duration::from_secs(1));
         begin(&[AGES], &[("who", "c")]);
-        assert_eq!(shown(9), 10.0, "it began before");
+        assert_eq!(shown(9), 10.0, "begin keeps the earlier timestamp");
         AGE.restart(&["c"], now);
         assert_eq!(shown(9), 9.0);
     }

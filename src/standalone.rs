@@ -27,22 +27,22 @@ use crate::status::table::render_status;
 
 const LOG: &str = "standalone.log";
 const REFRESH: Duration = Duration::from_secs(1);
-/// Not on a terminal, every table is a part of a log.
+/// The refresh interval if stdout is not a terminal. It is longer because each table is appended to a log.
 const REFRESH_LOG: Duration = Duration::from_secs(10);
 
-/// Where libvirt's sockets are.
+/// The directory of libvirt's sockets.
 const LIBVIRT_SOCKETS: &str = "/run/libvirt";
-/// The names that a daemon for QEMU may give its own, the modular one first.
+/// The read-only socket names of the modular and the monolithic libvirt daemon.
 const SOCKET_NAMES: [&str; 2] = ["virtqemud-sock-ro", "libvirt-sock-ro"];
-/// A libvirt that needs no daemon and has one instance, which always runs.
+/// libvirt's built-in test driver, which needs no daemon and has one running instance.
 const TEST_DRIVER: &str = "test:///default";
 
-/// Runs both until it is told to end.
+/// Runs all components until SIGTERM or SIGINT.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let raw_sockets = RawSockets::give_up();
     let runtime = signals::runtime()?;
     let is_terminal = io::stdout().is_terminal();
-    // Who closes the terminal wants it to end.
+    // On a terminal, SIGHUP means that the terminal was closed, so leave it to terminate the process.
     let hangups = match is_terminal {
         true => None,
         false => Some(Hangups::listen(&runtime)?),
@@ -59,7 +59,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         return check_config::print_daemon(&settings, &configuration.options);
     }
     let end = End::listen(&runtime)?;
-    // The screen belongs to the table.
+    // On a terminal, log to a file so that log lines do not disturb the status table.
     let log = settings.state_path.join(LOG);
     let log = is_terminal.then_some(log.as_path());
     let log = process::begin(&settings, log, &[Role::Agent, Role::Collector])?;
@@ -71,7 +71,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         let agent = Arc::new(Agent::start(&configuration, &secret)?);
         let decider = Decider::start(&configuration)?;
         let decider_address = DeciderSettings::from_draft(&configuration.texts).http_listen;
-        // What may fail comes first.
+        // Report readiness only after all components have started, because starting can fail.
         let parts: Vec<Arc<dyn Part>> = vec![agent.clone(), collector.part(), decider.part()];
         let health = vec![agent.health(), collector.health(), decider.health()];
         let service = Arc::new(Service::ready(health));
@@ -94,9 +94,9 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             never = show(&settings, hints(args, &settings, dashboard, decider_address), is_terminal) => match never {},
         }
         service.stopping();
-        // Beside the others, so that a slow disk does not add up their timeouts.
+        // Stop the decider concurrently, so that the timeouts do not add up on a slow disk.
         let decider_ended = tokio::spawn(decider.stop());
-        // The agent first, so that what it still has to say is stored.
+        // Stop the agent before the collector, so that its final readings are stored.
         let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;
         collector.stop().await;
         decider_ended
@@ -108,7 +108,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// Serves it until the runtime ends, and returns where. A port that is taken costs the dashboard and nothing else.
+/// Serves the dashboard until the runtime shuts down, and returns its address. A failure to bind is only logged.
 async fn serve_dashboard(settings: &Settings) -> Option<SocketAddr> {
     let address = settings.dashboard.http_listen?;
     match Dashboard::bind(settings, address).await {
@@ -123,20 +123,20 @@ async fn serve_dashboard(settings: &Settings) -> Option<SocketAddr> {
     }
 }
 
-/// Where the configuration names no libvirt and this machine has none, there is still something to
-/// look at.
+/// Falls back to libvirt's test driver if no URI is configured and no libvirt socket exists, so that there is an
+/// instance to display.
 fn choose_libvirt(settings: &mut LibvirtSettings, sockets: &Path) {
-    let is_there = SOCKET_NAMES.iter().any(|name| sockets.join(name).exists());
-    if settings.libvirt_uri.is_none() && !is_there {
+    let has_socket = SOCKET_NAMES.iter().any(|name| sockets.join(name).exists());
+    if settings.libvirt_uri.is_none() && !has_socket {
         settings.libvirt_uri = Some(TEST_DRIVER.to_owned());
     }
 }
 
-/// Shows the table again and again. A node is watched whether or not anybody can see it: what goes
-/// wrong here is said, and never ends the program.
+/// Redraws the status table periodically. Errors are reported but never end the program, because monitoring must
+/// continue without the display.
 async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallible {
     let mut ticks = tokio::time::interval(if is_terminal { REFRESH } else { REFRESH_LOG });
-    // The first look comes when there is something to see.
+    // Skip the immediate first tick, because there are no readings yet.
     ticks.reset();
     loop {
         ticks.tick().await;
@@ -155,14 +155,14 @@ async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallib
     }
 }
 
-/// Writes where somebody may have stopped reading: then this waits, and nothing else does.
+/// Writes to stdout on a blocking thread, so that a stalled reader blocks only the display.
 async fn write(text: String) -> Result<(), DaemonError> {
     tokio::task::spawn_blocking(move || output::write(&text))
         .await
         .map_err(|error| DaemonError::failed("writing to stdout", error))?
 }
 
-/// Where else to look.
+/// Returns the footer that lists the dashboard, state directory and metrics URLs.
 fn hints(
     args: &ConfigArgs,
     settings: &Settings,
@@ -206,11 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn the_test_driver_stands_in_only_where_nothing_is_there_and_nothing_was_asked_for() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(chosen(false, folder.path()), TEST_DRIVER);
-        assert_eq!(chosen(true, folder.path()), "qemu:///system");
-        std::fs::write(folder.path().join("libvirt-sock-ro"), "").unwrap();
-        assert_eq!(chosen(false, folder.path()), "qemu:///system");
+    fn test_driver_is_used_only_without_a_socket_or_configured_uri() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(chosen(false, directory.path()), TEST_DRIVER);
+        assert_eq!(chosen(true, directory.path()), "qemu:///system");
+        std::fs::write(directory.path().join("libvirt-sock-ro"), "").unwrap();
+        assert_eq!(chosen(false, directory.path()), "qemu:///system");
     }
 }

@@ -15,8 +15,8 @@ use super::transport::{
 };
 use super::values::Values;
 
-/// Options of the driver that a URL may name behind its `?`.
-const OF_URL: &[OptionSpec] = &[
+/// Driver options that may be set in the URL's query string.
+const URL_OPTIONS: &[OptionSpec] = &[
     RabbitSettings::ssl.spec,
     RabbitSettings::ssl_ca_file.spec,
     RabbitSettings::ssl_cert_file.spec,
@@ -28,7 +28,7 @@ const OF_URL: &[OptionSpec] = &[
     RabbitSettings::heartbeat_timeout_threshold.spec,
 ];
 
-/// Reads all that is said about the broker.
+/// Reads the broker settings from `transport_url` and the driver's options.
 pub(super) fn read(values: &mut Values<'_>) -> BrokerSettings {
     let option = &TransportSettings::transport_url;
     let url = values.get(option);
@@ -55,7 +55,7 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
         set_by_url(url, name, value, values);
     }
     let rabbit = RabbitSettings::read(values);
-    let silence = Duration::from_secs(rabbit.heartbeat_timeout_threshold);
+    let heartbeat_timeout = Duration::from_secs(rabbit.heartbeat_timeout_threshold);
     BrokerSettings {
         is_chosen: is_chosen(values),
         is_usable: true,
@@ -65,7 +65,7 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
         },
         tls: tls(&rabbit, values),
         virtual_host: transport.virtual_host.unwrap_or(rabbit.rabbit_virtual_host),
-        heartbeat: Some(silence).filter(|silence| !silence.is_zero()),
+        heartbeat: Some(heartbeat_timeout).filter(|heartbeat_timeout| !heartbeat_timeout.is_zero()),
         declared: Declared {
             exchange: values.get(&TransportSettings::control_exchange),
             durable: rabbit.amqp_durable_queues || rabbit.rabbit_quorum_queue,
@@ -76,7 +76,7 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
     }
 }
 
-/// Whether the configuration names a broker that we can speak with.
+/// Whether the configuration specifies a supported (RabbitMQ) broker.
 pub(super) fn is_chosen(values: &Values<'_>) -> bool {
     let url = &TransportSettings::transport_url;
     let is_set = |spec: &OptionSpec| !values.draft.setting(spec).is_empty();
@@ -86,10 +86,10 @@ pub(super) fn is_chosen(values: &Values<'_>) -> bool {
             || is_set(&RabbitSettings::rabbit_hosts))
 }
 
-/// Lets an option of the URL take the place of what the files say. Its value is never repeated: it
-/// stands beside a password.
+/// Applies a URL query parameter, overriding the configuration files. Messages never quote the value, which could be
+/// part of a password.
 fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
-    if let Some(option) = OF_URL.iter().find(|option| option.name == name) {
+    if let Some(option) = URL_OPTIONS.iter().find(|option| option.name == name) {
         if let Err(expected) = values.set_by(url, option, value) {
             let message = format!("invalid URL parameter {name}, expected {expected}");
             values.report(Error, url, message);
@@ -98,7 +98,7 @@ fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>
     }
     let message = if foreign::is_option(RabbitSettings::ssl.group, name) {
         format!("URL parameter {name} is not supported and is ignored")
-    } else if nearest(name, OF_URL.iter().map(|option| option.name)).is_some() {
+    } else if nearest(name, URL_OPTIONS.iter().map(|option| option.name)).is_some() {
         "an unknown URL parameter is ignored; it looks like a misspelt [oslo_messaging_rabbit] \
          option"
             .to_owned()
@@ -108,7 +108,7 @@ fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>
     values.report(Warning, url, message);
 }
 
-/// The brokers that options name one by one.
+/// Returns the brokers listed in `rabbit_hosts` or `rabbit_host`.
 fn members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember> {
     let hosts = &RabbitSettings::rabbit_hosts;
     let (option, addresses): (&OptionSpec, _) = match values.draft.setting(hosts).is_empty() {

@@ -10,10 +10,10 @@ use super::problem::{Problem, Problems, Severity, settle};
 use super::secret_text::SecretText;
 use super::settings;
 use super::values::Values;
-use super::{Loaded, OF_BROKER, Purpose};
+use super::{BROKER_OPTIONS, Loaded, Purpose};
 
 impl Draft {
-    /// Checks everything. `host_name` is the node's name unless an option says otherwise.
+    /// Validates the whole configuration. `host_name` is the default for the `host` option.
     pub fn check(mut self, host_name: &str, secrets: &[SecretText]) -> Result<Loaded, Problems> {
         self.take_secrets(secrets);
         host_name.clone_into(&mut self.host_name);
@@ -26,14 +26,14 @@ impl Draft {
         let (options, more) = (values.set, values.problems);
         let mut problems = std::mem::take(&mut self.problems);
         problems.extend(more);
-        // Who looks at a fleet again and again isn't told each time what is odd about a daemon's options.
+        // Operator commands run often, so omit notes, and warnings about options that only daemons use.
         problems.retain(|problem| {
-            let is_odd = match problem.severity {
+            let is_noise = match problem.severity {
                 Severity::Error => false,
                 Severity::Warning => self.ignores(problem),
                 Severity::Note => true,
             };
-            !(is_odd && self.purpose == Purpose::Operator)
+            !(is_noise && self.purpose == Purpose::Operator)
         });
         let is_error = |problem: &&mut Problem| problem.severity == Severity::Error;
         for problem in problems.iter_mut().filter(is_error) {
@@ -41,7 +41,7 @@ impl Draft {
                 problem.severity = Severity::Warning;
             }
         }
-        problems.sort_by_cached_key(|problem| place(problem, &self.files));
+        problems.sort_by_cached_key(|problem| sort_key(problem, &self.files));
         let (settings, warnings) = settle(settings, problems)?;
         Ok(Loaded {
             settings,
@@ -51,8 +51,8 @@ impl Draft {
         })
     }
 
-    /// Whether an error keeps this program from nothing. What is wrong about a message broker keeps nobody from
-    /// starting who doesn't consume from it: an agent finds out in its pipeline, a tool by what it is asked to do.
+    /// Whether this program can start despite the error. Broker errors are fatal only to programs that consume from the
+    /// broker: the agent reports them when its pipeline uses the broker, and a command when it needs one.
     fn tolerates(&self, problem: &Problem, settings: &mut Settings) -> bool {
         let consumes = match self.purpose {
             Purpose::Agent | Purpose::Operator | Purpose::Wire => false,
@@ -64,7 +64,7 @@ impl Draft {
                 topics.iter().any(|topics| !topics.is_empty())
             }
         };
-        if !consumes && problem.is_about(OF_BROKER) {
+        if !consumes && problem.is_about(BROKER_OPTIONS) {
             settings.broker.is_usable = false;
             return true;
         }
@@ -72,12 +72,13 @@ impl Draft {
     }
 }
 
-/// Problems are told in the order of files and lines, what is in no file last.
-fn place(problem: &Problem, files: &[PathBuf]) -> (usize, usize) {
-    let is_it = |known: &PathBuf, file: &Path| known.to_string_lossy() == file.to_string_lossy();
+/// Sort key that orders problems by file and line. Problems without a file come last.
+fn sort_key(problem: &Problem, files: &[PathBuf]) -> (usize, usize) {
+    let is_same_file =
+        |known: &PathBuf, file: &Path| known.to_string_lossy() == file.to_string_lossy();
     let file = problem
         .file
         .as_ref()
-        .and_then(|file| files.iter().position(|known| is_it(known, file)));
+        .and_then(|file| files.iter().position(|known| is_same_file(known, file)));
     (file.unwrap_or(usize::MAX), problem.line.unwrap_or(0))
 }

@@ -4,21 +4,20 @@
 
 use std::path::Path;
 
-use super::spec::{Form, OptionSpec, OptionType, Wrong, printable, wrong, wrong_part};
+use super::spec::{Form, InvalidValue, OptionSpec, OptionType, invalid, invalid_part, printable};
 use super::value::{one_of, words};
 use crate::model::Secret;
 
-/// The most words of a command. A wrapper with every option has some dozens; with more, the option is
-/// refused.
+/// Maximum number of words in a command; longer commands are rejected. A wrapper with every option set needs a few
+/// dozen.
 const WORDS_MAX: usize = 64;
 
-/// The longest name of a plug-in. It is the start of its meters' names, of which the database keeps
-/// 255 characters; a longer one is refused.
+/// Maximum length of a plug-in name; longer names are rejected. The name prefixes the plug-in's meter names, which the
+/// database limits to 255 characters.
 const PLUGIN_NAME_CHARS_MAX: usize = 32;
 
-/// Names that no plug-in may have: the first parts of the names of meters, of ours and of
-/// Ceilometer's, and what our own failures are called. A reading of a plug-in can never pass for one
-/// of the agent's own.
+/// Names that plug-ins may not use: the prefixes of built-in and Ceilometer meters, and the names under which the agent
+/// reports its own failures. This keeps a plug-in from imitating a built-in reading.
 pub(crate) const TAKEN_NAMES: &[&str] = &[
     "central",
     "compute",
@@ -51,16 +50,16 @@ pub(crate) const TAKEN_NAMES: &[&str] = &[
 /// A command and its arguments. The arguments may hold a password, so they are never printed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CommandLine {
-    /// An absolute path, or a name that is looked up in the usual folders.
+    /// An absolute path, or a program name to look up in the standard directories.
     pub program: String,
-    /// What follows it.
+    /// The program's arguments.
     pub arguments: Vec<Secret>,
 }
 
 words! {
-    /// How a plug-in says what it found.
+    /// The output format of a plug-in.
     PluginFormat {
-        /// Exit status and a line of text, as Nagios' plug-ins do.
+        /// An exit status and a line of text, as in the Nagios plug-in API.
         #[default]
         Nagios = "nagios",
         /// Samples as JSON objects.
@@ -68,35 +67,35 @@ words! {
     }
 }
 
-/// A plug-in as it is declared.
+/// A plug-in declaration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PluginSpec {
-    /// The name of its meters, or the part before their first dot.
+    /// The plug-in's meter name, or the prefix of its meter names up to the first dot.
     pub name: String,
-    /// What it prints.
+    /// The plug-in's output format.
     pub format: PluginFormat,
-    /// What is run; its program is an absolute path.
+    /// The command to run. Its program is an absolute path.
     pub command: CommandLine,
 }
 
 /// `COMMAND [ARGUMENTS…]`
 impl OptionType for CommandLine {
-    const TAKES: &'static str = "command (arguments are never printed)";
+    const TYPE_NAME: &'static str = "command (arguments are never printed)";
     const FORM: Form = Form::Command;
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         let mut words = split_words(text)?.into_iter();
         let program = words.next().unwrap_or_default();
         let is_plain = !program.is_empty() && !program.contains('/');
         if !is_plain && !is_absolute(&program) {
             let expected = "an absolute path or a program name, followed by arguments";
-            return Err(wrong(expected));
+            return Err(invalid(expected));
         }
         let arguments = words.map(Secret::new).collect();
         Ok(CommandLine { program, arguments })
     }
 
-    /// A word with blanks gets its quotes back.
+    /// Quotes words that are empty or contain whitespace.
     fn text(&self) -> String {
         let arguments = self.arguments.iter().map(Secret::expose);
         let words = std::iter::once(self.program.as_str()).chain(arguments);
@@ -119,11 +118,11 @@ impl OptionType for CommandLine {
     }
 }
 
-/// `NAME FORMAT COMMAND [ARGUMENTS…]`; no problem shows an argument.
+/// Parses `NAME FORMAT COMMAND [ARGUMENTS…]`. Error messages never include the arguments.
 impl OptionType for PluginSpec {
-    const TAKES: &'static str = "NAME FORMAT COMMAND [ARGUMENTS]";
+    const TYPE_NAME: &'static str = "NAME FORMAT COMMAND [ARGUMENTS]";
 
-    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, InvalidValue> {
         let mut words = split_words(text)?.into_iter();
         let shape = "NAME FORMAT COMMAND [ARGUMENTS], such as `smart nagios /usr/lib/nagios/plugins/check_ide_smart -d /dev/sda`";
         let name = words.next().unwrap_or_default();
@@ -132,23 +131,23 @@ impl OptionType for PluginSpec {
                 "{shape}, where NAME is at most {PLUGIN_NAME_CHARS_MAX} lower-case letters, \
                  digits and '_'"
             );
-            return Err(wrong_part(&name, expected));
+            return Err(invalid_part(&name, expected));
         }
         if TAKEN_NAMES.contains(&name.as_str()) {
             let expected = "another name: this one is reserved for built-in meters";
-            return Err(wrong_part(&name, expected));
+            return Err(invalid_part(&name, expected));
         }
         let format = words.next().unwrap_or_default();
-        let format = PluginFormat::parse(&format, spec, base).map_err(|wrong| {
-            wrong_part(
+        let format = PluginFormat::parse(&format, spec, base).map_err(|invalid| {
+            invalid_part(
                 &format,
-                format!("{shape}, where FORMAT is {}", wrong.expected),
+                format!("{shape}, where FORMAT is {}", invalid.expected),
             )
         })?;
         let program = words.next().unwrap_or_default();
         if !is_absolute(&program) {
             let expected = format!("{shape}, where COMMAND is an absolute path");
-            return Err(wrong_part(&program, expected));
+            return Err(invalid_part(&program, expected));
         }
         let arguments = words.map(Secret::new).collect();
         Ok(PluginSpec {
@@ -169,9 +168,9 @@ impl OptionType for PluginSpec {
     }
 }
 
-/// Splits at blanks; what stands between two double quotes is kept together, and `""` is an empty
-/// word. There is no way to write a double quote: a wrapper script has all the quoting one wants.
-fn split_words(text: &str) -> Result<Vec<String>, Wrong> {
+/// Splits at whitespace. Double quotes group words, and `""` is an empty word. A literal double quote cannot be
+/// escaped; use a wrapper script for more complex quoting.
+fn split_words(text: &str) -> Result<Vec<String>, InvalidValue> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut is_quoted = false;
@@ -186,13 +185,13 @@ fn split_words(text: &str) -> Result<Vec<String>, Wrong> {
         }
     }
     if is_quoted {
-        return Err(wrong_part("\"", "a closing double quote"));
+        return Err(invalid_part("\"", "a closing double quote"));
     }
     words.extend(word);
     if words.len() > WORDS_MAX {
         let expected = format!("at most {WORDS_MAX} words; use a wrapper script");
         let first = words.first().map_or("", String::as_str);
-        return Err(wrong_part(first, expected));
+        return Err(invalid_part(first, expected));
     }
     Ok(words)
 }
@@ -212,11 +211,11 @@ fn is_plugin_name(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn command(text: &str) -> Result<CommandLine, Wrong> {
+    fn command(text: &str) -> Result<CommandLine, InvalidValue> {
         CommandLine::parse(text, &OptionSpec::of::<CommandLine>(), Path::new(""))
     }
 
-    fn plugin(text: &str) -> Result<PluginSpec, Wrong> {
+    fn plugin(text: &str) -> Result<PluginSpec, InvalidValue> {
         PluginSpec::parse(text, &OptionSpec::of::<PluginSpec>(), Path::new(""))
     }
 
@@ -225,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_part_words_and_quotes_keep_them_together() {
+    fn whitespace_splits_words_except_inside_quotes() {
         for (text, expected) in [
             ("a b", &["a", "b"][..]),
             ("  a\t b  ", &["a", "b"]),

@@ -12,18 +12,17 @@ use super::dns_name::is_dns_name;
 use super::value;
 use crate::model::Secret;
 
-/// How many servers one connection may name. Clusters have three or five; each that is dead costs five
-/// seconds on the way to the next.
+/// Maximum number of servers in one connection URL. Clusters have three or five, and each unreachable server delays
+/// failover by five seconds.
 pub const ENDPOINTS_MAX: usize = 16;
 
-/// The port of MySQL and MariaDB.
+/// The default MySQL and MariaDB port.
 const MYSQL_PORT: u16 = 3306;
 
-/// What a URL looks like, for messages.
+/// The expected URL format, for error messages.
 const EXPECTED: &str = "sqlite:////path or mysql+pymysql://USER:PASSWORD@HOST/DATABASE";
 
-/// Engines of SQLAlchemy, which may be named in a message: a word before `://` that isn't one of
-/// them may be anything.
+/// Unsupported engines that are safe to name in an error message. Any other text before `://` might be a secret.
 const FOREIGN_ENGINES: &[&str] = &[
     "postgresql",
     "postgres",
@@ -39,8 +38,8 @@ const FOREIGN_ENGINES: &[&str] = &[
     "monasca",
 ];
 
-/// Options of the drivers that change nothing here, or that have a meaning of their own.
-const UNDERSTOOD: &[&str] = &[
+/// Driver parameters that produce no warning, because they are either supported or harmless to ignore.
+const KNOWN_PARAMETERS: &[&str] = &[
     "host",
     "unix_socket",
     "charset",
@@ -58,8 +57,8 @@ const UNDERSTOOD: &[&str] = &[
     "compress",
 ];
 
-/// Options about TLS.
-const ABOUT_TLS: &[&str] = &[
+/// Supported TLS parameters.
+const TLS_PARAMETERS: &[&str] = &[
     "ssl_ca",
     "ssl_cert",
     "ssl_key",
@@ -70,28 +69,28 @@ const ABOUT_TLS: &[&str] = &[
     "ssl_verify_cert",
 ];
 
-/// Options that say who logs in where, and stand before the `?` here.
+/// Login and address parameters that must be given before the `?`, not in the query string.
 const BEFORE_QUERY: &[&str] = &[
     "user", "username", "password", "passwd", "port", "database", "db",
 ];
 
-/// A database that can be connected to.
+/// A parsed database URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Connection {
-    /// SQLite's file.
+    /// The path of an SQLite database file.
     Sqlite(PathBuf),
-    /// A database of MySQL or MariaDB.
+    /// A MySQL or MariaDB database.
     Mysql(MysqlConnection),
 }
 
-/// A database of MySQL or MariaDB.
+/// Connection parameters for a MySQL or MariaDB database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MysqlConnection {
-    /// Who logs in.
+    /// The user name.
     pub user: String,
-    /// With which password, if any.
+    /// The password, if any.
     pub password: Option<Secret>,
-    /// Where its servers are, in the order in which they are tried; at least one.
+    /// The server addresses, in the order they are tried. Never empty.
     pub endpoints: Vec<Endpoint>,
     /// The database's name.
     pub database: String,
@@ -99,64 +98,65 @@ pub struct MysqlConnection {
     pub tls: Tls,
 }
 
-/// Where a server listens.
+/// The address of a database server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
-    /// At a host name or an address without brackets, and a port.
+    /// A host name or unbracketed IP address, and a port.
     Tcp(String, u16),
-    /// At a Unix socket.
+    /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
-/// TLS with a server.
+/// TLS settings for a database connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
-    /// How much of it must be proven.
+    /// Whether TLS is required and how the server is verified.
     pub mode: TlsMode,
-    /// A file of certificates that are trusted beside those of the system.
+    /// A file of CA certificates to trust in addition to the system's.
     pub ca: Option<PathBuf>,
-    /// Files with our own certificate and its key.
+    /// The paths of the client certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// How much of TLS must be proven.
+/// Whether TLS is required and how the server is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsMode {
     /// No TLS.
     Off,
-    /// If the server can; it proves nothing.
+    /// Use TLS if the server supports it, without verifying the certificate.
     Preferred,
-    /// Always, but the server proves nothing.
+    /// Require TLS, without verifying the certificate.
     Required,
-    /// The server's certificate is signed by somebody trusted.
+    /// Require a server certificate signed by a trusted CA.
     VerifyCa,
-    /// And it is of the host that was connected to.
+    /// Like `VerifyCa`, and the certificate must also match the host name.
     VerifyIdentity,
 }
 
-/// What would have been right. It repeats nothing of the URL but the names of options and engines.
+/// Describes the expected URL format. It quotes only parameter and engine names from the URL, which may contain a
+/// password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConnectionError(String);
 
 impl Connection {
-    /// Reads a URL.
+    /// Parses a database URL.
     ///
-    /// A password may hold `@`, but not both that and `?`, unless they are written `%40` and `%3F`.
+    /// A password may contain `@` or `?`. If it contains both, they must be encoded as `%40` and `%3F`.
     pub fn parse(url: &str) -> Result<Connection, ConnectionError> {
-        let (scheme, rest) = url.split_once("://").ok_or_else(|| wrong(EXPECTED))?;
+        let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid(EXPECTED))?;
         let scheme = scheme.to_ascii_lowercase();
         match scheme.split('+').next().unwrap_or_default() {
             "sqlite" => sqlite(rest).map(Connection::Sqlite),
             "mysql" | "mariadb" => mysql(rest).map(Connection::Mysql),
-            engine if FOREIGN_ENGINES.contains(&engine) => Err(wrong(format!(
+            engine if FOREIGN_ENGINES.contains(&engine) => Err(invalid(format!(
                 "{EXPECTED}: {engine} is not supported, only mysql and sqlite"
             ))),
-            _ => Err(wrong(EXPECTED)),
+            _ => Err(invalid(EXPECTED)),
         }
     }
 
-    /// What of a URL's options somebody would expect to have an effect, and what to do instead.
+    /// Returns warnings for URL parameters that are ignored although an operator would expect them to have an effect.
     pub(super) fn without_effect(url: &str) -> Vec<&'static str> {
         let rest = url.split_once("://").map_or("", |(_, rest)| rest);
         let query = split_login(rest)
@@ -165,22 +165,23 @@ impl Connection {
             .map_or("", |(_, query)| query);
         let mut found = Vec::new();
         for name in query.split('&').filter_map(|pair| pair.split('=').next()) {
-            let words = if name.starts_with("read_default_") {
+            let warning = if name.starts_with("read_default_") {
                 "read_default_file and read_default_group are ignored; put the host, user and TLS \
                  settings (ssl_ca) in the URL"
-            } else if name.is_empty() || name.starts_with("ssl") || UNDERSTOOD.contains(&name) {
+            } else if name.is_empty() || name.starts_with("ssl") || KNOWN_PARAMETERS.contains(&name)
+            {
                 continue;
             } else {
                 "an unsupported URL parameter is ignored"
             };
-            if !found.contains(&words) {
-                found.push(words);
+            if !found.contains(&warning) {
+                found.push(warning);
             }
         }
         found
     }
 
-    /// The URL with a relative path of SQLite's taken from `base`. The rest stays as it is.
+    /// Resolves a relative SQLite path against `base`. The rest of the URL is unchanged.
     pub(super) fn based(url: &str, base: &Path) -> Result<String, ConnectionError> {
         let Connection::Sqlite(file) = Connection::parse(url)? else {
             return Ok(url.to_owned());
@@ -194,7 +195,7 @@ impl Connection {
 }
 
 impl fmt::Display for Connection {
-    /// As a URL for people: without a password and without options.
+    /// Formats the URL for display, without the password and the query string.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Connection::Sqlite(file) => write!(f, "sqlite:///{}", file.display()),
@@ -216,18 +217,20 @@ impl fmt::Display for Endpoint {
     }
 }
 
-fn wrong(expected: impl Into<String>) -> ConnectionError {
+fn invalid(expected: impl Into<String>) -> ConnectionError {
     ConnectionError(expected.into())
 }
 
 fn sqlite(rest: &str) -> Result<PathBuf, ConnectionError> {
     let file = rest.split('?').next().unwrap_or(rest);
     match file.strip_prefix('/') {
-        Some(":memory:") => Err(wrong(
+        Some(":memory:") => Err(invalid(
             "sqlite:////path: an in-memory database would be lost when the process exits",
         )),
         Some(path) if !path.is_empty() => Ok(PathBuf::from(path)),
-        _ => Err(wrong("sqlite:////absolute/path or sqlite:///relative/path")),
+        _ => Err(invalid(
+            "sqlite:////absolute/path or sqlite:///relative/path",
+        )),
     }
 }
 
@@ -238,10 +241,10 @@ fn mysql(rest: &str) -> Result<MysqlConnection, ConnectionError> {
     let options = options(query)?;
     if user.is_empty() {
         let expected = "a user before @: mysql+pymysql://USER:PASSWORD@HOST/DATABASE";
-        return Err(wrong(expected));
+        return Err(invalid(expected));
     }
     if database.is_empty() || database.contains('/') {
-        return Err(wrong(
+        return Err(invalid(
             "a database name after the host: mysql+pymysql://USER:PASSWORD@HOST/DATABASE",
         ));
     }
@@ -261,26 +264,27 @@ fn mysql(rest: &str) -> Result<MysqlConnection, ConnectionError> {
     })
 }
 
-/// User, password, and what comes behind `@`; nobody and everything where there is none.
+/// Splits off the user and password, and returns them with the text after `@`. Without credentials, returns an empty
+/// user and the whole input.
 fn split_login(rest: &str) -> (&str, Option<&str>, &str) {
-    let nobody = ("", None, rest);
+    let no_login = ("", None, rest);
     let Some(at) = rest.find([':', '/', '@', '?', '[']) else {
-        return nobody;
+        return no_login;
     };
-    let (user, behind) = rest.split_at(at);
-    if let Some(place) = behind.strip_prefix('@') {
+    let (user, after) = rest.split_at(at);
+    if let Some(place) = after.strip_prefix('@') {
         return (user, None, place);
     }
-    let Some(behind) = behind.strip_prefix(':') else {
-        return nobody;
+    let Some(after) = after.strip_prefix(':') else {
+        return no_login;
     };
-    let before_query = behind.split('?').next().unwrap_or(behind);
-    let end = before_query.rfind('@').or_else(|| behind.rfind('@'));
-    let parts = end.and_then(|end| Some((behind.get(..end)?, behind.get(end + 1..)?)));
-    parts.map_or(nobody, |(password, place)| (user, Some(password), place))
+    let before_query = after.split('?').next().unwrap_or(after);
+    let end = before_query.rfind('@').or_else(|| after.rfind('@'));
+    let parts = end.and_then(|end| Some((after.get(..end)?, after.get(end + 1..)?)));
+    parts.map_or(no_login, |(password, place)| (user, Some(password), place))
 }
 
-/// Hosts divided by commas, as MariaDB's connectors take them, and SQLAlchemy's repeated `host`.
+/// Parses comma-separated hosts (MariaDB connector syntax) and repeated `host` parameters (SQLAlchemy syntax).
 fn endpoints(hosts: &str, options: &[(&str, String)]) -> Result<Vec<Endpoint>, ConnectionError> {
     let named = options.iter().filter(|(name, _)| *name == "host");
     let mut endpoints = std::iter::once(hosts)
@@ -293,7 +297,7 @@ fn endpoints(hosts: &str, options: &[(&str, String)]) -> Result<Vec<Endpoint>, C
         endpoints.push(Endpoint::Tcp("localhost".to_owned(), MYSQL_PORT));
     }
     if endpoints.len() > ENDPOINTS_MAX {
-        return Err(wrong(format!("at most {ENDPOINTS_MAX} hosts")));
+        return Err(invalid(format!("at most {ENDPOINTS_MAX} hosts")));
     }
     Ok(endpoints)
 }
@@ -302,11 +306,11 @@ fn tcp(text: &str) -> Result<Endpoint, ConnectionError> {
     server(text, MYSQL_PORT)
         .map(|(host, port)| Endpoint::Tcp(host, port))
         .ok_or_else(|| {
-            wrong("hosts as host, host:port or [IPv6 address]:port, separated by commas")
+            invalid("hosts as host, host:port or [IPv6 address]:port, separated by commas")
         })
 }
 
-/// A host name or an address, and its port. An address of IPv6 needs brackets only if a port follows.
+/// Parses a host name or IP address with an optional port. An IPv6 address needs brackets only if a port follows.
 pub(super) fn server(text: &str, default_port: u16) -> Option<(String, u16)> {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
@@ -317,7 +321,7 @@ pub(super) fn server(text: &str, default_port: u16) -> Option<(String, u16)> {
     Some((host_in(host)?, port)).filter(|_| port > 0)
 }
 
-/// A host name, or an address in one spelling and without brackets.
+/// Parses a host name or IP address. Addresses are returned in canonical form, without brackets.
 pub(crate) fn host_in(text: &str) -> Option<String> {
     let host = value::without_brackets(text);
     match host.parse::<IpAddr>() {
@@ -326,7 +330,7 @@ pub(crate) fn host_in(text: &str) -> Option<String> {
     }
 }
 
-/// Host and port as one text that [`server`] reads.
+/// Formats a host and port in the form that [`server`] parses.
 pub(crate) fn joined(host: &str, port: u16) -> String {
     match host.contains(':') {
         true => format!("[{host}]:{port}"),
@@ -334,28 +338,28 @@ pub(crate) fn joined(host: &str, port: u16) -> String {
     }
 }
 
-/// Options behind `?`. Unknown ones are about the driver and are skipped; but none that is about TLS, because
-/// leaving it out could mean less of it than was asked for.
+/// Parses the query string. Unknown driver parameters are ignored, but an unknown TLS parameter is an error, because
+/// ignoring it could weaken the requested security.
 fn options(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
     let mut options = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if BEFORE_QUERY.contains(&name) {
-            return Err(wrong(
+            return Err(invalid(
                 "user, password, port and database before the ?: \
                  mysql+pymysql://USER:PASSWORD@HOST:PORT/DATABASE",
             ));
         }
-        if name.starts_with("ssl") && !ABOUT_TLS.contains(&name) {
-            let known = value::one_of(ABOUT_TLS);
-            return Err(wrong(format!("a supported TLS parameter: {known}")));
+        if name.starts_with("ssl") && !TLS_PARAMETERS.contains(&name) {
+            let known = value::one_of(TLS_PARAMETERS);
+            return Err(invalid(format!("a supported TLS parameter: {known}")));
         }
         options.push((name, decoded(value, true, "the query string")?));
     }
     Ok(options)
 }
 
-/// An option's value; of several the last.
+/// Returns the last value of a query parameter.
 fn option<'a>(options: &'a [(&str, String)], name: &str) -> Option<&'a str> {
     let mut values = options.iter().rev().filter(|(other, _)| *other == name);
     values.next().map(|(_, value)| value.as_str())
@@ -365,14 +369,15 @@ fn file(options: &[(&str, String)], name: &str) -> Result<Option<PathBuf>, Conne
     match option(options, name) {
         None => Ok(None),
         Some(path) if path.starts_with('/') => Ok(Some(PathBuf::from(path))),
-        Some(_) => Err(wrong(format!("an absolute path for {name}"))),
+        Some(_) => Err(invalid(format!("an absolute path for {name}"))),
     }
 }
 
-fn truth(options: &[(&str, String)], name: &str) -> Result<Option<bool>, ConnectionError> {
-    let said = option(options, name)
-        .map(|word| value::truth(word).ok_or_else(|| wrong(format!("true or false for {name}"))));
-    said.transpose()
+fn parse_bool(options: &[(&str, String)], name: &str) -> Result<Option<bool>, ConnectionError> {
+    let parsed = option(options, name).map(|word| {
+        value::parse_bool(word).ok_or_else(|| invalid(format!("true or false for {name}")))
+    });
+    parsed.transpose()
 }
 
 fn tls(options: &[(&str, String)]) -> Result<Tls, ConnectionError> {
@@ -380,28 +385,28 @@ fn tls(options: &[(&str, String)]) -> Result<Tls, ConnectionError> {
     let identity = match (file(options, "ssl_cert")?, file(options, "ssl_key")?) {
         (Some(cert), Some(key)) => Some((cert, key)),
         (None, None) => None,
-        _ => return Err(wrong("ssl_cert and ssl_key together")),
+        _ => return Err(invalid("ssl_cert and ssl_key together")),
     };
     let mode = tls_mode(options, ca.is_some(), identity.is_some())?;
     Ok(Tls { mode, ca, identity })
 }
 
-/// Naming a CA asks for all of it; each further option may take a part back.
+/// Derives the TLS mode. Setting a CA implies full verification, which other parameters can relax.
 fn tls_mode(
     options: &[(&str, String)],
     has_ca: bool,
     has_cert: bool,
 ) -> Result<TlsMode, ConnectionError> {
-    let is_off = truth(options, "ssl_disabled")?;
+    let is_off = parse_bool(options, "ssl_disabled")?;
     if is_off == Some(true) {
         return Ok(TlsMode::Off);
     }
     if let Some(word) = option(options, "ssl_mode") {
         return mode(word);
     }
-    let checks_cert = truth(options, "ssl_verify_cert")?;
+    let checks_cert = parse_bool(options, "ssl_verify_cert")?;
     let checks_host =
-        truth(options, "ssl_check_hostname")?.or(truth(options, "ssl_verify_identity")?);
+        parse_bool(options, "ssl_check_hostname")?.or(parse_bool(options, "ssl_verify_identity")?);
     Ok(match (checks_cert, checks_host) {
         (Some(false), _) => TlsMode::Required,
         (_, Some(true)) | (Some(true), None) => TlsMode::VerifyIdentity,
@@ -420,20 +425,20 @@ fn mode(word: &str) -> Result<TlsMode, ConnectionError> {
         "REQUIRED" => Ok(TlsMode::Required),
         "VERIFY_CA" => Ok(TlsMode::VerifyCa),
         "VERIFY_IDENTITY" => Ok(TlsMode::VerifyIdentity),
-        _ => Err(wrong(
+        _ => Err(invalid(
             "ssl_mode to be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
         )),
     }
 }
 
-/// Text with its `%xx` decoded; in options `+` is a blank as well.
+/// Percent-decodes `text`. With `has_plus`, as in query strings, `+` decodes to a space.
 pub(super) fn decoded(text: &str, has_plus: bool, what: &str) -> Result<String, ConnectionError> {
     let text = match has_plus {
         true => text.replace('+', " "),
         false => text.to_owned(),
     };
     let decoded = percent_decode_str(&text).decode_utf8();
-    let decoded = decoded.map_err(|_| wrong(format!("valid percent-encoded UTF-8 in {what}")))?;
+    let decoded = decoded.map_err(|_| invalid(format!("valid percent-encoded UTF-8 in {what}")))?;
     Ok(decoded.into_owned())
 }
 
@@ -450,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_sqlite() {
+    fn parses_sqlite_urls() {
         for (url, file) in [
             ("sqlite:////var/lib/ha.sqlite", "/var/lib/ha.sqlite"),
             ("sqlite:///ha.sqlite", "ha.sqlite"),
@@ -462,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn who_logs_in_where() {
+    fn parses_mysql_credentials_and_endpoints() {
         for (url, shown, password) in [
             (
                 "mysql+pymysql://c:s3cret@10.0.0.1/ceilometer?charset=utf8",
@@ -503,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn as_much_tls_as_was_asked_for() {
+    fn tls_mode_follows_url_parameters() {
         for (options, expected) in [
             ("", TlsMode::Preferred),
             ("connect_timeout=3&whatever=x", TlsMode::Preferred),
@@ -526,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_says_what_would_be_right_and_nothing_of_the_url() {
+    fn errors_give_the_expected_format_without_quoting_the_url() {
         for (url, word) in [
             ("", "sqlite:////path or mysql"),
             ("/var/lib/s3cret.sqlite", "sqlite:////path or mysql"),
@@ -578,7 +583,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_a_password_is_it_comes_through_and_is_not_shown(
+        fn any_encoded_password_is_decoded_and_never_displayed(
             password in "[^\\p{C}]{0,12}",
         ) {
             let coded: String = password.bytes().map(|byte| format!("%{byte:02X}")).collect();
@@ -590,7 +595,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics_and_no_error_repeats_it(text in "\\PC{0,40}", begin in 0..3usize) {
+        fn arbitrary_urls_never_panic_or_appear_in_errors(text in "\\PC{0,40}", begin in 0..3usize) {
             let begin = ["", "mysql://", "mysql://c:"][begin];
             if let Err(error) = Connection::parse(&format!("{begin}{text}")) {
                 prop_assert!(text.len() < 8 || !error.to_string().contains(&text));

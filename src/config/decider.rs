@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use super::spec::{OptionSpec, OptionType, Wrong, wrong};
+use super::spec::{InvalidValue, OptionSpec, OptionType, invalid};
 use super::value::{one_of, words};
 
 words! {
@@ -26,7 +26,7 @@ words! {
         StartTls = "starttls",
         /// TLS from the first byte.
         Implicit = "implicit",
-        /// Not at all.
+        /// No encryption.
         None = "none",
     }
 }
@@ -37,21 +37,21 @@ words! {
 pub struct ClusterMode {
     /// The agents' `[compute] cluster`.
     pub cluster: String,
-    /// Its mode.
+    /// The decider's mode for this cluster.
     pub mode: DeciderMode,
 }
 
 impl OptionType for ClusterMode {
-    const TAKES: &'static str = "CLUSTER:MODE";
+    const TYPE_NAME: &'static str = "CLUSTER:MODE";
 
-    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, InvalidValue> {
         let (cluster, mode) = text.rsplit_once(':').unwrap_or_default();
         let cluster = cluster.trim().to_owned();
         match DeciderMode::parse(mode.trim(), spec, base) {
             Ok(mode) if !cluster.is_empty() && !cluster.contains('\n') => {
                 Ok(ClusterMode { cluster, mode })
             }
-            _ => Err(wrong(format!(
+            _ => Err(invalid(format!(
                 "comma-separated CLUSTER:MODE pairs, where MODE is {}",
                 one_of(DeciderMode::WORDS)
             ))),

@@ -4,13 +4,13 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// The longest host name, RFC 1123.
+/// Maximum length of a host name (RFC 1123).
 pub(super) const HOST_BYTES_MAX: usize = 253;
 
-/// The longest part of a host name between dots, RFC 1123.
+/// Maximum length of one dot-separated label (RFC 1123).
 pub(super) const LABEL_BYTES_MAX: usize = 63;
 
-/// Whether it may be one; a name whose last part is a number is a mistyped address.
+/// Whether `name` is a valid DNS name. A numeric last label is rejected as a mistyped IP address.
 pub(crate) fn is_dns_name(name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     let last = name.rsplit('.').next().unwrap_or_default();

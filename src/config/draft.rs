@@ -20,9 +20,8 @@ use super::sources::{IniFile, Overrides};
 use super::spec::OptionSpec;
 use super::{ConfigText, FILE_BYTES_MAX, Purpose};
 
-/// The options whose values may stand in files of their own, each with the option that names the file: it has the same
-/// name, with `_file` behind it.
-fn in_files() -> impl Iterator<Item = (&'static OptionSpec, &'static OptionSpec)> {
+/// Returns each option whose value can be read from a file, paired with the `<name>_file` option that gives the path.
+fn file_backed_options() -> impl Iterator<Item = (&'static OptionSpec, &'static OptionSpec)> {
     let of_file = |file: &'static OptionSpec| {
         let option = find(file.group, file.name.strip_suffix("_file")?)?;
         Some((option, file))
@@ -30,20 +29,20 @@ fn in_files() -> impl Iterator<Item = (&'static OptionSpec, &'static OptionSpec)
     OPTIONS.iter().filter_map(of_file)
 }
 
-/// What a configuration is made of, lowest first.
+/// The configuration sources, in increasing order of precedence.
 #[derive(Clone, Copy)]
 pub struct Inputs<'a> {
-    /// Configuration files, each above the one before it.
+    /// Configuration files. Later files override earlier ones.
     pub files: &'a [ConfigText],
     /// systemd's credentials: files with names such as `publisher.telemetry_secret`.
     pub credentials: &'a [SecretText],
-    /// The environment, of which `OS_<GROUP>__<OPTION>` counts.
+    /// Environment variables. Only those named `OS_<GROUP>__<OPTION>` are used.
     pub environment: &'a [(String, String)],
-    /// Whether sections and options that nobody knows are errors.
+    /// Whether unknown sections and options are errors.
     pub strict: bool,
 }
 
-/// A configuration whose layers have been put on top of each other.
+/// A merged configuration that has not been validated yet.
 #[derive(Clone, Default)]
 pub struct Draft {
     pub(super) purpose: Purpose,
@@ -52,19 +51,20 @@ pub struct Draft {
     pub(super) files: Vec<PathBuf>,
     pub(super) merged: Merged,
     pub(super) problems: Vec<Problem>,
-    /// The node's name unless an option says otherwise.
+    /// The default for the `host` option.
     pub(super) host_name: String,
 }
 
 impl fmt::Debug for Draft {
-    /// Leaves out what may be secret.
+    /// Omits the values, which may be secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Draft of {:?}", self.files)
     }
 }
 
 impl Draft {
-    /// Reads the layers. What is wrong is told by [`Draft::check`], with all that is still found.
+    /// Parses and merges the sources. Problems are collected here and reported by [`Draft::check`], together with
+    /// validation problems.
     pub fn read(purpose: Purpose, inputs: &Inputs<'_>) -> Self {
         let mut problems = Vec::new();
         let mut linter = Linter::new(inputs.strict);
@@ -103,34 +103,35 @@ impl Draft {
         }
     }
 
-    /// The files that options name for their secrets, of those that this program uses.
+    /// Returns the paths of the secret files that this program needs to read.
     pub fn secret_files(&self) -> Vec<PathBuf> {
-        let used = in_files().filter(|(secret, _)| self.uses(&secret.title()));
+        let used = file_backed_options().filter(|(secret, _)| self.uses(&secret.title()));
         used.filter_map(|(_, file)| self.named_file(file)).collect()
     }
 
-    /// The file that an option names, if it names one and rightly.
+    /// Returns the path in a `*_file` option, if it is set and valid.
     fn named_file(&self, option: &OptionSpec) -> Option<PathBuf> {
-        let path = self.written(option).ok()?.pop()?.text;
+        let path = self.normalised(option).ok()?.pop()?.text;
         (!path.is_empty()).then(|| path.into())
     }
 
-    /// What an option is set to: nothing, one text, or several if it takes several.
+    /// Returns an option's raw values: none if it is unset, several only if it is repeatable.
     pub(super) fn setting(&self, spec: &OptionSpec) -> &[RawValue] {
         self.merged.get(spec.group, spec.name)
     }
 
-    /// Where an option is set.
+    /// Returns the source of an option's value.
     pub(super) fn origin(&self, spec: &OptionSpec) -> Option<&Origin> {
-        self.setting(spec).last().map(|placed| &placed.origin)
+        self.setting(spec).last().map(|raw| &raw.origin)
     }
 
-    /// The directory where a relative path in this option starts.
+    /// Returns the base directory for a relative path in this option.
     pub(super) fn base_of(&self, spec: &OptionSpec) -> PathBuf {
         self.base(self.origin(spec))
     }
 
-    /// The directory where a relative path starts: that of the file that holds it, else that of the first file.
+    /// Returns the base directory for a relative path: the directory of the file that sets it, or else of the first
+    /// configuration file.
     pub(super) fn base(&self, origin: Option<&Origin>) -> PathBuf {
         let file = match origin {
             Some(Origin::File(file, _) | Origin::SecretFile(file)) => Some(file),
@@ -140,9 +141,9 @@ impl Draft {
         directory.map(Path::to_path_buf).unwrap_or_default()
     }
 
-    /// Puts the texts of files in the place of the options whose values they are.
+    /// Sets each secret option to the contents of the file that its `*_file` option names.
     pub(super) fn take_secrets(&mut self, secrets: &[SecretText]) {
-        for (option, file) in in_files() {
+        for (option, file) in file_backed_options() {
             let Some(path) = self.named_file(file) else {
                 continue;
             };

@@ -9,22 +9,22 @@ use std::sync::LazyLock;
 
 use super::spec::{DEFAULT, group_key};
 
-/// The names, as the file itself explains.
+/// The section and option names. The file's header describes its format.
 const NAMES: &str = include_str!("foreign.txt");
 
-/// An option whose value an operator would expect to have an effect here.
+/// An unsupported option that an operator would expect to have an effect.
 pub struct Expected {
-    /// The section.
+    /// The option's section.
     pub group: &'static str,
-    /// The name.
+    /// The option's name.
     pub name: &'static str,
-    /// How the values end that change nothing; the empty text is one of them in any case.
+    /// Suffixes of the values that produce no warning. An empty value never produces one.
     pub harmless: &'static [&'static str],
-    /// What holds instead.
+    /// The warning text, which explains what applies instead.
     pub instead: &'static str,
 }
 
-/// Options that are told one by one, because they would silently mean something else.
+/// Unsupported options that get a warning of their own, because ignoring them silently would be surprising.
 pub static EXPECTED: &[Expected] = &[
     Expected {
         group: DEFAULT,
@@ -100,7 +100,8 @@ pub static EXPECTED: &[Expected] = &[
     },
 ];
 
-/// The options of each section, with the defaults that are known; none if all of it is somebody else's.
+/// Other services' options by section, with their defaults where known. An empty map means that the whole section is
+/// foreign.
 static KNOWN: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| {
     let mut known: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
     let mut group = "";
@@ -123,23 +124,23 @@ fn known(group: &str) -> Option<&'static BTreeMap<&'static str, &'static str>> {
     KNOWN.get(group_key(group).as_str())
 }
 
-/// Whether a whole section is somebody else's.
+/// Whether a whole section belongs to another service.
 pub fn is_section(name: &str) -> bool {
     known(name).is_some_and(BTreeMap::is_empty)
 }
 
-/// Whether an option is somebody else's.
+/// Whether an option belongs to another service.
 pub fn is_option(group: &str, name: &str) -> bool {
     known(group).is_some_and(|options| options.is_empty() || options.contains_key(name))
 }
 
-/// What an option is where nothing sets it, if that is known.
+/// Returns the default of a foreign option, if known.
 pub(super) fn default_of(group: &str, name: &str) -> Option<&'static str> {
     let default = known(group)?.get(name)?;
     Some(*default).filter(|default| !default.is_empty())
 }
 
-/// What holds instead of this value, where somebody would expect it to have an effect.
+/// Returns the warning for an unsupported option whose value an operator would expect to have an effect.
 pub(super) fn instead_of(group: &str, name: &str, value: &str) -> Option<&'static str> {
     let group = group_key(group);
     let expected = EXPECTED
@@ -150,13 +151,13 @@ pub(super) fn instead_of(group: &str, name: &str, value: &str) -> Option<&'stati
     has_effect.then_some(expected.instead)
 }
 
-/// The sections that are somebody else's as a whole.
+/// Returns the sections that belong entirely to other services.
 pub(super) fn sections() -> impl Iterator<Item = &'static str> {
     let whole = KNOWN.iter().filter(|(_, options)| options.is_empty());
     whole.map(|(name, _)| *name)
 }
 
-/// The names of such options in a section of ours.
+/// Returns the names of the foreign options in a section that this project also uses.
 pub(super) fn options_in(group: &str) -> impl Iterator<Item = &'static str> {
     let options = known(group).into_iter();
     options.flat_map(BTreeMap::keys).copied()
@@ -169,7 +170,7 @@ mod tests {
     use crate::config::options::OPTIONS;
 
     #[test]
-    fn what_a_whole_ceilometer_conf_holds_is_known() {
+    fn stock_ceilometer_options_are_recognised_as_foreign() {
         for (group, name) in [
             ("keystone_authtoken", "auth_uri"),
             ("KEYSTONE_AUTHTOKEN", "auth_uri"),
@@ -186,11 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_ours_and_somebody_elses() {
+    fn no_supported_option_is_listed_as_foreign() {
         for (group, names) in KNOWN.iter() {
             for name in names.keys() {
-                let ours = find_by_any_name(group, name);
-                assert!(ours.is_none(), "[{group}] {name}");
+                let supported = find_by_any_name(group, name);
+                assert!(supported.is_none(), "[{group}] {name}");
             }
         }
         for spec in OPTIONS {
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_known() {
+    fn options_with_warnings_are_listed_as_foreign() {
         for expected in EXPECTED {
             let Expected { group, name, .. } = expected;
             assert!(is_option(group, name), "[{group}] {name}");

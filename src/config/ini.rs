@@ -2,76 +2,75 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! The rules are those of oslo.config's parser (its `iniparser.py`):
-//! - `#` or `;` in the first column makes a comment; anywhere else it belongs to the value;
-//! - `[name]` opens a section, which may be opened again later;
-//! - `key = value` or `key: value`, whichever separator comes first;
-//! - an indented line continues the value above it, after a line break; a blank line or a comment
-//!   ends the value;
-//! - a pair of quotes around the first line of a value is taken off.
+//! The rules follow oslo.config's `iniparser.py`:
+//! - `#` or `;` in the first column starts a comment; anywhere else it is part of the value;
+//! - `[name]` opens a section, which may be reopened later;
+//! - `key = value` or `key: value` sets an option, split at the first separator;
+//! - an indented line continues the previous value after a line break; a blank line or a comment ends the value;
+//! - a pair of quotes around the first line of a value is removed.
 
-/// A whole file, in the order of its lines.
+/// A parsed INI file. Each list is in line order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Document {
-    /// Section headers; a section opened twice is here twice.
+    /// Section headers. A section that is opened twice appears twice.
     pub(crate) sections: Vec<Section>,
     /// Assignments.
     pub(crate) entries: Vec<Entry>,
-    /// Lines that are neither.
+    /// Lines with syntax errors.
     pub(crate) faults: Vec<Fault>,
 }
 
 /// A section header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Section {
-    /// What stands between the brackets.
+    /// The name between the brackets.
     pub(crate) name: String,
-    /// Its line, from 1.
+    /// The line number, starting at 1.
     pub(crate) line: usize,
 }
 
 /// An assignment.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// The section it stands in, as written.
+    /// The name of the enclosing section, as written.
     pub(crate) section: String,
     /// The option's name.
     pub(crate) key: String,
-    /// Its value, lines joined by line breaks.
+    /// The value, with continuation lines joined by line breaks.
     pub(crate) value: String,
     /// Whether the whole value was enclosed in quotes.
     pub(crate) is_quoted: bool,
-    /// The line of the name, from 1.
+    /// The line number of the option's name, starting at 1.
     pub(crate) line: usize,
 }
 
 impl std::fmt::Debug for Entry {
-    /// Leaves the value out: it may be a secret.
+    /// Omits the value, which may be a secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: [{}] {}", self.line, self.section, self.key)
     }
 }
 
-/// A line that could not be understood.
+/// A line with a syntax error.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// Its line, from 1.
+    /// The line number, starting at 1.
     pub(crate) line: usize,
-    /// What is wrong with it.
+    /// The kind of syntax error.
     pub(crate) kind: FaultKind,
-    /// The section above it and the line itself, where a known name may be looked for in it. Only
-    /// known names that are found may be shown.
+    /// The enclosing section and the text of the line, used to suggest a known name. Messages may show only the
+    /// suggested name, never the text.
     pub(crate) place: Option<(String, String)>,
 }
 
 impl std::fmt::Debug for Fault {
-    /// Leaves the line out: it may hold half a secret.
+    /// Omits the text of the line, which may contain part of a secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {:?}", self.line, self.kind)
     }
 }
 
-/// What can be wrong with a line. The line itself is never quoted: it may hold half a secret.
+/// A kind of syntax error. Messages never quote the line, which may contain part of a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FaultKind {
     #[error("found neither '=' nor ':' in the line, expected `option = value`")]
@@ -96,18 +95,18 @@ pub(crate) enum FaultKind {
     NamelessHeader,
 }
 
-/// Reads a file.
+/// Parses an INI file.
 pub(crate) fn read(text: &str) -> Document {
     let mut reader = Reader::default();
     for (index, line) in lines(text).enumerate() {
         // Concatenated files have byte order marks after the first line too.
         let line = line.trim_start_matches('\u{feff}');
-        reader.take_line(index + 1, line.trim_end());
+        reader.parse_line(index + 1, line.trim_end());
     }
     reader.document
 }
 
-/// Lines as Python counts them: a carriage return ends one as well, alone or before a line feed.
+/// Splits lines like Python's universal newlines: at LF, CRLF or a lone CR.
 fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.split('\n').flat_map(|line| {
         let line = line.strip_suffix('\r').unwrap_or(line);
@@ -119,57 +118,57 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 struct Reader {
     document: Document,
     scope: Scope,
-    above: Above,
+    previous: PreviousLine,
 }
 
-/// Where an assignment would belong.
+/// The section that the next assignment belongs to.
 #[derive(Default)]
 enum Scope {
-    /// No header yet.
+    /// Before the first section header.
     #[default]
     Nowhere,
-    /// Below a broken header: that was reported, and what follows it would be guesswork.
+    /// After a malformed header. The header was already reported, so its entries are skipped.
     Unknown,
     /// In a section.
     Section(String),
 }
 
-/// What an indented line would continue.
+/// The kind of the previous line, which determines how an indented line is handled.
 #[derive(Default, Clone, Copy)]
-enum Above {
+enum PreviousLine {
     #[default]
     Nothing,
     /// The value of the last entry.
     Value,
-    /// A line that was skipped, and so is its continuation.
+    /// A skipped line. Its continuation lines are skipped too.
     Skipped,
 }
 
 impl Reader {
-    fn take_line(&mut self, number: usize, line: &str) {
+    fn parse_line(&mut self, number: usize, line: &str) {
         match line.chars().next() {
-            None | Some('#' | ';') => self.above = Above::Nothing,
-            Some(' ' | '\t') => self.take_continuation(number, line.trim_start()),
-            Some('[') => self.take_header(number, line),
-            Some(_) => self.take_assignment(number, line),
+            None | Some('#' | ';') => self.previous = PreviousLine::Nothing,
+            Some(' ' | '\t') => self.parse_continuation(number, line.trim_start()),
+            Some('[') => self.parse_header(number, line),
+            Some(_) => self.parse_assignment(number, line),
         }
     }
 
-    fn take_continuation(&mut self, number: usize, rest: &str) {
-        match (self.above, self.document.entries.last_mut()) {
-            (Above::Value, Some(entry)) => {
+    fn parse_continuation(&mut self, number: usize, rest: &str) {
+        match (self.previous, self.document.entries.last_mut()) {
+            (PreviousLine::Value, Some(entry)) => {
                 entry.value.push('\n');
                 entry.value.push_str(rest);
                 entry.is_quoted = false;
             }
-            (Above::Skipped, _) => {}
-            (Above::Nothing | Above::Value, _) => {
+            (PreviousLine::Skipped, _) => {}
+            (PreviousLine::Nothing | PreviousLine::Value, _) => {
                 self.skip(number, FaultKind::NothingToContinue, "");
             }
         }
     }
 
-    fn take_header(&mut self, number: usize, line: &str) {
+    fn parse_header(&mut self, number: usize, line: &str) {
         self.scope = Scope::Unknown;
         let inside = line
             .strip_prefix('[')
@@ -178,7 +177,7 @@ impl Reader {
             None => self.skip(number, FaultKind::OpenHeader, line),
             Some("") => self.skip(number, FaultKind::NamelessHeader, ""),
             Some(name) => {
-                self.above = Above::Nothing;
+                self.previous = PreviousLine::Nothing;
                 self.scope = Scope::Section(name.to_owned());
                 self.document.sections.push(Section {
                     name: name.to_owned(),
@@ -188,9 +187,9 @@ impl Reader {
         }
     }
 
-    fn take_assignment(&mut self, number: usize, line: &str) {
+    fn parse_assignment(&mut self, number: usize, line: &str) {
         let Some((key, value)) = line.split_once(['=', ':']) else {
-            return self.take_word(number, line);
+            return self.parse_bare_line(number, line);
         };
         let key = key.trim();
         if key.is_empty() {
@@ -198,7 +197,7 @@ impl Reader {
         }
         match &self.scope {
             Scope::Nowhere => self.skip(number, FaultKind::NoSection, ""),
-            Scope::Unknown => self.above = Above::Skipped,
+            Scope::Unknown => self.previous = PreviousLine::Skipped,
             Scope::Section(section) => {
                 let unquoted = without_quotes(value.trim());
                 self.document.entries.push(Entry {
@@ -208,14 +207,14 @@ impl Reader {
                     is_quoted: unquoted != value.trim(),
                     line: number,
                 });
-                self.above = Above::Value;
+                self.previous = PreviousLine::Value;
             }
         }
     }
 
-    /// A line with neither a separator nor a bracket in front. What follows a header that lost its
-    /// bracket must not be taken for options of the section above.
-    fn take_word(&mut self, number: usize, line: &str) {
+    /// Handles a line without a separator or an opening bracket. If it looks like a header that lacks its `[`, the
+    /// following entries must not be assigned to the previous section.
+    fn parse_bare_line(&mut self, number: usize, line: &str) {
         if line.ends_with([']', '}', ')']) && !line.contains(char::is_whitespace) {
             self.scope = Scope::Unknown;
             self.skip(number, FaultKind::LostHeader, line);
@@ -235,11 +234,11 @@ impl Reader {
             kind,
             place,
         });
-        self.above = Above::Skipped;
+        self.previous = PreviousLine::Skipped;
     }
 }
 
-/// Takes off one pair of quotes; to oslo.config a lone quote is both of them.
+/// Removes one pair of enclosing quotes. Like oslo.config, treats a lone quote as an empty quoted string.
 fn without_quotes(value: &str) -> &str {
     ['"', '\'']
         .into_iter()
@@ -270,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dialect() {
+    fn parses_assignments_like_oslo_config() {
         for (line, key, value) in [
             ("a = b", "a", "b"),
             ("a=b", "a", "b"),
@@ -309,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_opened_twice_and_a_key_set_twice_are_all_kept() {
+    fn repeated_sections_and_keys_are_all_kept() {
         let found = entries("[A]\nk = 1\nk = 2\n[B]\nk = 3\n[A]\nk = 4\n");
         let brief: Vec<_> = found
             .iter()
@@ -322,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_lines_are_reported_once_and_reading_goes_on() {
+    fn syntax_errors_are_reported_once_and_parsing_continues() {
         use FaultKind::*;
         let text = "k = v\n[S\nlost = 1\n  more\n[]\nlost = 2\n[S] # c\n[S]\nnothing\n  more\n= v\n\n  x\n# c\n  x\nk = v";
         let document = read(text);
@@ -345,12 +344,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_is_too_strange(text in any::<String>()) {
+        fn arbitrary_text_never_panics(text in any::<String>()) {
             read(&text);
         }
 
         #[test]
-        fn no_text_made_of_our_own_signs_is_too_strange(
+        fn arbitrary_ini_punctuation_parses_with_valid_line_numbers(
             text in "[\\[\\]a= :#;\n\t\"'$,\u{feff}\r]{0,80}",
         ) {
             let document = read(&text);
@@ -360,7 +359,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read_back(
+        fn generated_files_round_trip(
             written in prop::collection::vec(
                 ("[A-Za-z_]{1,8}", prop::collection::vec(
                     ("[a-z_]{1,12}", prop::collection::vec("[!-~]([ -~]{0,20}[!-~])?", 1..4)),
@@ -375,7 +374,7 @@ mod tests {
                 text.push_str(&format!("[{section}]\n"));
                 for (key, lines) in keys {
                     expected.push((section.clone(), key.clone(), lines.join("\n")));
-                    // Quotes around it keep whatever quotes the value itself has.
+                    // Enclose the first line in quotes, so that any quotes in the value itself are preserved.
                     let (first, rest) = lines.split_first().unwrap();
                     text.push_str(&format!("{key} = \"{first}\"\n"));
                     for line in rest {

@@ -10,8 +10,8 @@ use super::options::{DatabaseSettings, TransportSettings};
 use super::origin::Origin;
 use super::spec::{DEFAULT, OptionSpec, group_key};
 
-/// Options of Ceilometer and oslo.messaging that hold instead of one of ours wherever they are set, the
-/// first before the next.
+/// Ceilometer and oslo.messaging options that override a more general option, whichever source sets them. Earlier
+/// entries take precedence.
 pub(super) const NARROWER: &[(&str, &str, OptionSpec)] = &[
     (
         "database",
@@ -30,7 +30,7 @@ pub(super) const NARROWER: &[(&str, &str, OptionSpec)] = &[
     ),
 ];
 
-/// The options that oslo.db puts behind a connection's URL.
+/// The option that holds the query parameters that oslo.db appends to the connection URL.
 pub(super) const PARAMETERS: (&str, &str) = ("database", "connection_parameters");
 
 /// An option's key in a source. The leading bracket keeps the `config` crate from parsing dots and

@@ -22,8 +22,8 @@ pub(super) struct Linter {
     strict: bool,
     hints: Hints,
     problems: Vec<Problem>,
-    /// What has no effect here: whole sections first, then options.
-    without_effect: BTreeSet<(bool, String)>,
+    /// Ignored foreign sections and options. The flag is `false` for sections, so they sort first.
+    ignored: BTreeSet<(bool, String)>,
 }
 
 impl Linter {
@@ -89,10 +89,10 @@ impl Linter {
         }
     }
 
-    /// What is left to say once about all layers together.
+    /// Adds one note that lists all ignored foreign names, and returns the collected problems.
     pub(super) fn finish(mut self) -> Vec<Problem> {
-        if !self.without_effect.is_empty() {
-            let all = self.without_effect.into_iter().map(|(_, title)| title);
+        if !self.ignored.is_empty() {
+            let all = self.ignored.into_iter().map(|(_, title)| title);
             let message = format!(
                 "unused sections and options are ignored: {}",
                 Vec::from_iter(all).join(", ")
@@ -126,7 +126,7 @@ impl Linter {
         self.problems.push(problem.about(about));
     }
 
-    /// Lines that are neither sections nor options, each with what it was probably meant to be.
+    /// Reports syntax errors, each with a suggested correction if one is found.
     fn check_faults(&mut self, file: &str, document: &Document) {
         for Fault { line, kind, place } in &document.faults {
             let hint = match (kind, place) {
@@ -145,12 +145,13 @@ impl Linter {
     }
 
     fn check_sections(&mut self, file: &str, document: &Document) {
-        // keystonemiddleware finds its options where another one of it says.
-        let elsewhere = document
+        // keystonemiddleware reads its options from the section that `auth_section` names, so that section is not
+        // unknown.
+        let auth_sections = document
             .entries
             .iter()
             .filter(|entry| entry.key == "auth_section");
-        let mut seen: BTreeSet<&str> = elsewhere.map(|entry| entry.value.as_str()).collect();
+        let mut seen: BTreeSet<&str> = auth_sections.map(|entry| entry.value.as_str()).collect();
         for section in &document.sections {
             if !seen.insert(section.name.as_str()) || names::is_known_section(&section.name) {
                 continue;
@@ -172,7 +173,7 @@ impl Linter {
         let mut lines = HashMap::new();
         for Assignment { spec, entry, .. } in assignments.iter().filter(|line| !line.is_shadowed) {
             let place = (file, entry.line);
-            if let Some((severity, message)) = misread(spec, entry) {
+            if let Some((severity, message)) = suspicious_content(spec, entry) {
                 self.report(severity, message, place, spec.title());
             }
             if let Some(line) = lines.insert(spec.key(), entry.line)
@@ -201,21 +202,25 @@ impl Linter {
 
     fn note_foreign(&mut self, group: &str, name: &str) {
         let key = group_key(group);
-        let is_it = |known: (&str, &str)| known == (&*key, name);
-        if NARROWER.iter().any(|(group, name, _)| is_it((group, name))) || is_it(PARAMETERS) {
-            // It has its effect.
+        let is_same_option = |known: (&str, &str)| known == (&*key, name);
+        if NARROWER
+            .iter()
+            .any(|(group, name, _)| is_same_option((group, name)))
+            || is_same_option(PARAMETERS)
+        {
+            // This option is supported, so it is not listed as ignored.
         } else if foreign::is_section(group) {
             let title = format!("[{}]", shorten(group));
-            self.without_effect.insert((false, title));
+            self.ignored.insert((false, title));
         } else {
             let title = format!("[{group}] {}", shorten(name));
-            self.without_effect.insert((true, title));
+            self.ignored.insert((true, title));
         }
     }
 }
 
-/// What a value was probably not meant to hold.
-fn misread(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)> {
+/// Detects probably unintended content in a value: invalid UTF-8 or an inline comment.
+fn suspicious_content(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)> {
     let is_secret = spec.form.is_secret() || spec.form == Form::Multi;
     if entry.value.contains(char::REPLACEMENT_CHARACTER) {
         let severity = match is_secret {

@@ -5,26 +5,26 @@
 use super::options::OPTIONS;
 use super::spec::{DEFAULT, OptionSpec};
 
-/// The option of this section and name; section names are compared as oslo.config does, without
-/// regard to case but for DEFAULT.
+/// Finds an option by its current section and name. As in oslo.config, section names other than `DEFAULT` are
+/// case-insensitive.
 pub fn find(group: &str, name: &str) -> Option<&'static OptionSpec> {
     let (spec, rank) = find_by_any_name(group, name)?;
     (rank == 0).then_some(spec)
 }
 
-/// The option that has this section and name or once had them, and how many of its names come before
-/// this one: none before the one that holds.
+/// Finds an option by its current or a deprecated name. Also returns the name's rank: 0 for the current name, higher
+/// for deprecated ones.
 pub fn find_by_any_name(group: &str, name: &str) -> Option<(&'static OptionSpec, usize)> {
-    let is_it = |known: (&str, &str)| known.1 == name && same_group(known.0, group);
+    let is_match = |known: (&str, &str)| known.1 == name && same_group(known.0, group);
     let found = |spec: &'static OptionSpec| {
         let old = spec.deprecated.iter().copied();
         let mut names = std::iter::once(spec.key()).chain(old);
-        Some((spec, names.position(is_it)?))
+        Some((spec, names.position(is_match)?))
     };
     OPTIONS.iter().find_map(found)
 }
 
-/// Whether two section names are one section.
+/// Whether two section names refer to the same section.
 pub fn same_group(a: &str, b: &str) -> bool {
     a == b || (a != DEFAULT && b != DEFAULT && a.eq_ignore_ascii_case(b))
 }
@@ -35,7 +35,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn names_are_unique_and_old_names_lead_to_one_option() {
+    fn current_and_deprecated_names_are_unique() {
         let mut seen = HashSet::new();
         for spec in OPTIONS {
             let own = std::iter::once((spec.group, spec.name));
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn every_option_is_explained() {
+    fn every_option_has_well_formed_help() {
         for spec in OPTIONS {
             assert!(
                 spec.help.ends_with('.') && !spec.help.contains("  "),
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn names_need_no_quoting_anywhere() {
+    fn option_names_contain_only_identifier_characters() {
         for spec in OPTIONS {
             for text in [spec.group, spec.name] {
                 assert!(
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn only_default_has_to_be_in_capitals() {
+    fn only_the_default_section_is_case_sensitive() {
         assert!(find("DATABASE", "connection").is_some());
         assert!(find("DEFAULT", "debug").is_some());
         assert!(find("default", "debug").is_none());

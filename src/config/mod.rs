@@ -4,7 +4,7 @@
 //! declared in [`options`]; `settings` checks options against each other. All problems are reported
 //! together.
 //!
-//! The caller reads the files. A relative path starts at the directory of the file that contains it.
+//! The caller reads the files. A relative path is resolved against the directory of the file that contains it.
 //!
 //! Pure: no I/O and no clock.
 
@@ -80,21 +80,21 @@ pub(crate) use options::StorageProbeSettings;
 pub(crate) use options::{CatalogSettings, NotifySettings, RotationSettings};
 pub(crate) use problem::settle;
 
-/// The longest file that is read, in bytes. A whole commented `ceilometer.conf` has 100 KB; a longer
-/// one is something else and is refused as a whole.
+/// Maximum size of a configuration file, in bytes; larger files are rejected. A fully commented `ceilometer.conf` is
+/// about 100 KB.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// A configuration file that somebody has read.
+/// The path and contents of a configuration file.
 #[derive(Clone)]
 pub struct ConfigText {
-    /// Where it was read; messages and relative paths go by it.
+    /// The file's path, used in messages and to resolve relative paths.
     pub path: PathBuf,
-    /// What it says.
+    /// The file's contents.
     pub text: String,
 }
 
 impl std::fmt::Debug for ConfigText {
-    /// Leaves the text out: it holds secrets.
+    /// Omits the text, which contains secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -105,39 +105,38 @@ impl std::fmt::Debug for ConfigText {
     }
 }
 
-/// Settings that can be used.
+/// A successfully validated configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// What holds.
+    /// The effective settings.
     pub settings: Settings,
-    /// What is odd about it: warnings and notes, in the order of files and lines.
+    /// Warnings and notes, ordered by file and line.
     pub warnings: Vec<Problem>,
-    /// The options that something sets, in the order of their table, and where; also those that are
-    /// set to their default.
+    /// The explicitly set options and their origins, in declaration order. Includes options set to their default value.
     pub options: Vec<SetOption>,
-    /// What was read, for the next reload.
+    /// The merged raw values, kept for comparison at the next reload.
     pub texts: Draft,
 }
 
-/// What a program needs of the configuration. The files are shared: a compute node may hold a copy of
-/// a controller's, so what is wrong with options that a program doesn't use is only a warning to it.
+/// The kind of program that loads the configuration, which determines the options it uses. A compute node may have a
+/// copy of a controller's file, so errors in unused options are only warnings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Purpose {
-    /// The agent: no collector, no database.
+    /// The agent, which ignores collector and database options.
     Agent,
-    /// The collector: no probes.
+    /// The collector, which ignores probe options.
     Collector,
-    /// The operator's commands: the database alone.
+    /// Operator commands, which need only the database.
     Operator,
-    /// Tools that send and receive messages themselves: no probes, no database.
+    /// Tools that send or receive messages directly, which ignore probe and database options.
     Wire,
-    /// All of it.
+    /// A program that uses all options.
     #[default]
     Everything,
 }
 
-/// How the titles of options begin that agents alone read.
-const OF_AGENTS: &[&str] = &[
+/// Title prefixes of the options that only agents read.
+const AGENT_OPTIONS: &[&str] = &[
     "[compute]",
     "[central]",
     "[agent]",
@@ -150,15 +149,15 @@ const OF_AGENTS: &[&str] = &[
     "[DEFAULT] reserved_metadata_",
 ];
 
-/// Likewise of those about the message broker.
-const OF_BROKER: &[&str] = &[
+/// Title prefixes of the message broker's options.
+const BROKER_OPTIONS: &[&str] = &[
     "[DEFAULT] transport_url",
     "[DEFAULT] control_exchange",
     "[oslo_messaging_rabbit]",
 ];
 
-/// Likewise of those that collectors alone read.
-const OF_COLLECTORS: &[&str] = &[
+/// Title prefixes of the options that only collectors read.
+const COLLECTOR_OPTIONS: &[&str] = &[
     "[collector]",
     "[DEFAULT] meter_dispatchers",
     "[DEFAULT] nova_control_exchange",
@@ -167,14 +166,15 @@ const OF_COLLECTORS: &[&str] = &[
     "[service_credentials]",
 ];
 
-/// Likewise of those that only operators' programs read.
-const OF_OPERATORS: &[&str] = &["[dashboard]"];
+/// Title prefixes of the options that only operator commands read.
+const OPERATOR_OPTIONS: &[&str] = &["[dashboard]"];
 
-/// The section that only the decider reads. [`Purpose`] is released, so the decider is [`Draft::for_decider`].
-const OF_DECIDERS: &[&str] = &["[decider]"];
+/// The section that only the decider reads. [`Purpose`] is released API and cannot gain a variant, so the decider uses
+/// [`Draft::for_decider`].
+const DECIDER_OPTIONS: &[&str] = &["[decider]"];
 
 impl Purpose {
-    /// The program that reads a configuration for this.
+    /// Returns the name of the program with this purpose.
     fn program(self) -> &'static str {
         match self {
             Purpose::Agent => "ceilometer-polling-ha",
@@ -186,19 +186,24 @@ impl Purpose {
 
     fn unused(self) -> impl Iterator<Item = &'static str> {
         let lists: &[&[&str]] = match self {
-            Purpose::Agent => &[OF_COLLECTORS, OF_OPERATORS, OF_DECIDERS, &["[database]"]],
-            Purpose::Collector => &[OF_AGENTS, OF_OPERATORS, OF_DECIDERS],
+            Purpose::Agent => &[
+                COLLECTOR_OPTIONS,
+                OPERATOR_OPTIONS,
+                DECIDER_OPTIONS,
+                &["[database]"],
+            ],
+            Purpose::Collector => &[AGENT_OPTIONS, OPERATOR_OPTIONS, DECIDER_OPTIONS],
             Purpose::Operator => &[
-                OF_AGENTS,
-                OF_BROKER,
-                OF_COLLECTORS,
-                OF_DECIDERS,
+                AGENT_OPTIONS,
+                BROKER_OPTIONS,
+                COLLECTOR_OPTIONS,
+                DECIDER_OPTIONS,
                 &["[publisher]"],
             ],
             Purpose::Wire => &[
-                OF_AGENTS,
-                OF_OPERATORS,
-                OF_DECIDERS,
+                AGENT_OPTIONS,
+                OPERATOR_OPTIONS,
+                DECIDER_OPTIONS,
                 &["[database]", "[DEFAULT] meter_dispatchers"],
             ],
             Purpose::Everything => &[],
@@ -208,7 +213,7 @@ impl Purpose {
 
     /// Whether a program reads this section, or the section of this option.
     fn uses(self, title: &str) -> bool {
-        !self.unused().any(|beginning| title.starts_with(beginning))
+        !self.unused().any(|prefix| title.starts_with(prefix))
     }
 }
 
@@ -226,7 +231,9 @@ impl Draft {
     fn uses(&self, title: &str) -> bool {
         let is_in = |sections: &[&str]| sections.iter().any(|name| title.starts_with(name));
         match self.is_decider {
-            true => is_in(OF_DECIDERS) || (self.purpose.uses(title) && !is_in(OF_OPERATORS)),
+            true => {
+                is_in(DECIDER_OPTIONS) || (self.purpose.uses(title) && !is_in(OPERATOR_OPTIONS))
+            }
             false => self.purpose.uses(title),
         }
     }
@@ -244,8 +251,8 @@ impl Draft {
     }
 }
 
-/// Reads files, each above the one before it, and `OS_<GROUP>__<OPTION>` variables above them all:
-/// for whoever has no credentials and no files with secrets beside them. See [`Draft`].
+/// Loads and validates configuration files and `OS_<GROUP>__<OPTION>` variables. Later files override earlier ones, and
+/// variables override all files. To use credentials or secret files, see [`Draft`].
 pub fn load(
     purpose: Purpose,
     files: &[ConfigText],

@@ -11,14 +11,15 @@ use super::spec::{DEFAULT, OptionSpec};
 /// A misspelt header in the legacy sample file, which must keep working.
 pub(super) const MISSPELT_DEFAULT: &str = "DEAFULT";
 
-/// Longer names are not repeated in a message: they are rather a line gone astray.
+/// Maximum length of a name that is quoted in a message. A longer one is probably a stray line, which may contain a
+/// secret.
 const NAME_CHARS_MAX: usize = 64;
 
-/// How many unknown names of one configuration are compared with the known ones. A file with more is
-/// no configuration of ours; further names are told without a suggestion.
+/// Maximum number of suggestions computed for one configuration. Further unknown names are reported without one; a file
+/// with so many is probably meant for another program.
 const HINTS_MAX: usize = 200;
 
-/// Whether options of ours stand in this section, older names included.
+/// Whether this section contains a supported option, under a current or deprecated name.
 pub(super) fn is_own_section(name: &str) -> bool {
     OPTIONS.iter().any(|spec| {
         let old = spec.deprecated.iter().map(|(group, _)| *group);
@@ -30,63 +31,66 @@ pub(super) fn is_known_section(name: &str) -> bool {
     is_own_section(name) || foreign::is_section(name)
 }
 
-/// Finds what unknown names were probably meant to be, so often and no more.
+/// Suggests corrections for unknown names, at most `HINTS_MAX` times.
 #[derive(Default)]
 pub(super) struct Hints {
     given: usize,
 }
 
 impl Hints {
-    /// `; the nearest known one is [compute]`, or nothing.
+    /// Suggests a section, as in `; did you mean [compute]`. Empty if none is similar.
     pub(super) fn section(&mut self, name: &str) -> String {
         let own = OPTIONS.iter().map(|spec| spec.group);
-        self.look(|| match nearest(name, own.chain(foreign::sections())) {
-            Some(meant) => format!("; did you mean [{meant}]"),
+        self.within_budget(|| match nearest(name, own.chain(foreign::sections())) {
+            Some(suggestion) => format!("; did you mean [{suggestion}]"),
             None => String::new(),
         })
     }
 
-    /// `; the nearest known one is compute.ping_count` for the name of a credential, or nothing.
+    /// Suggests a credential name, as in `; did you mean compute.ping_count`. Empty if none is similar.
     pub(super) fn credential(&mut self, name: &str) -> String {
-        self.look(|| {
+        self.within_budget(|| {
             let known = OPTIONS
                 .iter()
                 .map(|spec| format!("{}.{}", spec.group, spec.name));
             let known: Vec<String> = known.collect();
             match nearest(name, known.iter().map(String::as_str)) {
-                Some(meant) => format!("; did you mean {meant}"),
+                Some(suggestion) => format!("; did you mean {suggestion}"),
                 None => String::new(),
             }
         })
     }
 
-    /// What an unknown option of one of our sections was probably meant to be.
+    /// Suggests a correction for an unknown option in a supported section.
     pub(super) fn option(&mut self, group: &str, name: &str) -> String {
         let mut letters = name.chars();
         let hint = match letters.all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
             true => "",
             false => ", expected a name of letters, digits and '_' before the separator",
         };
-        format!("{hint}{}", self.look(|| meant(group, name)))
+        format!(
+            "{hint}{}",
+            self.within_budget(|| option_suggestion(group, name))
+        )
     }
 
-    /// The section that a line with a bracket was probably meant to open.
+    /// Suggests a section for a malformed header line.
     pub(super) fn header(&mut self, line: &str) -> String {
         let name = line.trim_start_matches(['[', '(', '{']);
         let name = name.split([']', ')', '}', '#', ';']).next();
         self.section(name.unwrap_or_default().trim())
     }
 
-    /// The option that the first word of a line was probably meant to be.
+    /// Suggests an option for the first word of a line without a separator.
     pub(super) fn line(&mut self, group: &str, line: &str) -> String {
         let word = line.split_whitespace().next().unwrap_or_default();
-        self.look(|| match neighbours(group, word).as_slice() {
+        self.within_budget(|| match similar_names(group, word).as_slice() {
             [] => String::new(),
             several => format!("; did you mean {}", several.join(" or ")),
         })
     }
 
-    fn look(&mut self, hint: impl FnOnce() -> String) -> String {
+    fn within_budget(&mut self, hint: impl FnOnce() -> String) -> String {
         self.given += 1;
         match self.given <= HINTS_MAX {
             true => hint(),
@@ -95,8 +99,9 @@ impl Hints {
     }
 }
 
-/// The same name in another section, else the nearest names of this one, else those of another.
-fn meant(group: &str, name: &str) -> String {
+/// Suggests, in order of preference: the same name in another section, similar names in this section, or similar names
+/// in other sections.
+fn option_suggestion(group: &str, name: &str) -> String {
     let elsewhere = |names: &[&str]| {
         let of_name = OPTIONS.iter().filter(|spec| names.contains(&spec.name));
         let titles: Vec<String> = of_name.map(|spec| spec.title()).collect();
@@ -106,7 +111,7 @@ fn meant(group: &str, name: &str) -> String {
         }
     };
     let same = elsewhere(&[name]);
-    match neighbours(group, name).as_slice() {
+    match similar_names(group, name).as_slice() {
         _ if !same.is_empty() => same,
         [] => elsewhere(&all_nearest(name, OPTIONS.iter().map(|spec| spec.name))),
         [one] => format!("; did you mean {one}"),
@@ -114,8 +119,8 @@ fn meant(group: &str, name: &str) -> String {
     }
 }
 
-/// The nearest known names of a section: those that hold, older ones, and those of other services.
-fn neighbours(group: &str, name: &str) -> Vec<&'static str> {
+/// Returns the most similar names in a section, among current, deprecated and foreign options.
+fn similar_names(group: &str, name: &str) -> Vec<&'static str> {
     let here = OPTIONS
         .iter()
         .filter(|spec| same_group(spec.group, group))
@@ -128,7 +133,7 @@ fn neighbours(group: &str, name: &str) -> Vec<&'static str> {
     all_nearest(name, here.chain(old).chain(foreign::options_in(group)))
 }
 
-/// A name, if it is one; a line that went astray may hold a secret and is only counted.
+/// Returns `name` if it looks like a name, or else only its length, because a stray line may contain a secret.
 pub(super) fn shorten(name: &str) -> String {
     let count = name.chars().count();
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/".contains(c);
@@ -139,7 +144,7 @@ pub(super) fn shorten(name: &str) -> String {
     }
 }
 
-/// `OS_COMPUTE__PING_COUNT` is `[compute] ping_count`; most other variables are none of ours.
+/// Maps `OS_COMPUTE__PING_COUNT` to `[compute] ping_count`. Returns `None` for variables of any other form.
 pub(super) fn option_of_variable(variable: &str) -> Option<(String, String)> {
     let (group, name) = variable.strip_prefix("OS_")?.split_once("__")?;
     let group = if group == DEFAULT {
@@ -156,7 +161,7 @@ pub(super) fn option_of_credential(credential: &str) -> Option<&'static OptionSp
     find_by_any_name(group, name).map(|(spec, _)| spec)
 }
 
-/// The section that a header opens.
+/// Maps the legacy misspelling of `DEFAULT` to the correct name. Other names are unchanged.
 pub(super) fn real_section(name: &str) -> &str {
     match name {
         MISSPELT_DEFAULT => DEFAULT,

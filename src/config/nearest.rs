@@ -2,12 +2,12 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// Longer names are not compared: no option is half as long, and the work grows with the square of
-/// the length. What is lost is a suggestion.
+/// Maximum length of a name that gets a suggestion. The comparison takes quadratic time, and no option name is half as
+/// long.
 const NAME_CHARS_MAX: usize = 64;
 
-/// The candidate with the fewest typing slips between it and `name`, if they are few enough for the
-/// two to be the same word: a third of its letters, two at least.
+/// Returns the candidate with the smallest edit distance to `name`. The distance may be at most a third of the name's
+/// length or 2, whichever is greater.
 pub(crate) fn nearest<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,
@@ -15,7 +15,7 @@ pub(crate) fn nearest<'a>(
     all_nearest(name, candidates).into_iter().next()
 }
 
-/// All candidates that have as few slips as that one, each once.
+/// Like [`nearest`], but returns all distinct candidates that tie for the smallest distance.
 pub(crate) fn all_nearest<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,
@@ -25,19 +25,19 @@ pub(crate) fn all_nearest<'a>(
         return Vec::new();
     }
     let wanted = name.replace('-', "_").to_ascii_lowercase();
-    let mut fewest = (count / 3).max(2);
+    let mut best_distance = (count / 3).max(2);
     let mut found: Vec<&str> = Vec::new();
     for candidate in candidates {
-        if candidate.len().abs_diff(count) > fewest || found.contains(&candidate) {
+        if candidate.len().abs_diff(count) > best_distance || found.contains(&candidate) {
             continue;
         }
-        let slips = strsim::osa_distance(&wanted, &candidate.to_ascii_lowercase());
-        if slips > fewest || slips >= candidate.len() {
+        let distance = strsim::osa_distance(&wanted, &candidate.to_ascii_lowercase());
+        if distance > best_distance || distance >= candidate.len() {
             continue;
         }
-        if slips < fewest {
+        if distance < best_distance {
             found.clear();
-            fewest = slips;
+            best_distance = distance;
         }
         found.push(candidate);
     }
@@ -51,8 +51,8 @@ mod tests {
     const KNOWN: &[&str] = &["ping_count", "ping_timeout", "ping_interval", "cluster"];
 
     #[test]
-    fn slips_of_the_finger_are_understood() {
-        for (typed, meant) in [
+    fn common_typos_match_the_intended_name() {
+        for (typed, intended) in [
             ("png_count", Some("ping_count")),
             ("ping_cuont", Some("ping_count")),
             ("ping-count", Some("ping_count")),
@@ -64,18 +64,18 @@ mod tests {
             ("x", None),
             ("", None),
         ] {
-            assert_eq!(nearest(typed, KNOWN.iter().copied()), meant, "{typed:?}");
+            assert_eq!(nearest(typed, KNOWN.iter().copied()), intended, "{typed:?}");
         }
     }
 
     #[test]
-    fn names_that_are_as_near_are_all_told() {
+    fn all_equally_close_names_are_returned() {
         let near = all_nearest("ping_tim", ["ping_time", "other", "ping_tin", "ping_time"]);
         assert_eq!(near, ["ping_time", "ping_tin"]);
     }
 
     #[test]
-    fn a_name_without_end_costs_nothing() {
+    fn overlong_name_gets_no_suggestion() {
         assert_eq!(nearest(&"p".repeat(1 << 20), KNOWN.iter().copied()), None);
     }
 }

@@ -10,10 +10,12 @@ use super::problem::{Problem, Severity};
 use super::transport::BrokerSettings;
 use super::values::Values;
 
-/// Each URL costs a connection. Deployments list one per OpenStack service; further ones are ignored with a warning.
+/// Maximum number of `messaging_urls`; further ones are ignored with a warning. Each URL costs a connection, and
+/// deployments list one per OpenStack service.
 const URLS_MAX: usize = 32;
 
-/// Those of `messaging_urls` and, if one is configured, the broker for samples.
+/// Returns the brokers in `messaging_urls`, preceded by the broker for samples if it is configured or the list is
+/// empty.
 pub(crate) fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
     let (mut brokers, _) = read(draft);
     if settings.broker.is_chosen || brokers.is_empty() {
@@ -48,11 +50,12 @@ pub(super) fn check(settings: &Settings, values: &mut Values<'_>) {
     values.problems.extend(read(draft).1);
 }
 
-/// An unusable URL is only a warning, because the file may be shared with a Ceilometer that has other drivers.
+/// Parses `messaging_urls`. An unusable URL is only a warning, because the file may be shared with a Ceilometer that
+/// has other drivers.
 fn read(draft: &Draft) -> (Vec<BrokerSettings>, Vec<Problem>) {
     let option = &NotificationSettings::messaging_urls;
     let (mut brokers, mut problems) = (Vec::new(), Vec::new());
-    let urls = draft.written(option).unwrap_or_default();
+    let urls = draft.normalised(option).unwrap_or_default();
     for (index, (url, raw)) in urls.iter().zip(draft.setting(option)).enumerate() {
         let mut warn = |message: String| {
             let problem = Problem::new(Warning, message);

@@ -20,8 +20,8 @@ use super::rules::{database_url, http_url, interface, keystone_url, sources};
 use super::spec::Form::Multi;
 use super::spec::Reload::Restart;
 use super::spec::{
-    DEFAULT, Defaults, OptionSpec, OptionType, Reader, TRANSPORT_URL, TypedOption, Wrong, later,
-    options, wrong,
+    DEFAULT, Defaults, InvalidValue, OptionSpec, OptionType, Reader, TRANSPORT_URL, TypedOption,
+    deferred, invalid, options,
 };
 use super::storage_entries;
 use super::subnet::Subnet;
@@ -29,23 +29,21 @@ use super::transport::BrokerSettings;
 use super::value::{one_of, words};
 use crate::model::Secret;
 
-/// The most probes a round may send to one gateway. A hundred at the shortest spacing take a second;
-/// more would be a flood, not a probe.
+/// Maximum `ping_count`. At the shortest spacing, 100 pings take a second; more would flood the gateway.
 const PING_COUNT_MAX: i64 = 100;
 
-/// The most samples a batch may hold. Beyond some thousand rows a statement gains nothing (measured
-/// on SQLite, MariaDB and PostgreSQL), and all of a batch is lost if the process dies.
+/// Maximum `batch_size`. Statements gain nothing beyond a few thousand rows (measured on SQLite, MariaDB and
+/// PostgreSQL), and a crash loses the whole batch.
 const BATCH_SIZE_MAX: i64 = 10_000;
 
-/// The most that a plug-in may be allowed to print in one round, in KiB. What is printed is held in
-/// memory and read before anything of it is believed; a greater `output_max` is refused.
+/// Maximum `output_max`, in KiB. A plug-in's whole output is buffered in memory and parsed before any of it is
+/// accepted.
 const PLUGIN_OUTPUT_KIB_MAX: i64 = 1024;
 
-/// The most deliveries that wait for an acknowledgement: each holds a body of up to 4 MiB.
+/// Maximum `prefetch`. Each unacknowledged delivery holds a body of up to 4 MiB.
 const PREFETCH_MAX: i64 = 10_000;
 
-/// The largest spool of a publisher, in MiB. It has no more segments than are looked at in a moment when an
-/// agent starts; a greater `spool_max_mb` is refused.
+/// Maximum `spool_max_mb`. It keeps the number of segments small enough for the agent to scan quickly at startup.
 const SPOOL_MB_MAX: i64 = 1024;
 
 words! {
@@ -60,12 +58,12 @@ words! {
         Ipmi = "ipmi",
     }
 
-    /// Where a collector puts samples.
+    /// A destination to which the collector writes samples.
     Dispatcher {
-        /// Into the database.
+        /// The database.
         #[default]
         Database = "database",
-        /// From the database on to Gnocchi.
+        /// Gnocchi, exported from the database.
         Gnocchi = "gnocchi",
     }
 
@@ -78,7 +76,7 @@ words! {
         Success = "success",
     }
 
-    /// What libvirt drives.
+    /// The libvirt driver type.
     Hypervisor {
         /// KVM.
         #[default]
@@ -97,7 +95,7 @@ words! {
 
     /// Whether a collector consumes from the message broker.
     ConsumeNotifier {
-        /// If the configuration says where the broker is.
+        /// Only if a broker is configured.
         #[default]
         Auto = "auto",
         /// Always.
@@ -131,46 +129,46 @@ options! {
         /// Directory for the agent's epoch, known gateways, generated secret and default database.
         state_path: PathBuf = "/var/lib/ceilometer-ha", reload: Restart;
         and {
-            /// How much is logged, and where to.
+            /// Log level and destinations.
             log: LogSettings = LogSettings::read;
-            /// What the process asks of the system for itself.
+            /// Memory locking, scheduling and core dumps.
             process: ProcessSettings = ProcessSettings::read;
-            /// Which user metadata goes into readings.
+            /// Selection of the user metadata included in readings.
             reserved: Reserved = Reserved::read;
-            /// What the probes do.
+            /// Storage probes and node tags.
             compute: ComputeSettings = ComputeSettings::read;
-            /// Which libvirt is asked.
+            /// The libvirt connection.
             libvirt: LibvirtSettings = LibvirtSettings::read;
             /// External probes.
             central: CentralSettings = CentralSettings::read;
-            /// What else concerns the agent alone.
+            /// Other agent settings.
             agent: AgentSettings = AgentSettings::read;
             /// Custom pollsters.
             plugins: PluginSettings = PluginSettings::read;
             /// BMC access.
             ipmi: IpmiSettings = IpmiSettings::read;
-            /// Whether this node resets itself.
+            /// Watchdog reset of an isolated node.
             self_fencing: SelfFencingSettings = SelfFencingSettings::read;
             /// Receiving and batching.
             collector: CollectorSettings = CollectorSettings::read;
             /// Database connection and retention.
             database: DatabaseSettings = DatabaseSettings::read;
-            /// Where Gnocchi is, and what it gets.
+            /// Export to Gnocchi.
             gnocchi: GnocchiSettings = GnocchiSettings::read;
             /// Keystone credentials.
             credentials: CredentialSettings = CredentialSettings::read;
-            /// The pages and the API.
+            /// The web dashboard and API.
             dashboard: DashboardSettings = DashboardSettings::read;
-            /// How readings are signed, and where they go.
+            /// Signing and destinations of readings.
             publisher: PublisherSettings = PublisherSettings::read;
-            /// What notifier:// publishers do.
+            /// Settings of `notifier://` publishers.
             publisher_notifier: NotifierSettings = NotifierSettings::read;
             /// The message broker.
-            broker: BrokerSettings = later;
+            broker: BrokerSettings = deferred;
         }
     }
 
-    /// How much is logged, and where to.
+    /// Log level and destinations.
     LogSettings in "DEFAULT" {
         /// Log at debug level, including every polling round and batch.
         debug: bool = "false";
@@ -191,14 +189,14 @@ options! {
         /// Write JSON lines to standard error and log_file.
         use_json: bool = "false", reload: Restart;
         and {
-            /// The file that log_file and log_dir lead to.
-            file: Option<PathBuf> = later;
-            /// The full name of syslog's facility; None for no syslog.
-            syslog_facility: Option<String> = later;
+            /// The log file's path, derived from `log_file` and `log_dir`.
+            file: Option<PathBuf> = deferred;
+            /// The full syslog facility name, or `None` if syslog is disabled.
+            syslog_facility: Option<String> = deferred;
         }
     }
 
-    /// What a process asks of the system for itself.
+    /// Memory locking, scheduling and core dumps.
     ProcessSettings in "DEFAULT" {
         /// Lock the agent's memory so that a swapping node still reports. Needs CAP_IPC_LOCK or unlimited
         /// RLIMIT_MEMLOCK to take effect.
@@ -230,7 +228,7 @@ options! {
         nova_control_exchange: String = "nova", reload: Restart;
     }
 
-    /// Which of the metadata that users give their instances goes into readings, as `user_metadata`.
+    /// Selects the instance metadata that readings include as `user_metadata`.
     Reserved in "DEFAULT" {
         /// Key prefixes of instance metadata to copy to user_metadata, with the prefix removed and dots as
         /// underscores. No effect at present: libvirt exposes no user metadata.
@@ -241,13 +239,13 @@ options! {
         reserved_metadata_length: usize = "256", range: 0.0..=i32::MAX as f64;
     }
 
-    /// What the storage probes do.
+    /// Storage probes and node tags.
     ComputeSettings in "compute" {
         /// Storage gateways to ping, then services to probe: tcp://HOST:PORT, nfs://HOST, iscsi://HOST, or ceph://
         /// followed by Ceph's mon_host. Prefer IP addresses: DNS may fail in an outage.
         storage_server_address: Vec<String>, takes: "list of addresses, host names or services",
             rule: storage_entries::servers;
-        /// Pings per gateway per round; only one is sent while there is no loss. Four tell packet loss from an
+        /// Pings per gateway per round; only one is sent while there is no loss. Four distinguish packet loss from an
         /// outage within a second.
         ping_count: u16 = "4", range: 1.0..=PING_COUNT_MAX as f64;
         /// Highest loss ratio at which a gateway is reachable. If not 0.5, also set ping_ratio_meaning.
@@ -285,7 +283,7 @@ options! {
         storage_probe_timeout: Duration = "5", range: 0.5..=60.0;
     }
 
-    /// Which libvirt is asked, and for how long.
+    /// The libvirt connection and its timeout.
     LibvirtSettings in "compute" {
         /// Selects the default libvirt_uri; kvm and qemu mean qemu:///system.
         libvirt_type: Hypervisor = "kvm", deprecated: &[(DEFAULT, "libvirt_type")];
@@ -311,7 +309,7 @@ options! {
         learn_hosts: bool = "true";
     }
 
-    /// What concerns the agent alone.
+    /// Other agent settings.
     AgentSettings in "agent" {
         /// Address of the agent's unauthenticated /metrics, /healthz and /readyz; empty disables them.
         http_listen: Option<SocketAddr> = "127.0.0.1:9180", reload: Restart;
@@ -403,9 +401,9 @@ options! {
     /// Compatibility with agents of earlier releases.
     #[non_exhaustive]
     LegacySettings in "collector" {
-        /// Transitional: accept readings of release 3bc7489 agents, which lack the current MAC, and mark them
-        /// unfit for fencing. Default: only from hosts in a migrated 3bc7489 database, until each first
-        /// authenticates. See docs/guide/upgrade.md.
+        /// Transitional: accept readings of release 0.1 agents, which lack the current MAC, and mark them unfit for
+        /// fencing. Default: only from hosts in a migrated 0.1 database, until each first authenticates. See
+        /// docs/guide/upgrade.md.
         accept_legacy_agents: Option<bool>;
     }
 
@@ -450,7 +448,7 @@ options! {
             deprecated: &[("database", "time_to_live")];
     }
 
-    /// Where Gnocchi is, and what it gets.
+    /// Export to Gnocchi.
     GnocchiSettings in "dispatcher_gnocchi" {
         /// Gnocchi endpoint, such as http://controller:8041. Default: the metric service in Keystone's catalog.
         url: String, takes: "HTTP(S) URL", rule: http_url, reload: Restart;
@@ -510,7 +508,7 @@ options! {
             deprecated: &[("service_credentials", "os_region_name")];
     }
 
-    /// The pages and the API of compute-ha serve.
+    /// The web dashboard and API of `compute-ha serve`.
     DashboardSettings in "dashboard" {
         /// Dashboard and API address; empty disables them. Beyond loopback, use a token and TLS, or a proxy.
         http_listen: Option<SocketAddr> = "127.0.0.1:8780", reload: Restart;
@@ -646,7 +644,7 @@ options! {
         notification_retry_period: Duration = "86400", range: 1.0..=2_592_000.0;
     }
 
-    /// How readings are signed, and where they go.
+    /// Signing and destinations of readings.
     PublisherSettings in "publisher" {
         /// Signs every sample; must match on all hosts. Unset: generated in state_path, for single-machine use
         /// only.
@@ -668,7 +666,7 @@ options! {
         host_key_file: Option<PathBuf>;
     }
 
-    /// What notifier:// publishers do.
+    /// Settings of `notifier://` publishers.
     NotifierSettings in "publisher_notifier" {
         /// Default topic of notifier:// publishers and the collector. Separate from Ceilometer's metering, whose
         /// traffic could delay it.

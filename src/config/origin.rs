@@ -1,4 +1,4 @@
-//! Records which options are set, to what and where, for messages and `--check-config`.
+//! Records the value and origin of each set option, for messages and `--check-config`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,13 +11,13 @@ use crate::model::Secret;
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// A line of a configuration file, from 1.
+    /// A configuration file and a line number, starting at 1.
     File(PathBuf, usize),
-    /// A credential of systemd's, by its name.
+    /// The name of a systemd credential.
     Credential(String),
-    /// A variable of the environment, by its name.
+    /// The name of an environment variable.
     Variable(String),
-    /// A file that holds nothing but the value, named by another option.
+    /// A file that contains only the value, named by a `*_file` option.
     SecretFile(PathBuf),
 }
 
@@ -58,18 +58,18 @@ impl fmt::Display for Origin {
     }
 }
 
-/// An option that something sets. An option that takes several values is here once for each.
+/// An explicitly set option. A repeatable option has one entry per value.
 #[derive(Debug, Clone)]
 pub struct SetOption {
-    /// Which.
+    /// The option's declaration.
     pub spec: &'static OptionSpec,
-    /// The value in force, in the one way of writing it that its type has: `$other` replaced, relative
-    /// paths made whole, numbers and lists in their plain form. It may be a secret.
+    /// The effective value in canonical form: `$name` references expanded, relative paths resolved, numbers and lists
+    /// normalised. It may be a secret.
     pub value: Secret,
-    /// The value for people: on one line, and without what may be a secret.
+    /// The value for display: on one line, with possible secrets redacted.
     pub shown: String,
-    /// Where it was set.
+    /// The source that set the value.
     pub origin: Origin,
-    /// Whether it is what would hold anyway.
+    /// Whether the value equals the default.
     pub is_default: bool,
 }

@@ -9,34 +9,34 @@ use super::origin::Origin;
 use crate::model::closed_list;
 
 closed_list! {
-    /// How much a problem matters.
+    /// The severity of a configuration problem.
     pub Severity {
-        /// Worth a line in the log: something is accepted and has no effect.
+        /// Informational: a setting is accepted but has no effect.
         Note = "note";
-        /// Probably not what was meant; the daemon starts.
+        /// Probably a mistake, but the daemon starts.
         Warning = "warning";
         /// The daemon does not start.
         Error = "error";
     }
 }
 
-/// One thing that is wrong, or odd, in a configuration.
+/// An error, warning or note about a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// How much it matters.
+    /// The problem's severity.
     pub severity: Severity,
-    /// The file it is in; None for the environment and for what is nowhere in particular.
+    /// The file with the problem. `None` for environment variables and problems without a location.
     pub file: Option<PathBuf>,
-    /// The line in that file, from 1.
+    /// The line number in `file`, starting at 1.
     pub line: Option<usize>,
     /// The option or section, such as `[compute] ping_count`.
     pub option: Option<String>,
-    /// What was found and what would be right. Never holds a secret.
+    /// Describes the value found and the value expected. Never contains a secret.
     pub message: String,
 }
 
 impl Problem {
-    /// A problem of no file and no option.
+    /// Creates a problem without a file or option.
     pub fn new(severity: Severity, message: impl Into<String>) -> Self {
         Problem {
             severity,
@@ -47,7 +47,7 @@ impl Problem {
         }
     }
 
-    /// The same problem, in this file.
+    /// Sets the file and line of the problem.
     #[must_use]
     pub fn in_file(mut self, file: impl Into<PathBuf>, line: Option<usize>) -> Self {
         self.file = Some(file.into());
@@ -55,22 +55,20 @@ impl Problem {
         self
     }
 
-    /// The same problem, about this option or section.
+    /// Sets the option or section that the problem concerns.
     #[must_use]
     pub fn about(mut self, option: impl Into<String>) -> Self {
         self.option = Some(option.into());
         self
     }
 
-    /// Whether the title of its option begins like one of these.
-    pub(super) fn is_about(&self, beginnings: &[&str]) -> bool {
+    /// Whether the option's title starts with one of these prefixes.
+    pub(super) fn is_about(&self, prefixes: &[&str]) -> bool {
         let title = self.option.as_deref().unwrap_or_default();
-        beginnings
-            .iter()
-            .any(|beginning| title.starts_with(beginning))
+        prefixes.iter().any(|prefix| title.starts_with(prefix))
     }
 
-    /// The same problem, about an option's value that comes from there.
+    /// Sets the option's title, and the location from the origin of its value.
     #[must_use]
     pub(super) fn set_at(self, origin: Option<&Origin>, title: String) -> Self {
         match origin {
@@ -84,8 +82,8 @@ impl Problem {
 }
 
 impl fmt::Display for Problem {
-    /// `ceilometer_ha.conf:12: [compute] ping_count: found "four", expected …`; whoever prints it
-    /// adds the severity.
+    /// Formats as `ceilometer_ha.conf:12: [compute] ping_count: found "four", expected …`. The caller adds the
+    /// severity.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(file) = &self.file {
             write!(f, "{}", file.display())?;
@@ -101,23 +99,22 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Everything that is wrong with a configuration that can't be used: at least one error, with the
-/// warnings found on the way.
+/// All problems of an invalid configuration: at least one error, plus any warnings and notes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problems(Vec<Problem>);
 
 impl Problems {
-    /// Takes them as they are.
+    /// Wraps a list of problems without sorting or checking it.
     pub fn new(problems: Vec<Problem>) -> Self {
         Problems(problems)
     }
 
-    /// All of them, in the order of files and lines.
+    /// Iterates over all problems, ordered by file and line.
     pub fn iter(&self) -> impl Iterator<Item = &Problem> {
         self.0.iter()
     }
 
-    /// Only those that keep a daemon from starting.
+    /// Iterates over the errors, which prevent a daemon from starting.
     pub fn errors(&self) -> impl Iterator<Item = &Problem> {
         self.iter()
             .filter(|problem| problem.severity == Severity::Error)
@@ -125,7 +122,7 @@ impl Problems {
 }
 
 impl fmt::Display for Problems {
-    /// One a line; what is no error says so first.
+    /// Writes one problem per line. Warnings and notes are prefixed with their severity.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, problem) in self.0.iter().enumerate() {
             if index > 0 {
@@ -142,7 +139,7 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-/// Gives back what was read and the harmless problems, or all problems if one is an error.
+/// Returns the value with its warnings and notes, or fails with all problems if any is an error.
 pub(crate) fn settle<T>(value: T, problems: Vec<Problem>) -> Result<(T, Vec<Problem>), Problems> {
     if problems
         .iter()
@@ -159,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_says_where_what_and_why() {
+    fn problem_displays_location_option_and_message() {
         let problem = Problem::new(Severity::Error, "found \"four\", expected a number")
             .in_file("ha.conf", Some(12))
             .about("[compute] ping_count");
@@ -172,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_error_spoils_the_result() {
+    fn only_errors_fail_validation() {
         let warning = Problem::new(Severity::Warning, "odd");
         let error = Problem::new(Severity::Error, "wrong");
         assert_eq!(

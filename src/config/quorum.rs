@@ -7,25 +7,25 @@ use std::fmt;
 /// How many of the gateways must answer for the storage to be reachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Quorum {
-    /// One is enough.
+    /// At least one gateway.
     #[default]
     Any,
-    /// More than half.
+    /// More than half of the gateways.
     Majority,
-    /// Every one.
+    /// All gateways.
     All,
-    /// This many.
+    /// At least this number of gateways.
     AtLeast(usize),
 }
 
 impl fmt::Display for Quorum {
-    /// As it is written in a file.
+    /// Formats the quorum in configuration file syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Quorum::Any => f.write_str("any"),
             Quorum::Majority => f.write_str("majority"),
             Quorum::All => f.write_str("all"),
-            Quorum::AtLeast(least) => write!(f, "{least}"),
+            Quorum::AtLeast(minimum) => write!(f, "{minimum}"),
         }
     }
 }
@@ -35,19 +35,19 @@ impl Quorum {
     #[cfg(feature = "agent")]
     pub(crate) fn among(self, members: usize) -> Self {
         match self {
-            Quorum::AtLeast(least) => Quorum::AtLeast(least.min(members)),
+            Quorum::AtLeast(minimum) => Quorum::AtLeast(minimum.min(members)),
             other => other,
         }
     }
 
-    /// The number of gateways that must answer, of `n` configured ones. At least one: with no
-    /// gateway nothing can be called reachable.
+    /// Returns how many of `n` configured gateways must answer. Always at least 1, so storage without gateways is never
+    /// reachable.
     pub fn needed(&self, n: usize) -> usize {
         match self {
             Quorum::Any => 1,
             Quorum::Majority => n / 2 + 1,
             Quorum::All => n.max(1),
-            Quorum::AtLeast(least) => (*least).max(1),
+            Quorum::AtLeast(minimum) => (*minimum).max(1),
         }
     }
 }

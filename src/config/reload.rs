@@ -10,29 +10,29 @@ use super::options::OPTIONS;
 use super::spec::{OptionSpec, Reload};
 use super::{Loaded, Problems};
 
-/// By which options a configuration differs from the one before, as `[section] name`.
+/// The options that changed in a reload, as `[section] name`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Those whose new value holds.
+    /// Options whose new value took effect.
     pub live: Vec<String>,
-    /// Those whose new value waits for a start.
+    /// Options whose new value needs a restart.
     pub pending: Vec<String>,
 }
 
 impl Draft {
-    /// The options that this program reads and that have another value now.
-    fn differing(&self, now: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
+    /// Returns the options of this reload class that the program uses and whose value differs in `new`.
+    fn differing(&self, new: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
         let differ = |spec: &&OptionSpec| {
             spec.reload == reload
-                && now.uses(&spec.title())
-                && self.written(spec).ok() != now.written(spec).ok()
+                && new.uses(&spec.title())
+                && self.normalised(spec).ok() != new.normalised(spec).ok()
         };
         OPTIONS.iter().filter(differ).collect()
     }
 }
 
 impl Loaded {
-    /// What holds if this is read while something else runs.
+    /// Applies this configuration as a reload of `running`. Options that need a restart keep their running values.
     pub fn after(self, running: &Draft) -> Result<(Self, Change), Problems> {
         let mut draft = self.texts;
         let pending = running.differing(&draft, Reload::Restart);
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_start_keeps_its_value_and_is_named() {
+    fn restart_only_options_keep_their_value_and_are_reported() {
         let text = "[DEFAULT]\nhost = other\ndebug = true\nlog_dir = /x\nlog_file = y\n[compute]\n\
                     ping_count = 7\nping_ratio_meaning = success\nping_loss_ratio = 0.8\n\
                     [database]\nconnection = sqlite:////tmp/x\n\

@@ -6,26 +6,26 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use super::connection::Connection;
-use super::spec::{Wrong, wrong, wrong_part};
+use super::spec::{InvalidValue, invalid, invalid_part};
 use super::storage_entries::is_one_host;
 use super::value::{items, without_brackets};
 
-/// The longest interface name, as the kernel has it: IFNAMSIZ less the final zero.
+/// Maximum length of an interface name: the kernel's `IFNAMSIZ` minus the terminating NUL.
 const INTERFACE_BYTES_MAX: usize = 15;
 
-/// The name of a network interface, or nothing.
-pub(super) fn interface(text: &str, _: &Path) -> Result<String, Wrong> {
+/// Validates a network interface name, which may be empty.
+pub(super) fn interface(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let good = text.len() <= INTERFACE_BYTES_MAX
         && !text.contains(|c: char| c.is_whitespace() || c == '/' || c.is_control());
     good.then(|| text.to_owned()).ok_or_else(|| {
-        wrong(format!(
+        invalid(format!(
             "a network interface name of at most {INTERFACE_BYTES_MAX} characters"
         ))
     })
 }
 
-/// At most one address of each family.
-pub(super) fn sources(text: &str, _: &Path) -> Result<String, Wrong> {
+/// Validates source addresses: at most one IPv4 and one IPv6 address.
+pub(super) fn sources(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut sources: Vec<IpAddr> = Vec::new();
     for item in items(text) {
         let is_good = |address: &IpAddr| {
@@ -35,18 +35,18 @@ pub(super) fn sources(text: &str, _: &Path) -> Result<String, Wrong> {
         };
         let address = without_brackets(item).parse().ok().filter(is_good);
         let expected = "at most one IPv4 and one IPv6 address, separated by a comma";
-        sources.push(address.ok_or_else(|| wrong_part(item, expected))?);
+        sources.push(address.ok_or_else(|| invalid_part(item, expected))?);
     }
     Ok(text.to_owned())
 }
 
-/// The URL of a database; a relative path in it starts at `base`.
-pub(super) fn database_url(text: &str, base: &Path) -> Result<String, Wrong> {
-    Connection::based(text, base).map_err(|error| wrong(error.to_string()))
+/// Validates a database URL and resolves a relative path in it against `base`.
+pub(super) fn database_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
+    Connection::based(text, base).map_err(|error| invalid(error.to_string()))
 }
 
-/// The URL of a service of OpenStack, without a slash at its end; or nothing.
-pub(super) fn http_url(text: &str, _: &Path) -> Result<String, Wrong> {
+/// Validates an OpenStack service URL, which may be empty, and removes trailing slashes.
+pub(super) fn http_url(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let text = text.trim_end_matches('/');
     if text.is_empty() {
         return Ok(String::new());
@@ -56,13 +56,14 @@ pub(super) fn http_url(text: &str, _: &Path) -> Result<String, Wrong> {
     let is_good = !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
     match is_good && matches!(scheme.as_str(), "http" | "https") {
         true => Ok(format!("{scheme}://{rest}")),
-        false => Err(wrong("a URL such as http://controller:8041")),
+        false => Err(invalid("a URL such as http://controller:8041")),
     }
 }
 
-/// Keystone's URL, with any API version and token path replaced by `/v3`; or nothing.
-pub(super) fn keystone_url(text: &str, base: &Path) -> Result<String, Wrong> {
-    let url = http_url(text, base).map_err(|_| wrong("a URL such as http://controller:5000/v3"))?;
+/// Validates Keystone's URL, which may be empty, and replaces any API version and token path with `/v3`.
+pub(super) fn keystone_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
+    let url =
+        http_url(text, base).map_err(|_| invalid("a URL such as http://controller:5000/v3"))?;
     let is_version = |segment: &str| {
         let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
         number.starts_with(['2', '3']) && number.chars().all(|c| c.is_ascii_digit() || c == '.')

@@ -4,19 +4,19 @@
 
 use std::path::PathBuf;
 
-/// The longest file with a secret, and the longest credential, in bytes. A URL or a key has some
-/// hundred, a list of a thousand gateways 40 KB; a longer one is something else, and is refused.
+/// Maximum size of a secret file or credential, in bytes; larger ones are rejected. A URL or key takes a few hundred
+/// bytes, and a list of 1,000 gateways 40 KB.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 
-/// What somebody found in a file that holds the value of one option. It can't be printed.
+/// The contents of a file that holds one option's value. Implements neither `Debug` nor `Display`, so it cannot leak
+/// into logs.
 #[derive(Clone)]
 pub struct SecretText {
-    /// The path, as [`Draft::secret_files`] gave it.
+    /// The path, as returned by [`Draft::secret_files`].
     pub path: PathBuf,
-    /// What the file holds, of which one byte more than [`SECRET_BYTES_MAX`] is enough; or why it
-    /// can't be read.
+    /// The file's contents or the read error. The caller need not read more than [`SECRET_BYTES_MAX`] + 1 bytes.
     pub found: Result<Vec<u8>, String>,
-    /// Whether every user may read it.
+    /// Whether the file is world-readable.
     pub is_public: bool,
 }
 
@@ -27,7 +27,7 @@ impl SecretText {
         name.to_string_lossy().into_owned()
     }
 
-    /// The text without the blanks around it, or what is wrong with the file.
+    /// Returns the trimmed text, or an error message if the file is unreadable, too large or not UTF-8.
     pub(super) fn text(&self) -> Result<&str, String> {
         let path = self.path.display();
         let bytes = self

@@ -25,75 +25,74 @@ use super::{broker, notification_brokers};
 use crate::model::Secret;
 use crate::model::storage_probe::{backend, is_ping};
 
-/// The shortest time that a probe is given to come back: below it, a busy scheduler on either side
-/// looks like loss.
+/// Minimum time to wait for a probe reply. With less, scheduling delays on either side would look like packet loss.
 pub const EFFECTIVE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
-/// A third of the default grace period. Until its next probe, a host still counts as a witness for a hung server.
+/// A longer `storage_probe_interval` produces a warning, because a host still counts as a witness for a hung server
+/// until its next probe. This is a third of the default grace period.
 const SAFE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the collector asks of the kernel for datagrams, in bytes: at 200,000 a second this rides out a tenth
-/// of a second of not being scheduled. The kernel doubles it for its own book-keeping.
+/// The UDP receive buffer size that the collector requests, in bytes. At 200,000 datagrams per second it covers a
+/// scheduling delay of 0.1 s. The kernel doubles the value for its bookkeeping.
 pub const RECEIVE_BUFFER: usize = 25 * 1024 * 1024;
 
-/// The most gateways of one node. A round to a thousand is what the probe was measured with; with
-/// more, the surplus is not dropped silently but the configuration refused.
+/// Maximum number of gateways per node, the largest count at which probing was measured. A longer list is rejected, not
+/// truncated.
 const GATEWAYS_MAX: usize = 1000;
 
-/// The most services of one node. Each of their addresses has a thread; a longer list is refused.
+/// Maximum number of services per node; a longer list is rejected. Each service address needs a thread.
 const SERVICES_MAX: usize = 64;
 
-/// The most entries of `storage_paths`. Each has a thread; a longer list is refused.
+/// Maximum number of `storage_paths`; a longer list is rejected. Each path needs a thread.
 const PATHS_MAX: usize = 32;
 
-/// The most tags of one node. They travel with every reading, and a datagram has 64 KB at most; a
-/// configuration with more is refused.
+/// Maximum number of tags per node; a longer list is rejected. Every reading carries the tags, and a datagram is
+/// limited to 64 KB.
 const HOST_TAGS_MAX: usize = 32;
 
-/// Where a collector of ours listens by default.
+/// The collector's default UDP port.
 const COLLECTOR_PORT: u16 = 4953;
 
-/// The most plug-ins of one node. Each has a thread and, while it runs, a process; a longer list is
-/// refused.
+/// Maximum number of plug-ins per node; a longer list is rejected. Each needs a thread and, while it runs, a process.
 const PLUGINS_MAX: usize = 64;
 
-/// Metadata that the agent fills by itself; a tag of that name would hide it.
+/// Metadata keys that the agent sets itself. A tag with such a key would override the agent's value.
 const RESERVED_TAGS: &[&str] = &["node", "cluster", "user_metadata"];
 
-/// From one sample in history to the next: the interval of the original deployment, for which deciders that count
-/// samples were made.
+/// Default interval between stored samples. It matches the original deployment, which fencing tools that count samples
+/// assume.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long history is kept: long enough to look into what happened at the weekend.
-const HISTORY_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Default history retention, long enough to investigate a weekend's incident.
+const HISTORY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// A shorter time to live is warned about: twice the window of 240 s over which the documented decider
-/// looks back.
+/// Minimum recommended time to live; a shorter one produces a warning. It is twice the 240 s window that the documented
+/// fencing tool queries.
 pub const RETENTION_CALM: Duration = Duration::from_secs(480);
 
-/// Secrets shorter than this are warned about: 16 characters of `openssl rand -hex` are 64 bits,
-/// the least that holds against somebody who recorded one datagram.
+/// Shorter secrets produce a warning. 16 hex digits are 64 bits, the minimum that resists an offline attack on a
+/// captured datagram.
 const SECRET_CHARS_MIN: usize = 16;
 
-/// A batch that waits longer than this is no larger for it where a fleet has more than a few hosts, and
-/// costs a transaction more, because its states don't wait with it.
-const BATCH_TIMEOUT_CALM: Duration = Duration::from_millis(100);
+/// A longer `batch_timeout` produces a warning. With more than a few hosts it does not make batches larger, and it
+/// costs an extra transaction because state updates are written earlier.
+const BATCH_TIMEOUT_ADVISED: Duration = Duration::from_millis(100);
 
-/// A shorter grace period is warned about: link renegotiation and bond failover take several seconds.
+/// A shorter grace period produces a warning, because link renegotiation and bond failover take several seconds.
 const GRACE_PERIOD_ADVISED: Duration = Duration::from_secs(10);
 
-/// The facilities of syslog(3), without the LOG_ before each, by their numbers. Some numbers have none.
+/// The syslog(3) facility names without the `LOG_` prefix, indexed by number. Unassigned numbers are empty.
 pub const FACILITIES: [&str; 24] = [
     "KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON", "AUTHPRIV",
     "FTP", "", "", "", "", "LOCAL0", "LOCAL1", "LOCAL2", "LOCAL3", "LOCAL4", "LOCAL5", "LOCAL6",
     "LOCAL7",
 ];
 
-/// The ratio at which counting losses and counting answers are the same.
-const RATIO_WITHOUT_DOUBT: f64 = 0.5;
+/// The only `ping_loss_ratio` for which both values of `ping_ratio_meaning` give the same result.
+const UNAMBIGUOUS_RATIO: f64 = 0.5;
 
 impl Settings {
-    /// How often the pipeline's file is looked at for changes; None for never.
+    /// Returns the interval between checks of the pipeline file for changes, or `None` if disabled.
     pub fn pipeline_refresh(&self) -> Option<Duration> {
         self.refresh_pipeline_cfg
             .then_some(self.pipeline_polling_interval)
@@ -101,23 +100,24 @@ impl Settings {
 }
 
 impl NotifierSettings {
-    /// The most that the spool of a publisher may hold; 0 for no spool.
+    /// Returns the maximum spool size per publisher, in bytes. 0 disables the spool.
     pub fn spool_bytes(&self) -> u64 {
         self.spool_max_mb << 20
     }
 }
 
 impl ComputeSettings {
-    /// A gateway is reachable when lost/sent is not above this, 0 to 1.
+    /// Returns the highest ratio of lost to sent pings, from 0 to 1, at which a gateway is reachable.
     pub fn accepted_loss(&self) -> f64 {
         match self.ping_ratio_meaning {
-            // 1 - 0.9 is a little less than 0.1, and one lost of ten would be one too many.
+            // Round, because 1 - 0.9 is slightly below 0.1 in floating point, so one loss in ten would exceed the
+            // limit.
             Some(RatioMeaning::Success) => ((1.0 - self.ping_loss_ratio) * 1e9).round() / 1e9,
             Some(RatioMeaning::Loss) | None => self.ping_loss_ratio,
         }
     }
 
-    /// The address that probes to this target are to leave from, if one is configured.
+    /// Returns the configured source address for probes to `target`, if any.
     pub fn source_for(&self, target: IpAddr) -> Option<IpAddr> {
         let mut sources = self.storage_source_address.iter().copied();
         sources.find(|source| source.is_ipv4() == target.is_ipv4())
@@ -125,16 +125,16 @@ impl ComputeSettings {
 }
 
 impl LibvirtSettings {
-    /// The libvirt to ask.
+    /// Returns the libvirt URI to connect to.
     pub fn uri(&self) -> &str {
-        let usual = match self.libvirt_type {
+        let default = match self.libvirt_type {
             Hypervisor::Kvm | Hypervisor::Qemu => "qemu:///system",
             Hypervisor::Lxc => "lxc:///",
             Hypervisor::Xen => "xen:///",
             Hypervisor::Uml => "uml:///system",
             Hypervisor::Parallels => "parallels:///system",
         };
-        self.libvirt_uri.as_deref().unwrap_or(usual)
+        self.libvirt_uri.as_deref().unwrap_or(default)
     }
 }
 
@@ -147,43 +147,43 @@ impl DeciderSettings {
     }
 }
 
-/// How much history a database gets and keeps, as far as somebody has said so. What was left open depends on whose
-/// history it is: one that was taken over from Ceilometer loses nothing.
+/// The explicitly configured history interval and retention. The defaults depend on the database: one adopted from
+/// Ceilometer keeps every reading forever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistorySettings {
-    /// `history_interval`.
+    /// The value of `history_interval`, if set.
     pub interval: Option<Duration>,
-    /// `metering_time_to_live`; zero for ever.
+    /// The value of `metering_time_to_live`, if set. Zero means forever.
     pub keep: Option<Duration>,
 }
 
 impl HistorySettings {
-    /// Every reading, for ever.
+    /// Stores every reading and keeps it forever.
     pub const EVERYTHING: HistorySettings = HistorySettings {
         interval: Some(Duration::ZERO),
         keep: Some(Duration::ZERO),
     };
 
-    /// What whoever runs a database has to know that was taken over, as long as not both are set.
+    /// The notice shown for an adopted database until both options are set.
     pub const OF_TAKEN_OVER: &str = "the database was taken over from Ceilometer or migrated from \
         ceilometer-ha's first release, so by default it keeps every reading forever; [database] \
         history_interval and metering_time_to_live limit its growth";
 
-    /// From one sample to the next; zero for every reading.
+    /// Returns the minimum interval between stored samples. Zero stores every reading.
     pub fn interval(self, is_taken_over: bool) -> Duration {
-        let usual = Some(HISTORY_INTERVAL).filter(|_| !is_taken_over);
-        self.interval.or(usual).unwrap_or_default()
+        let default = Some(HISTORY_INTERVAL).filter(|_| !is_taken_over);
+        self.interval.or(default).unwrap_or_default()
     }
 
-    /// How long samples are kept; None for ever.
+    /// Returns the retention period, or `None` to keep samples forever.
     pub fn keep(self, is_taken_over: bool) -> Option<Duration> {
-        let usual = Some(HISTORY_KEPT).filter(|_| !is_taken_over);
-        self.keep.or(usual).filter(|keep| !keep.is_zero())
+        let default = Some(HISTORY_RETENTION).filter(|_| !is_taken_over);
+        self.keep.or(default).filter(|keep| !keep.is_zero())
     }
 }
 
 impl DatabaseSettings {
-    /// How much history it gets and keeps.
+    /// Returns the configured history interval and retention.
     pub fn history(&self) -> HistorySettings {
         let duration = |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
         HistorySettings {
@@ -192,7 +192,7 @@ impl DatabaseSettings {
         }
     }
 
-    /// The URL for people: without a password, and without options.
+    /// Returns the URL for display, without the password and the query string.
     pub fn shown(&self) -> String {
         match Connection::parse(self.connection.expose()) {
             Ok(connection) => connection.to_string(),
@@ -201,9 +201,8 @@ impl DatabaseSettings {
     }
 }
 
-/// How long the last probe of a round is really waited for: `ping_timeout`, or what the interval of
-/// the round leaves after the last probe is sent, and never less than
-/// [`EFFECTIVE_TIMEOUT_MIN`].
+/// Returns the timeout for the last ping of a poll: `ping_timeout`, capped at the remainder of the polling interval,
+/// but at least [`EFFECTIVE_TIMEOUT_MIN`].
 pub fn effective_timeout(interval: Duration, settings: &ComputeSettings) -> Duration {
     let gaps = u32::from(settings.ping_count.saturating_sub(1));
     let sending = settings.ping_interval.saturating_mul(gaps);
@@ -213,7 +212,7 @@ pub fn effective_timeout(interval: Duration, settings: &ComputeSettings) -> Dura
         .max(EFFECTIVE_TIMEOUT_MIN)
 }
 
-/// Builds the settings from the values; what doesn't fit together is reported there.
+/// Builds the settings, and reports inconsistencies between options to `values`.
 pub(super) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     let mut settings = Settings::read(values);
     if settings.host.is_empty() {
@@ -237,7 +236,7 @@ pub(super) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     settings
 }
 
-/// As in oslo.log, a directory alone asks for a file that is named after the program.
+/// Returns the log file's path. As in oslo.log, `log_dir` alone selects a file named after the program.
 fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
     let draft = values.draft;
     let file = log.log_file.as_deref();
@@ -251,7 +250,7 @@ fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
     })
 }
 
-/// The facility by its full name, if syslog is used.
+/// Returns the full facility name if syslog is enabled.
 fn syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option<String> {
     let text = &log.syslog_log_facility;
     let name = text.to_ascii_uppercase();
@@ -303,8 +302,8 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
     compute.storage_server_address = gateways;
     let option = &ComputeSettings::storage_quorum;
     match compute.storage_quorum {
-        Quorum::AtLeast(least) if least > count => {
-            let message = format!("a quorum of {least} exceeds the number of gateways ({count})");
+        Quorum::AtLeast(minimum) if minimum > count => {
+            let message = format!("a quorum of {minimum} exceeds the number of gateways ({count})");
             values.report(Error, option, message);
         }
         Quorum::Majority if has_pair => {
@@ -318,7 +317,7 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
 
 fn check_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
     let ratio = compute.ping_loss_ratio;
-    let is_clear = (ratio - RATIO_WITHOUT_DOUBT).abs() <= f64::EPSILON;
+    let is_clear = (ratio - UNAMBIGUOUS_RATIO).abs() <= f64::EPSILON;
     if compute.ping_ratio_meaning.is_none() && !is_clear {
         let message = format!(
             "{ratio} is read as the maximum ratio of LOST pings, but legacy agents read it as the \
@@ -360,11 +359,11 @@ fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
 }
 
 fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
-    let waits = collector.batch_timeout;
-    if waits > BATCH_TIMEOUT_CALM {
-        let words = "or less: buffered samples are lost if the collector crashes";
+    let timeout = collector.batch_timeout;
+    if timeout > BATCH_TIMEOUT_ADVISED {
+        let advice = "or less: buffered samples are lost if the collector crashes";
         let option = &CollectorSettings::batch_timeout;
-        better(values, option, (waits, BATCH_TIMEOUT_CALM), words);
+        warn_duration(values, option, (timeout, BATCH_TIMEOUT_ADVISED), advice);
     }
     if collector.trust.require_proof && collector.trust.host_keys_file.is_none() {
         let message = "requires host keys; set [collector] host_keys_file";
@@ -381,47 +380,47 @@ fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
     }
 }
 
-/// Warns of a time that can be used, and says which one would be better.
-fn better(
+/// Warns about a valid but inadvisable duration, and recommends another value.
+fn warn_duration(
     values: &mut Values<'_>,
     option: &OptionSpec,
-    (found, better): (Duration, Duration),
-    words: &str,
+    (found, advised): (Duration, Duration),
+    advice: &str,
 ) {
-    let (found, better) = (found.as_secs_f64(), better.as_secs_f64());
-    let message = format!("set to {found} s; use {better} s {words}");
+    let (found, advised) = (found.as_secs_f64(), advised.as_secs_f64());
+    let message = format!("set to {found} s; use {advised} s {advice}");
     values.report(Warning, option, message);
 }
 
 fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     let history = database.history();
     if let Some(interval) = history.interval.filter(|it| *it > HISTORY_INTERVAL) {
-        let words = "or less: a fencing tool that counts samples over 240 s would find too few \
+        let advice = "or less: a fencing tool that counts samples over 240 s would find too few \
             and treat the host as silent";
         let option = &DatabaseSettings::history_interval;
-        better(values, option, (interval, HISTORY_INTERVAL), words);
+        warn_duration(values, option, (interval, HISTORY_INTERVAL), advice);
     }
     if let Some(kept) = history.keep(true).filter(|kept| *kept < RETENTION_CALM) {
-        let words = "or more: samples could expire within a fencing tool's 240 s window, making \
+        let advice = "or more: samples could expire within a fencing tool's 240 s window, making \
             the host look silent";
         let option = &DatabaseSettings::metering_time_to_live;
-        better(values, option, (kept, RETENTION_CALM), words);
+        warn_duration(values, option, (kept, RETENTION_CALM), advice);
     }
     let option = &DatabaseSettings::connection;
-    // The options that oslo.db takes beside the URL.
-    let more = values.draft.merged.last(PARAMETERS.0, PARAMETERS.1);
-    if let Some(more) = more.filter(|more| !more.text.is_empty()) {
+    // oslo.db appends `connection_parameters` to the URL.
+    let parameters = values.draft.merged.last(PARAMETERS.0, PARAMETERS.1);
+    if let Some(parameters) = parameters.filter(|parameters| !parameters.text.is_empty()) {
         let url = database.connection.expose();
         let sign = if url.contains('?') { '&' } else { '?' };
-        database.connection = Secret::new(format!("{url}{sign}{}", more.text));
+        database.connection = Secret::new(format!("{url}{sign}{}", parameters.text));
         if let Err(expected) = Connection::parse(database.connection.expose()) {
             let message =
                 format!("invalid once connection_parameters is appended, expected {expected}");
             values.report(Error, option, message);
         }
     }
-    for words in Connection::without_effect(database.connection.expose()) {
-        values.report(Warning, option, words);
+    for advice in Connection::without_effect(database.connection.expose()) {
+        values.report(Warning, option, advice);
     }
 }
 
@@ -458,12 +457,13 @@ fn check_secret(
     if let Some(weakness) = weakness(secret).filter(|_| is_set) {
         // Installations that copied an example must still start after an upgrade.
         let was_accepted = weakness == Weakness::Example && !values.draft.strict;
-        let (severity, way_out) = match publisher.allow_weak_secret || was_accepted {
+        let (severity, workaround) = match publisher.allow_weak_secret || was_accepted {
             true => (Warning, ""),
             false => (Error, ", or set allow_weak_secret = true"),
         };
-        let message =
-            format!("{weakness}; generate one for all hosts with `openssl rand -hex 24`{way_out}");
+        let message = format!(
+            "{weakness}; generate one for all hosts with `openssl rand -hex 24`{workaround}"
+        );
         values.report(severity, option, message);
     } else if !secret.is_empty() && count < SECRET_CHARS_MIN {
         let message = format!(
@@ -524,13 +524,13 @@ fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
     }
     let grace = decider.grace_period;
     if grace < GRACE_PERIOD_ADVISED {
-        let words = "or more: a brief network outage would fence healthy hosts";
+        let advice = "or more: a brief network outage would fence healthy hosts";
         let option = &DeciderSettings::grace_period;
-        better(values, option, (grace, GRACE_PERIOD_ADVISED), words);
+        warn_duration(values, option, (grace, GRACE_PERIOD_ADVISED), advice);
     }
 }
 
-/// Each collector in its one spelling; an address of IPv6 stands in brackets.
+/// Validates and normalises the collector addresses, with IPv6 addresses in brackets.
 fn check_collectors(publisher: &mut PublisherSettings, values: &mut Values<'_>) {
     let option = &PublisherSettings::collectors;
     let texts = std::mem::take(&mut publisher.collectors);
@@ -554,7 +554,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_needs_so_many() {
+    fn quorum_gives_the_required_gateway_count() {
         for (quorum, needed) in [
             (Quorum::Any, [1, 1, 1, 1, 1]),
             (Quorum::Majority, [1, 1, 2, 2, 3]),
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn the_timeout_fits_into_the_interval() {
+    fn effective_timeout_fits_the_polling_interval() {
         let settings = |count, spacing, timeout| ComputeSettings {
             ping_count: count,
             ping_interval: Duration::from_millis(spacing),

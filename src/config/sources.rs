@@ -30,7 +30,7 @@ pub(super) struct IniFile {
     position: usize,
 }
 
-/// A line that sets one of our options.
+/// A line that sets a supported option.
 pub(super) struct Assignment<'a> {
     pub(super) spec: &'static OptionSpec,
     pub(super) entry: &'a Entry,
@@ -113,7 +113,7 @@ impl Source for IniFile {
 pub(super) struct Overrides(Map<String, Value>);
 
 impl Overrides {
-    /// From systemd credentials named `<group>.<option>`.
+    /// Builds overrides from systemd credentials named `<group>.<option>`.
     pub(super) fn credentials(credentials: &[SecretText]) -> Self {
         let values = credentials.iter().filter_map(|file| {
             let name = file.name();
@@ -124,7 +124,7 @@ impl Overrides {
         Overrides(values.collect())
     }
 
-    /// From `OS_<GROUP>__<OPTION>` variables.
+    /// Builds overrides from `OS_<GROUP>__<OPTION>` variables.
     pub(super) fn environment(variables: &[(String, String)]) -> Self {
         let values = variables.iter().filter_map(|(variable, text)| {
             let (group, name) = option_of_variable(variable)?;

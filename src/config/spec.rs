@@ -6,46 +6,46 @@ use std::marker::PhantomData;
 use std::ops::{Deref, RangeInclusive};
 use std::path::Path;
 
-/// The section that every file has.
+/// The name of oslo.config's default section.
 pub const DEFAULT: &str = "DEFAULT";
 
 /// The type of an option whose values contain broker passwords.
 pub(super) const TRANSPORT_URL: &str = "transport URL";
 
-/// One option.
+/// The declaration of one configuration option.
 #[derive(Debug, Clone)]
 pub struct OptionSpec {
     /// The section, as it is written in a file.
     pub group: &'static str,
-    /// The name.
+    /// The option's name.
     pub name: &'static str,
-    /// Its value when no file and no variable sets it, written as in a file.
+    /// The default value, in configuration file syntax.
     pub default: &'static str,
-    /// What it is, its unit, and why the default is what it is.
+    /// The help text: the option's meaning, its unit and the reason for its default.
     pub help: &'static str,
-    /// What values it takes.
+    /// A description of the accepted values, for the configuration reference.
     pub takes: &'static str,
-    /// The only words that it takes; none if it takes others.
+    /// The accepted keywords. Empty unless the option is an enumeration.
     pub words: &'static [&'static str],
-    /// The least and the greatest number that it takes.
+    /// The minimum and maximum of a numeric option.
     pub range: RangeInclusive<f64>,
-    /// How its text is treated.
+    /// The syntactic kind of the value.
     pub form: Form,
-    /// Older (section, name) pairs that still work, with a warning.
+    /// Deprecated (section, name) pairs that still work, with a warning.
     pub deprecated: &'static [(&'static str, &'static str)],
-    /// What a reload does with a new value.
+    /// Whether a new value takes effect on reload.
     pub reload: Reload,
-    /// The version that first knew it.
+    /// The version that introduced the option.
     pub since: &'static str,
-    /// What it demands of a text beside what its type does; gives the text in its one way of writing.
-    pub(super) rule: fn(&str, &Path) -> Result<String, Wrong>,
-    /// Reads a text as the option's type, and writes the value.
-    pub(super) write: fn(&str, &OptionSpec, &Path) -> Result<Written, Wrong>,
+    /// Validates constraints beyond those of the type, and returns the normalised text.
+    pub(super) rule: fn(&str, &Path) -> Result<String, InvalidValue>,
+    /// Parses text as the option's type and formats it in canonical form.
+    pub(super) write: fn(&str, &OptionSpec, &Path) -> Result<Normalised, InvalidValue>,
 }
 
-/// An option whose value has this type.
+/// An option declaration together with the Rust type of its value.
 pub struct TypedOption<T> {
-    /// All else about it.
+    /// The untyped declaration.
     pub spec: OptionSpec,
     value: PhantomData<fn() -> T>,
 }
@@ -68,75 +68,75 @@ impl<T> Deref for TypedOption<T> {
 /// The type of an option's value.
 pub(super) trait OptionType: Sized {
     /// The name of the type in the configuration reference.
-    const TAKES: &'static str;
-    /// The only words that it takes.
+    const TYPE_NAME: &'static str;
+    /// The accepted keywords, if the type is an enumeration.
     const WORDS: &'static [&'static str] = &[];
-    /// The numbers that it takes.
+    /// The accepted numeric range.
     const RANGE: RangeInclusive<f64> = f64::NEG_INFINITY..=f64::INFINITY;
-    /// How the text is treated.
+    /// The syntactic kind of the value.
     const FORM: Form = Form::Text;
-    /// What is written where the option has no value.
-    const NOTHING: &'static str = "";
+    /// The text that means "no value".
+    const UNSET: &'static str = "";
 
-    /// Reads a text; a relative path starts at `base`.
-    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, Wrong>;
+    /// Parses `text`. A relative path is resolved against `base`.
+    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, InvalidValue>;
 
-    /// The value in its one way of writing, which [`OptionType::parse`] reads again.
+    /// Formats the value in canonical form, which [`OptionType::parse`] accepts.
     fn text(&self) -> String;
 
-    /// The value for people, without what may be a secret.
+    /// Formats the value for display, with possible secrets redacted.
     fn shown(&self) -> String {
         printable(&self.text())
     }
 
-    /// Both.
-    fn written(&self) -> Written {
+    /// Returns both the canonical and the display form.
+    fn normalised(&self) -> Normalised {
         let text = self.text();
         let shown = match text.is_empty() {
             true => "nothing".to_owned(),
             false => self.shown(),
         };
-        Written { text, shown }
+        Normalised { text, shown }
     }
 }
 
-/// A value as it is written in a file, and as people are shown it.
+/// A value in canonical form and in redacted display form.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Written {
+pub(super) struct Normalised {
     pub(super) text: String,
     pub(super) shown: String,
 }
 
-/// What is wrong with a text.
-pub(super) struct Wrong {
-    /// The part of it that is wrong; None if all of it.
+/// The error from parsing an option value.
+pub(super) struct InvalidValue {
+    /// The invalid part of the value, or `None` if the whole value is invalid.
     pub(super) found: Option<String>,
-    /// What would be right.
+    /// A description of the expected value.
     pub(super) expected: String,
 }
 
-pub(super) fn wrong(expected: impl Into<String>) -> Wrong {
+pub(super) fn invalid(expected: impl Into<String>) -> InvalidValue {
     let expected = expected.into();
-    Wrong {
+    InvalidValue {
         found: None,
         expected,
     }
 }
 
-pub(super) fn wrong_part(found: &str, expected: impl Into<String>) -> Wrong {
-    Wrong {
+pub(super) fn invalid_part(found: &str, expected: impl Into<String>) -> InvalidValue {
+    InvalidValue {
         found: Some(found.to_owned()),
-        ..wrong(expected)
+        ..invalid(expected)
     }
 }
 
-/// Whoever knows the values of options.
+/// A source of typed option values.
 pub(super) trait Reader {
     /// An option's value.
     fn get<T: OptionType + Default>(&self, option: &TypedOption<T>) -> T;
 }
 
-/// The defaults as they are written; a `$other` in them stays.
+/// A reader of the declared defaults. `$name` references are not expanded.
 pub(super) struct Defaults;
 
 impl Reader for Defaults {
@@ -145,47 +145,47 @@ impl Reader for Defaults {
     }
 }
 
-/// For a field that `settings` fills when it has read all options.
-pub(super) fn later<T: Default>(_: &impl Reader) -> T {
+/// Placeholder for a field that `settings` computes after reading all options.
+pub(super) fn deferred<T: Default>(_: &impl Reader) -> T {
     T::default()
 }
 
-/// How the text of an option is treated: mostly the types that oslo.config knows.
+/// The syntactic kind of an option's value. Most kinds correspond to oslo.config types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// Any text on one line.
     Text,
-    /// Text that is never shown again.
+    /// Text that is never displayed.
     Secret,
-    /// A command, whose arguments are never shown again.
+    /// A command whose arguments are never displayed.
     Command,
-    /// A path; a relative one starts at the directory of the file that holds it.
+    /// A path. A relative path is resolved against the directory of the file that sets it.
     Path,
     /// True or false.
     Bool,
-    /// A whole number.
+    /// An integer.
     Int,
-    /// A number, fractions allowed.
+    /// A floating-point number.
     Float,
-    /// Texts between commas, over several lines if need be.
+    /// A comma-separated list, which may span several lines.
     List,
-    /// A text on each of several lines `name = text`.
+    /// A repeatable option, with one value per `name = text` line.
     Multi,
 }
 
 impl Form {
-    /// Whether a text may hold a secret.
+    /// Whether a value of this kind may contain a secret.
     pub(super) fn is_secret(self) -> bool {
         matches!(self, Form::Secret | Form::Command)
     }
 }
 
-/// What a reload of the configuration does with an option's new value.
+/// When a changed option takes effect after a reload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reload {
-    /// It holds from then on.
+    /// The new value takes effect immediately.
     Live,
-    /// It is named, and holds after the next start.
+    /// The change is logged and takes effect after the next restart.
     Restart,
 }
 
@@ -193,14 +193,14 @@ pub enum Reload {
 pub(super) type Key = (&'static str, &'static str);
 
 impl OptionSpec {
-    /// An option of this type without a name, with what most options have.
+    /// Returns an unnamed option of type `T`, with default values for all other fields.
     pub(super) const fn of<T: OptionType>() -> Self {
         OptionSpec {
             group: DEFAULT,
             name: "",
             default: "",
             help: "",
-            takes: T::TAKES,
+            takes: T::TYPE_NAME,
             words: T::WORDS,
             range: T::RANGE,
             form: T::FORM,
@@ -208,11 +208,11 @@ impl OptionSpec {
             reload: Reload::Live,
             since: "0.1.0",
             rule: |text, _| Ok(text.to_owned()),
-            write: |text, spec, base| T::parse(text, spec, base).map(|value| value.written()),
+            write: |text, spec, base| T::parse(text, spec, base).map(|value| value.normalised()),
         }
     }
 
-    /// `[group] name`, as messages say it.
+    /// Returns the title used in messages: `[group] name`.
     pub fn title(&self) -> String {
         format!("[{}] {}", self.group, self.name)
     }
@@ -232,31 +232,31 @@ impl OptionSpec {
         }
     }
 
-    /// Reads a text in which no `$` is left.
-    pub(super) fn read(&self, text: &str, base: &Path) -> Result<Written, Wrong> {
-        // A value that begins on the line below its name still has one line.
+    /// Validates and normalises a value whose `$` references are already expanded.
+    pub(super) fn read(&self, text: &str, base: &Path) -> Result<Normalised, InvalidValue> {
+        // A value that starts on the line after its name still counts as a single line.
         let text = text.strip_prefix('\n').unwrap_or(text);
         if self.form != Form::List && text.contains('\n') {
-            return Err(wrong("one line; indented lines continue the value"));
+            return Err(invalid("one line; indented lines continue the value"));
         }
         (self.write)(&(self.rule)(text, base)?, self, base)
     }
 
     /// Whether a value may contain a secret.
     pub(super) fn is_secret(&self) -> bool {
-        // An option has one form, and a repeatable URL needs `Multi`.
+        // An option has only one `Form`, so a repeatable URL is `Multi` and must be recognised by its type name.
         self.form.is_secret() || self.takes == TRANSPORT_URL
     }
 
-    /// By what it is told from all others.
+    /// Returns the section and name, which identify the option uniquely.
     pub(super) fn key(&self) -> Key {
         (self.group, self.name)
     }
 }
 
-/// Declares options. Each entry gives a field of its section's struct, a row of [`OPTIONS`], and a constant of
-/// the field's name by which a check reports a problem. Behind the type and the default stand fields of
-/// [`OptionSpec`]. Fields under `and` are no options; a function makes each from all values.
+/// Declares options. Each entry generates a field in its section's struct, a row in [`OPTIONS`], and a constant named
+/// like the field, which checks use to report problems. Further [`OptionSpec`] fields follow the type and the default.
+/// Fields under `and` are not options; each is computed by a function from all values.
 macro_rules! options {
     ($(
         $(#[$about:meta])*
@@ -302,20 +302,20 @@ macro_rules! options {
             }
 
             impl Default for $section {
-                /// What holds where nothing is configured.
+                /// Returns the declared defaults.
                 fn default() -> Self {
                     Self::read(&Defaults)
                 }
             }
         )+
 
-        /// Every option, by section.
+        /// All options, grouped by section.
         pub static OPTIONS: &[OptionSpec] = &[$($($section::$name.spec,)+)+];
     };
 }
 pub(super) use options;
 
-/// The one way of writing a section's name.
+/// Returns the canonical form of a section name.
 pub(super) fn group_key(name: &str) -> String {
     match name {
         DEFAULT => name.to_owned(),
@@ -323,7 +323,7 @@ pub(super) fn group_key(name: &str) -> String {
     }
 }
 
-/// The text on one line: a terminal must not take a value for a command to itself.
+/// Escapes control characters, so that a value stays on one line and cannot inject terminal escape sequences.
 pub(super) fn printable(text: &str) -> String {
     let plain = |c: char| match c.is_control() {
         true => c.escape_debug().to_string(),

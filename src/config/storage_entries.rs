@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::{Component, Path};
 
 use super::connection::{host_in, joined, server};
-use super::spec::{Wrong, wrong, wrong_part};
+use super::spec::{InvalidValue, invalid, invalid_part};
 use super::value::items;
 use crate::model::storage_probe::{ProbeKind, is_ping};
 
@@ -24,11 +24,11 @@ const SCHEMES: [(ProbeKind, u16); 4] = [
     (ProbeKind::Iscsi, 3260),
 ];
 
-/// The longest entry of `storage_paths`. With the host name it must fit a resource ID of 255 characters.
+/// Maximum length of a `storage_paths` entry. With the host name it must fit a resource ID of 255 characters.
 const PATH_BYTES_MAX: usize = 160;
 
 /// Normalises `storage_server_address`. Gateways come first, so that the result parses to itself.
-pub(super) fn servers(text: &str, _: &Path) -> Result<String, Wrong> {
+pub(super) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut names = Vec::new();
     let mut in_mon_host = false;
     for item in split(text, |c| c == ',') {
@@ -47,7 +47,7 @@ pub(super) fn servers(text: &str, _: &Path) -> Result<String, Wrong> {
 }
 
 /// Normalises `storage_paths`.
-pub(super) fn paths(text: &str, _: &Path) -> Result<String, Wrong> {
+pub(super) fn paths(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut paths: Vec<&str> = Vec::new();
     for item in items(text) {
         let path = Path::new(item);
@@ -56,11 +56,11 @@ pub(super) fn paths(text: &str, _: &Path) -> Result<String, Wrong> {
             && !path.components().any(|part| part == Component::ParentDir);
         if !path.is_absolute() || !is_plain || item.contains(" /") {
             let expected = "absolute paths of files or block devices, separated by commas";
-            return Err(wrong_part(item, expected));
+            return Err(invalid_part(item, expected));
         }
         if item.len() > PATH_BYTES_MAX {
             let expected = format!("a path of at most {PATH_BYTES_MAX} bytes; use a symbolic link");
-            return Err(wrong_part(item, expected));
+            return Err(invalid_part(item, expected));
         }
         if !paths.iter().any(|other| Path::new(other) == path) {
             paths.push(item);
@@ -69,7 +69,7 @@ pub(super) fn paths(text: &str, _: &Path) -> Result<String, Wrong> {
     Ok(paths.join(", "))
 }
 
-/// Whether an address can be that of one host.
+/// Whether an address identifies a single host: it is neither unspecified nor multicast.
 pub(super) fn is_one_host(address: &IpAddr) -> bool {
     !address.is_unspecified() && !address.is_multicast()
 }
@@ -78,7 +78,7 @@ fn is_usable(host: &str) -> bool {
     host.parse().map_or(true, |address| is_one_host(&address))
 }
 
-/// Splits at separators outside brackets, and drops blanks and empty parts.
+/// Splits at separators outside brackets, trims each part and drops empty ones.
 fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &str> {
     let mut depth = 0_usize;
     let parts = text.split(move |c| {
@@ -97,21 +97,21 @@ fn without_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     start.eq_ignore_ascii_case(prefix).then_some(rest)
 }
 
-fn gateway(item: &str) -> Result<String, Wrong> {
+fn gateway(item: &str) -> Result<String, InvalidValue> {
     let expected = "IPv4 or IPv6 addresses, host names or services such as tcp://HOST:PORT, separated by commas";
     let host = host_in(item).filter(|host| is_usable(host));
-    host.ok_or_else(|| wrong_part(item, expected))
+    host.ok_or_else(|| invalid_part(item, expected))
 }
 
-fn service(item: &str) -> Result<String, Wrong> {
+fn service(item: &str) -> Result<String, InvalidValue> {
     let found = SCHEMES
         .into_iter()
         .find_map(|(kind, port)| Some((kind, port, without_prefix(item, kind.prefix())?)));
-    // A URL with a password must not be repeated in the message.
+    // Strip any credentials, so that the error message cannot reveal a password.
     let shown = item.rsplit_once('@').map_or(item, |(_, rest)| rest);
     let Some((kind, port, rest)) = found else {
         let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
-        return Err(wrong_part(shown, expected));
+        return Err(invalid_part(shown, expected));
     };
     name(kind, rest.trim_end_matches('/'), port).ok_or_else(|| {
         let port = if port == 0 { ":PORT" } else { "[:PORT]" };
@@ -119,7 +119,7 @@ fn service(item: &str) -> Result<String, Wrong> {
             "{}HOST{port} without a user or path, IPv6 in brackets, and commas between entries",
             kind.prefix()
         );
-        wrong_part(shown, expected)
+        invalid_part(shown, expected)
     })
 }
 
@@ -134,8 +134,8 @@ fn is_ceph(item: &str) -> bool {
     starts.any(|start| without_prefix(item, start).is_some())
 }
 
-/// One name for each monitor in a part of a `mon_host`.
-fn monitors(item: &str) -> Result<Vec<String>, Wrong> {
+/// Returns the probe name of each monitor in a part of a `mon_host` value.
+fn monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
     let expected = "Ceph monitors as in mon_host, such as ceph://10.0.0.1 or \
         ceph://[v2:10.0.0.1:3300,v1:10.0.0.1:6789]";
     let words = split(item, |c| c == ';' || c.is_whitespace())
@@ -143,15 +143,15 @@ fn monitors(item: &str) -> Result<Vec<String>, Wrong> {
         .map(|word| word.trim_matches(['"', '\'']))
         .filter(|word| !word.is_empty());
     let names: Vec<String> = words
-        .map(|word| monitor(word).ok_or_else(|| wrong_part(word, expected)))
+        .map(|word| monitor(word).ok_or_else(|| invalid_part(word, expected)))
         .collect::<Result<_, _>>()?;
     match names.is_empty() {
-        true => Err(wrong(expected)),
+        true => Err(invalid(expected)),
         false => Ok(names),
     }
 }
 
-/// A monitor given by one address or by a bracketed vector of them, of which the msgr2 address is probed.
+/// Parses a monitor given as one address or as a bracketed address vector. The msgr2 address is preferred.
 fn monitor(word: &str) -> Option<String> {
     if let Some(name) = monitor_address(word) {
         return Some(name);
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Result<String, String> {
-        servers(text, Path::new("")).map_err(|wrong| wrong.found.unwrap_or_default())
+        servers(text, Path::new("")).map_err(|invalid| invalid.found.unwrap_or_default())
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::spec::{OptionSpec, OptionType, Wrong, wrong};
+use super::spec::{InvalidValue, OptionSpec, OptionType, invalid};
 
 /// An address with a prefix length, such as `10.0.0.0/24` or `10.0.0.7/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct Subnet {
 }
 
 impl Subnet {
-    /// Reads `ADDRESS/PREFIX`.
+    /// Parses `ADDRESS/PREFIX`.
     pub(crate) fn from_cidr(text: &str) -> Option<Subnet> {
         let (address, prefix) = text.split_once('/')?;
         let (address, prefix): (IpAddr, u32) = (address.parse().ok()?, prefix.parse().ok()?);
@@ -47,11 +47,11 @@ impl fmt::Display for Subnet {
 }
 
 impl OptionType for Subnet {
-    const TAKES: &'static str = "ADDRESS/PREFIX";
+    const TYPE_NAME: &'static str = "ADDRESS/PREFIX";
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         Subnet::from_cidr(text)
-            .ok_or_else(|| wrong("a subnet such as 10.20.0.0/16 or fd00:20::/64"))
+            .ok_or_else(|| invalid("a subnet such as 10.20.0.0/16 or fd00:20::/64"))
     }
 
     fn text(&self) -> String {

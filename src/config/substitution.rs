@@ -8,11 +8,11 @@ use super::lookup::find;
 use super::origin::Origin;
 use super::spec::{DEFAULT, Form, OptionSpec};
 
-/// How many `$other` may be followed for one value. Real files nest two or three; what has more is
-/// a circle, and is refused.
+/// Maximum number of `$name` references expanded for one value; more are rejected as circular. Real files nest two or
+/// three.
 const SUBSTITUTIONS_MAX: usize = 100;
 
-/// Parts of names of other services' options whose values are not shown where another refers to them.
+/// Substrings that mark a foreign option's name as secret. A value that refers to such an option is not displayed.
 const SECRET_WORDS: &[&str] = &[
     "pass",
     "secret",
@@ -23,18 +23,18 @@ const SECRET_WORDS: &[&str] = &[
     "credential",
 ];
 
-/// Puts into an option's text what it refers to.
+/// Expands the references in one option's value.
 pub(super) struct Expansion<'a> {
     draft: &'a Draft,
-    /// How many `$other` were followed.
+    /// The number of references expanded so far.
     followed: usize,
-    /// Whether one of them may hold a secret.
+    /// Whether any referenced option may contain a secret.
     pub(super) refers_to_secret: bool,
 }
 
 impl<'a> Expansion<'a> {
-    /// By what this draft says of the other options.
-    pub(super) fn by(draft: &'a Draft) -> Self {
+    /// Starts an expansion that resolves references in `draft`.
+    pub(super) fn new(draft: &'a Draft) -> Self {
         Expansion {
             draft,
             followed: 0,
@@ -42,8 +42,8 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// An option's text, with what it refers to in its place; whoever puts a secret into a file of its own need
-    /// not know of any dialect.
+    /// Expands the references in an option's text. Values from credentials and secret files are literal, so they need
+    /// no escaping.
     pub(super) fn text(
         &mut self,
         spec: &OptionSpec,
@@ -57,8 +57,8 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// Replaces `$name`, `$group.name` and the same in braces; `$$` and `\$` are a plain dollar
-    /// sign. The text is that of an option in this group.
+    /// Replaces `$name`, `$group.name` and their braced forms in the text of an option in `group`. `$$` and `\$`
+    /// produce a literal dollar sign.
     fn expand(&mut self, group: &str, form: Form, text: &str) -> Result<String, String> {
         let text = text.replace("\\$", "$$");
         let mut out = String::with_capacity(text.len());
@@ -82,7 +82,7 @@ impl<'a> Expansion<'a> {
         Ok(out)
     }
 
-    /// The value of an option, ours or another service's; None if nobody knows one.
+    /// Returns the value of a supported or foreign option, or `None` if it has no known value.
     fn look_up(&mut self, group: &str, name: &str) -> Result<Option<String>, String> {
         let names = match name.split_once('.') {
             Some(full) => vec![full],
@@ -92,9 +92,9 @@ impl<'a> Expansion<'a> {
             return self.value_of(spec).map(Some);
         }
         for (group, name) in names {
-            if let Some(placed) = self.draft.merged.last(group, name) {
+            if let Some(raw) = self.draft.merged.last(group, name) {
                 self.refers_to_secret |= SECRET_WORDS.iter().any(|word| name.contains(word));
-                return self.expand(group, Form::Secret, &placed.text).map(Some);
+                return self.expand(group, Form::Secret, &raw.text).map(Some);
             }
             if let Some(default) = foreign::default_of(group, name) {
                 return Ok(Some(default.to_owned()));
@@ -103,18 +103,18 @@ impl<'a> Expansion<'a> {
         Ok(None)
     }
 
-    /// A value as oslo.config puts it into a text: numbers and truths as Python writes them.
+    /// Formats a value for substitution as oslo.config does, with numbers and booleans in Python notation.
     fn value_of(&mut self, spec: &OptionSpec) -> Result<String, String> {
         self.refers_to_secret |= spec.is_secret();
-        let placed = self.draft.setting(spec).last();
-        let text = placed.map_or(spec.default, |placed| &placed.text);
-        let origin = placed.map(|placed| &placed.origin);
+        let raw = self.draft.setting(spec).last();
+        let text = raw.map_or(spec.default, |raw| &raw.text);
+        let origin = raw.map(|raw| &raw.origin);
         let text = self.text(spec, text, origin)?;
         let base = self.draft.base(origin);
-        let plain = spec.read(&text, &base).map(|written| written.text);
+        let plain = spec.read(&text, &base).map(|normalised| normalised.text);
         Ok(match (spec.form, plain) {
             (Form::Path, _) if !text.is_empty() => base.join(text).to_string_lossy().into_owned(),
-            (Form::Bool, Ok(truth)) if truth == "true" => "True".to_owned(),
+            (Form::Bool, Ok(flag)) if flag == "true" => "True".to_owned(),
             (Form::Bool, Ok(_)) => "False".to_owned(),
             (Form::Float, Ok(number)) if !number.contains('.') => format!("{number}.0"),
             (Form::Int | Form::Float, Ok(number)) => number,
@@ -123,7 +123,7 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// The name is not repeated for a secret: it may be a piece of it.
+/// Returns the error for an unknown reference. For a secret option it omits the name, which may be part of the secret.
 fn unknown(form: Form, name: &str) -> String {
     let named = match form.is_secret() {
         true => "a '$'".to_owned(),
@@ -135,7 +135,7 @@ fn unknown(form: Form, name: &str) -> String {
     )
 }
 
-/// Takes the name of `$name` or `${name}` off the text after the dollar sign.
+/// Splits the text after a dollar sign into the name in `$name` or `${name}` and the remainder.
 fn reference(after: &str) -> Option<(&str, &str)> {
     if let Some(inside) = after.strip_prefix('{') {
         let (name, rest) = inside.split_once('}')?;

@@ -9,64 +9,64 @@ use std::time::Duration;
 use super::connection::{decoded, joined, server};
 use crate::model::Secret;
 
-/// How many brokers one configuration may name. Clusters have three or five.
+/// Maximum number of brokers in one configuration. Clusters have three or five.
 pub const BROKERS_MAX: usize = 16;
 
-/// The port of AMQP where a URL names none.
+/// The default AMQP port.
 pub(super) const AMQP_PORT: u16 = 5672;
 
-/// Who logs in, and with which password, where nothing is said: as RabbitMQ is delivered.
+/// RabbitMQ's default user name and password.
 const GUEST: &str = "guest";
 
-/// The most options of a URL that are looked at. The driver has some fifty; with more it is something
-/// else, and is refused.
+/// Maximum number of query parameters in a URL; more are rejected. The driver has about 50 options.
 const OPTIONS_MAX: usize = 64;
 
-/// What a URL looks like, for messages.
+/// The expected URL format, for error messages.
 const EXPECTED: &str = "rabbit://USER:PASSWORD@HOST:PORT[,USER:PASSWORD@HOST:PORT]/VIRTUAL_HOST \
     (in credentials, encode / ? # , as %2F %3F %23 %2C)";
 
-/// Drivers of oslo.messaging, which may be named in a message: another word may be anything.
+/// Unsupported oslo.messaging drivers that are safe to name in an error message. Any other text before `://` might be a
+/// secret.
 const FOREIGN_DRIVERS: &[&str] = &["amqp", "fake", "kafka", "kombu", "pika", "qpid", "zmq"];
 
-/// A cluster of brokers, and what is declared there.
+/// Connection and declaration settings for a broker cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BrokerSettings {
     /// Whether the configuration names any broker; otherwise the values are oslo's defaults.
     pub is_chosen: bool,
-    /// Whether what the configuration says of it is right.
+    /// Whether the broker options are free of errors.
     pub is_usable: bool,
-    /// Its members, in the order in which they are tried; at least one.
+    /// The cluster members, in the order they are tried. Never empty.
     pub members: Vec<BrokerMember>,
     /// The virtual host.
     pub virtual_host: String,
-    /// How TLS is spoken, if it is.
+    /// TLS settings, or `None` if TLS is disabled.
     pub tls: Option<BrokerTls>,
-    /// Silence of either side after which the connection counts as dead; None for never.
+    /// The heartbeat timeout, after which an idle connection counts as dead. `None` disables heartbeats.
     pub heartbeat: Option<Duration>,
-    /// How exchange and queues are declared.
+    /// Exchange and queue declaration settings.
     pub declared: Declared,
 }
 
-/// TLS with a broker: its certificate must be signed by somebody trusted, and be of its host.
+/// TLS settings for a broker. Its certificate must be signed by a trusted CA and match its host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerTls {
-    /// A file of certificates that are trusted; None for those of the system.
+    /// A file of trusted CA certificates, or `None` to use the system's.
     pub ca: Option<PathBuf>,
-    /// Files with our own certificate and its key.
+    /// The paths of the client certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// What a deployment declares its exchange and its queues with.
+/// The parameters with which the exchange and queues are declared.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Declared {
     /// The topic exchange.
     pub exchange: String,
-    /// Whether exchange and queues outlive a restart of the broker.
+    /// Whether the exchange and queues survive a broker restart.
     pub durable: bool,
-    /// Whether they go when nobody uses them any more.
+    /// Whether the exchange and queues are deleted when no longer used.
     pub auto_delete: bool,
-    /// Whether queues ask to be mirrored, as brokers before 3.0 want to be asked.
+    /// Whether to request mirrored queues with the queue argument that RabbitMQ before 3.0 uses.
     pub mirrored: bool,
     /// Whether queues are quorum queues.
     pub quorum: bool,
@@ -79,36 +79,36 @@ pub struct BrokerMember {
     pub host: String,
     /// The port.
     pub port: u16,
-    /// Who logs in.
+    /// The user name.
     pub user: String,
-    /// With which password.
+    /// The password.
     pub password: Secret,
 }
 
 impl fmt::Display for BrokerMember {
-    /// Host and port, for people.
+    /// Formats the host and port, without credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&joined(&self.host, self.port))
     }
 }
 
-/// What a URL says.
+/// A parsed transport URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Transport {
-    /// The brokers; none if it names no host.
+    /// The brokers. Empty if the URL has no host.
     pub(super) members: Vec<BrokerMember>,
-    /// The virtual host, if it names one.
+    /// The virtual host, if the URL has one.
     pub(super) virtual_host: Option<String>,
-    /// Options of the driver, with their values.
+    /// The query parameters, which set driver options.
     pub(super) options: Vec<(String, String)>,
     /// Some brokers have a user and a password, and others don't.
     pub(super) has_mixed_logins: bool,
-    /// Something stands behind a `#`, where nobody reads it.
+    /// Whether the URL has a `#` fragment, which is ignored.
     pub(super) has_fragment: bool,
 }
 
-/// Reads a URL; the empty one says nothing. The error says what would have been right, and repeats
-/// nothing of the URL but a driver's name.
+/// Parses a transport URL; an empty URL sets nothing. The error describes the expected format and quotes only a driver
+/// name from the URL.
 pub(super) fn parse(url: &str) -> Result<Transport, String> {
     if url.is_empty() {
         return Ok(Transport::default());
@@ -124,7 +124,7 @@ pub(super) fn parse(url: &str) -> Result<Transport, String> {
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (hosts, virtual_host) = match rest.split_once('/') {
-        // An empty path stands for the virtual host of the name `/`.
+        // An empty path selects the virtual host `/`.
         Some((hosts, "")) => (hosts, Some("/".to_owned())),
         Some((hosts, path)) => (hosts, Some(unescaped(path, false, "the virtual host")?)),
         None => (rest, None),
@@ -145,14 +145,14 @@ pub(super) fn parse(url: &str) -> Result<Transport, String> {
     })
 }
 
-/// Whether a URL names a driver of oslo.messaging's that we don't have.
+/// Whether a URL names an unsupported oslo.messaging driver.
 pub(super) fn is_foreign(url: &str) -> bool {
     let driver = url.split_once("://").map_or("", |(driver, _)| driver);
     FOREIGN_DRIVERS.contains(&driver.to_ascii_lowercase().as_str())
 }
 
-/// A broker, and whether it has both user and password. What a URL leaves out is what RabbitMQ is
-/// delivered with; an earlier broker's login is not taken over.
+/// Parses one broker, and returns whether it has both a user and a password. Missing parts get RabbitMQ's defaults;
+/// credentials are not inherited from the previous broker.
 fn member(text: &str) -> Result<(BrokerMember, bool), String> {
     let (login, address) = text.rsplit_once('@').unwrap_or(("", text));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
@@ -177,7 +177,7 @@ fn or_guest(text: &str, what: &str) -> Result<String, String> {
     }
 }
 
-/// Options without a value are left out; values of a repeated one are joined by commas.
+/// Parses the query string. Parameters without a value are dropped, and repeated values are joined with commas.
 fn options(query: &str) -> Result<Vec<(String, String)>, String> {
     let mut options: Vec<(String, String)> = Vec::new();
     for pair in query.split('&') {
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Members as `user:password@host:port`, an address of IPv6 in brackets.
+    /// Formats the members as `user:password@host:port`, with IPv6 addresses in brackets.
     fn shown(transport: &Transport) -> Vec<String> {
         let members = transport.members.iter();
         members
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_says_what_would_be_right_and_nothing_of_the_url() {
+    fn errors_give_the_expected_format_without_quoting_the_url() {
         for (url, word) in [
             ("s3cret", "rabbit://USER"),
             ("s3cret://h", "rabbit://USER"),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_brokers_and_options_and_no_more() {
+    fn broker_and_parameter_counts_are_limited() {
         let hosts = |count: usize| format!("rabbit://{}/", vec!["h"; count].join(","));
         assert_eq!(
             parse(&hosts(BROKERS_MAX)).unwrap().members.len(),
@@ -269,8 +269,8 @@ mod tests {
             let pairs: Vec<String> = (0..count).map(|number| format!("o{number}=1")).collect();
             format!("rabbit://h/?{}", pairs.join("&"))
         };
-        let most = parse(&options(OPTIONS_MAX)).unwrap();
-        assert_eq!(most.options.len(), OPTIONS_MAX);
+        let at_limit = parse(&options(OPTIONS_MAX)).unwrap();
+        assert_eq!(at_limit.options.len(), OPTIONS_MAX);
         assert!(
             parse(&options(OPTIONS_MAX + 1))
                 .unwrap_err()
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_reads_is_noticed() {
+    fn fragments_and_mixed_credentials_are_detected() {
         let found = parse("rabbit://u:p@a,b/v#x").unwrap();
         assert!(found.has_fragment && found.has_mixed_logins);
         let found = parse("rabbit://u:p@a,u:q@b/v#").unwrap();
@@ -290,7 +290,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_a_name_is_it_comes_through_and_is_not_shown(
+        fn encoded_credentials_are_decoded_and_the_password_is_hidden(
             user in "[^\\p{C}]{1,8}",
             password in "[^\\p{C}]{1,12}",
             virtual_host in "[^\\p{C}]{1,8}",
@@ -310,7 +310,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics_and_no_error_repeats_it(text in "\\PC{0,40}", begin in 0..4usize) {
+        fn arbitrary_urls_never_panic_or_appear_in_errors(text in "\\PC{0,40}", begin in 0..4usize) {
             let begin = ["", "rabbit://", "rabbit://u:", "rabbit://u:p@h/"][begin];
             if let Err(error) = parse(&format!("{begin}{text}")) {
                 prop_assert!(text.len() < 8 || !error.contains(&text));

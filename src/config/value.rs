@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use super::dns_name::is_label;
 use super::quorum::Quorum;
-use super::spec::{Form, OptionSpec, OptionType, Wrong, wrong, wrong_part};
+use super::spec::{Form, InvalidValue, OptionSpec, OptionType, invalid, invalid_part};
 use crate::model::Secret;
 
-/// What is shown of a secret.
+/// The placeholder displayed for a secret.
 pub(super) const NOT_SHOWN: &str = "set, not shown";
 
-/// The parts of a comma list, without blanks around them and without empty ones.
+/// Splits a comma-separated list into trimmed, non-empty items.
 pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',')
         .map(str::trim)
         .filter(|item| !item.is_empty())
 }
 
-/// Declares an enum whose variants are the words that an option takes.
+/// Declares an enum whose variants are the keywords that an option accepts.
 macro_rules! words {
     ($(
         $(#[$about:meta])*
@@ -36,13 +36,13 @@ macro_rules! words {
         }
 
         impl OptionType for $name {
-            const TAKES: &'static str = "one of";
+            const TYPE_NAME: &'static str = "one of";
             const WORDS: &'static [&'static str] = &[$($word),+];
 
-            fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+            fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
                 match text.to_ascii_lowercase().as_str() {
                     $($word => Ok($name::$variant),)+
-                    _ => Err(wrong(one_of(Self::WORDS))),
+                    _ => Err(invalid(one_of(Self::WORDS))),
                 }
             }
 
@@ -63,9 +63,9 @@ pub(super) fn one_of(words: &[&str]) -> String {
 }
 
 impl OptionType for String {
-    const TAKES: &'static str = "string";
+    const TYPE_NAME: &'static str = "string";
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         Ok(text.to_owned())
     }
 
@@ -75,10 +75,10 @@ impl OptionType for String {
 }
 
 impl OptionType for Secret {
-    const TAKES: &'static str = "secret";
+    const TYPE_NAME: &'static str = "secret";
     const FORM: Form = Form::Secret;
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         Ok(Secret::new(text))
     }
 
@@ -92,12 +92,12 @@ impl OptionType for Secret {
 }
 
 impl OptionType for PathBuf {
-    const TAKES: &'static str = "path";
+    const TYPE_NAME: &'static str = "path";
     const FORM: Form = Form::Path;
 
-    fn parse(text: &str, _: &OptionSpec, base: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, base: &Path) -> Result<Self, InvalidValue> {
         match text {
-            "" => Err(wrong("a path")),
+            "" => Err(invalid("a path")),
             text => Ok(base.join(text)),
         }
     }
@@ -108,11 +108,11 @@ impl OptionType for PathBuf {
 }
 
 impl OptionType for bool {
-    const TAKES: &'static str = "boolean";
+    const TYPE_NAME: &'static str = "boolean";
     const FORM: Form = Form::Bool;
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
-        truth(text).ok_or_else(|| wrong("true or false"))
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
+        parse_bool(text).ok_or_else(|| invalid("true or false"))
     }
 
     fn text(&self) -> String {
@@ -120,8 +120,8 @@ impl OptionType for bool {
     }
 }
 
-/// Whether a text says yes or no, in the words of oslo.config.
-pub(super) fn truth(text: &str) -> Option<bool> {
+/// Parses a boolean, accepting the same keywords as oslo.config.
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "1" | "on" | "yes" => Some(true),
         "false" | "0" | "off" | "no" => Some(false),
@@ -132,11 +132,11 @@ pub(super) fn truth(text: &str) -> Option<bool> {
 macro_rules! numbers {
     ($($takes:literal $expected:literal $form:ident: $($type:ident)+;)+) => {$($(
         impl OptionType for $type {
-            const TAKES: &'static str = $takes;
+            const TYPE_NAME: &'static str = $takes;
             const RANGE: RangeInclusive<f64> = $type::MIN as f64..=$type::MAX as f64;
             const FORM: Form = Form::$form;
 
-            fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+            fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
                 number(text, $expected, &spec.range)
             }
 
@@ -153,43 +153,47 @@ numbers! {
 }
 
 impl OptionType for Duration {
-    const TAKES: &'static str = "seconds";
+    const TYPE_NAME: &'static str = "seconds";
     const FORM: Form = Form::Float;
-    const NOTHING: &'static str = "0";
+    const UNSET: &'static str = "0";
 
-    fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
-        let seconds = number(text, Self::TAKES, &spec.range).map_err(|mut wrong| {
+    fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
+        let seconds = number(text, Self::TYPE_NAME, &spec.range).map_err(|mut invalid| {
             if text.ends_with(|c: char| c.is_ascii_alphabetic()) {
-                wrong.expected.push_str(", without a unit");
+                invalid.expected.push_str(", without a unit");
             }
-            wrong
+            invalid
         })?;
-        Duration::try_from_secs_f64(seconds).map_err(|_| wrong(Self::TAKES))
+        Duration::try_from_secs_f64(seconds).map_err(|_| invalid(Self::TYPE_NAME))
     }
 
-    /// A floating point number would show its rounding.
+    /// Formats from integers, because a float would show rounding errors.
     fn text(&self) -> String {
         let text = format!("{}.{:09}", self.as_secs(), self.subsec_nanos());
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
     }
 }
 
-fn number<T: FromStr>(text: &str, takes: &str, range: &RangeInclusive<f64>) -> Result<T, Wrong> {
+fn number<T: FromStr>(
+    text: &str,
+    takes: &str,
+    range: &RangeInclusive<f64>,
+) -> Result<T, InvalidValue> {
     let is_within = text.parse().is_ok_and(|number| range.contains(&number));
     let number = text.parse().ok().filter(|_| is_within);
     number.ok_or_else(|| match (range.start(), range.end()) {
-        (&f64::NEG_INFINITY, most) => wrong(format!("{takes} up to {most}")),
-        (least, most) => wrong(format!("{takes} from {least} to {most}")),
+        (&f64::NEG_INFINITY, maximum) => invalid(format!("{takes} up to {maximum}")),
+        (minimum, maximum) => invalid(format!("{takes} from {minimum} to {maximum}")),
     })
 }
 
 impl OptionType for IpAddr {
-    const TAKES: &'static str = "IP address";
+    const TYPE_NAME: &'static str = "IP address";
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         without_brackets(text)
             .parse()
-            .map_err(|_| wrong("an IPv4 or IPv6 address, or an empty value to disable it"))
+            .map_err(|_| invalid("an IPv4 or IPv6 address, or an empty value to disable it"))
     }
 
     fn text(&self) -> String {
@@ -205,11 +209,11 @@ pub(super) fn without_brackets(text: &str) -> &str {
 }
 
 impl OptionType for SocketAddr {
-    const TAKES: &'static str = "address:port";
+    const TYPE_NAME: &'static str = "address:port";
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         text.parse().map_err(|_| {
-            wrong(
+            invalid(
                 "address:port such as 127.0.0.1:9180 or [::1]:9180, or an empty value to \
                 disable it",
             )
@@ -223,15 +227,15 @@ impl OptionType for SocketAddr {
 
 /// A key and its value.
 impl OptionType for (String, String) {
-    const TAKES: &'static str = "key:value";
+    const TYPE_NAME: &'static str = "key:value";
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         let (key, value) = text.split_once(':').unwrap_or((text, ""));
         let (key, value) = (key.trim(), value.trim());
         if is_label(key) && !value.is_empty() && !value.contains('\n') {
             return Ok((key.to_owned(), value.to_owned()));
         }
-        Err(wrong(
+        Err(invalid(
             "comma-separated key:value pairs, with keys of letters, digits, '_' and '-'",
         ))
     }
@@ -242,16 +246,16 @@ impl OptionType for (String, String) {
 }
 
 impl OptionType for Quorum {
-    const TAKES: &'static str = "any, majority, all or a number";
+    const TYPE_NAME: &'static str = "any, majority, all or a number";
 
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         match text.to_ascii_lowercase().as_str() {
             "any" => Ok(Quorum::Any),
             "majority" => Ok(Quorum::Majority),
             "all" => Ok(Quorum::All),
             number => match number.parse() {
-                Ok(least @ 1..) => Ok(Quorum::AtLeast(least)),
-                _ => Err(wrong("any, majority, all or a number of gateways")),
+                Ok(minimum @ 1..) => Ok(Quorum::AtLeast(minimum)),
+                _ => Err(invalid("any, majority, all or a number of gateways")),
             },
         }
     }
@@ -263,46 +267,47 @@ impl OptionType for Quorum {
 
 /// An option that may have no value.
 impl<T: OptionType> OptionType for Option<T> {
-    const TAKES: &'static str = T::TAKES;
+    const TYPE_NAME: &'static str = T::TYPE_NAME;
     const WORDS: &'static [&'static str] = T::WORDS;
     const RANGE: RangeInclusive<f64> = T::RANGE;
     const FORM: Form = T::FORM;
 
-    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, Wrong> {
-        if text == T::NOTHING {
+    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, InvalidValue> {
+        if text == T::UNSET {
             return Ok(None);
         }
         let value = T::parse(text, spec, base)?;
-        Ok(Some(value).filter(|value| value.text() != T::NOTHING))
+        Ok(Some(value).filter(|value| value.text() != T::UNSET))
     }
 
     fn text(&self) -> String {
-        self.as_ref().map_or(T::NOTHING.to_owned(), T::text)
+        self.as_ref().map_or(T::UNSET.to_owned(), T::text)
     }
 
     fn shown(&self) -> String {
-        self.as_ref().map_or(T::NOTHING.to_owned(), T::shown)
+        self.as_ref().map_or(T::UNSET.to_owned(), T::shown)
     }
 }
 
-/// A comma list, or what stands on several lines.
+/// A comma-separated list, or one value per line for a repeatable option.
 impl<T: OptionType> OptionType for Vec<T> {
-    const TAKES: &'static str = "list";
+    const TYPE_NAME: &'static str = "list";
     const WORDS: &'static [&'static str] = T::WORDS;
     const FORM: Form = Form::List;
 
-    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, Wrong> {
+    fn parse(text: &str, spec: &OptionSpec, base: &Path) -> Result<Self, InvalidValue> {
         if spec.form == Form::Multi {
             return text
                 .split('\n')
                 .map(|line| T::parse(line, spec, base))
                 .collect();
         }
-        let parse =
-            |item| T::parse(item, spec, base).map_err(|wrong| wrong_part(item, wrong.expected));
+        let parse = |item| {
+            T::parse(item, spec, base).map_err(|invalid| invalid_part(item, invalid.expected))
+        };
         let values: Vec<T> = items(text).map(parse).collect::<Result<_, _>>()?;
         match values.is_empty() && !T::WORDS.is_empty() {
-            true => Err(wrong(one_of(T::WORDS))),
+            true => Err(invalid(one_of(T::WORDS))),
             false => Ok(values),
         }
     }
@@ -332,28 +337,28 @@ mod tests {
     fn ok<T: OptionType>(option: &TypedOption<T>, text: &str) -> T {
         let value = option
             .read(text, Path::new(BASE))
-            .and_then(|written| T::parse(&written.text, option, Path::new("")));
+            .and_then(|normalised| T::parse(&normalised.text, option, Path::new("")));
         match value {
             Ok(value) => value,
-            Err(wrong) => panic!("{text:?}: expected {}", wrong.expected),
+            Err(invalid) => panic!("{text:?}: expected {}", invalid.expected),
         }
     }
 
-    fn is_wrong<T>(option: &TypedOption<T>, text: &str) -> bool {
+    fn is_rejected<T>(option: &TypedOption<T>, text: &str) -> bool {
         option.read(text, Path::new(BASE)).is_err()
     }
 
     #[test]
-    fn a_file_may_be_unset_and_starts_where_its_option_stands() {
+    fn optional_path_may_be_empty_or_relative_to_the_config_file() {
         let option = &PublisherSettings::host_key_file;
         assert_eq!(ok(option, ""), None);
         assert_eq!(ok(option, "key"), Some(PathBuf::from("/etc/ha/key")));
-        assert!(is_wrong(&Settings::state_path, ""));
+        assert!(is_rejected(&Settings::state_path, ""));
     }
 
     #[test]
-    fn truth_has_the_words_of_oslo() {
-        for (text, truth) in [
+    fn booleans_accept_oslo_keywords() {
+        for (text, expected) in [
             ("True", true),
             ("1", true),
             ("on", true),
@@ -363,22 +368,22 @@ mod tests {
             ("off", false),
             ("no", false),
         ] {
-            assert_eq!(ok(&LogSettings::debug, text), truth, "{text}");
+            assert_eq!(ok(&LogSettings::debug, text), expected, "{text}");
         }
-        assert!(is_wrong(&LogSettings::debug, "y") && is_wrong(&LogSettings::debug, ""));
+        assert!(is_rejected(&LogSettings::debug, "y") && is_rejected(&LogSettings::debug, ""));
     }
 
     #[test]
-    fn numbers_keep_their_range() {
+    fn malformed_and_out_of_range_numbers_are_rejected() {
         let option = &ComputeSettings::ping_count;
         assert_eq!(ok(option, "+4"), 4);
         for text in ["0", "101", "4.0", "four", "", "4 5", "99999999999999999999"] {
-            assert!(is_wrong(option, text), "{text}");
+            assert!(is_rejected(option, text), "{text}");
         }
         let option = &ComputeSettings::ping_loss_ratio;
         assert_eq!(ok(option, "0.25"), 0.25);
         for text in ["-0.1", "1.1", "nan", "inf", "half"] {
-            assert!(is_wrong(option, text), "{text}");
+            assert!(is_rejected(option, text), "{text}");
         }
     }
 
@@ -406,20 +411,20 @@ mod tests {
             "10.0.0.1:80",
             "fe80::1%eth0",
         ] {
-            assert!(is_wrong(option, text), "{text}");
+            assert!(is_rejected(option, text), "{text}");
         }
-        assert!(is_wrong(option, &"x".repeat(64)));
-        assert!(is_wrong(option, &"x.".repeat(200)));
+        assert!(is_rejected(option, &"x".repeat(64)));
+        assert!(is_rejected(option, &"x.".repeat(200)));
     }
 
     #[test]
-    fn sources_are_one_of_each_family() {
+    fn source_addresses_allow_one_per_ip_family() {
         let option = &ComputeSettings::storage_source_address;
         assert_eq!(ok(option, ""), Vec::<IpAddr>::new());
         let expected: [IpAddr; 2] = ["fd00::1".parse().unwrap(), "10.0.0.1".parse().unwrap()];
         assert_eq!(ok(option, "[fd00::1], 10.0.0.1"), expected);
         for text in ["10.0.0.1, 10.0.0.2", "eth0", "0.0.0.0"] {
-            assert!(is_wrong(option, text), "{text}");
+            assert!(is_rejected(option, text), "{text}");
         }
     }
 
@@ -430,12 +435,12 @@ mod tests {
         let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
         assert_eq!(ok(option, "rack: r1, url:http://x"), expected);
         for text in ["rack", "rack:", ":r1", "a.b:c"] {
-            assert!(is_wrong(option, text), "{text}");
+            assert!(is_rejected(option, text), "{text}");
         }
     }
 
     #[test]
-    fn a_file_of_a_database_starts_where_its_option_stands() {
+    fn relative_sqlite_path_is_resolved_against_the_config_file() {
         let option = &DatabaseSettings::connection;
         let url = |text: &str| ok(option, text).expose().to_owned();
         assert_eq!(url("sqlite:////var/x.db"), "sqlite:////var/x.db");
@@ -447,14 +452,14 @@ mod tests {
         let mysql = "mysql+pymysql://u:p@h/d?charset=utf8";
         assert_eq!(url(mysql), mysql);
         for text in ["", "x.db", "sqlite:///", "mysql://u:p@h", "secret://h"] {
-            assert!(is_wrong(option, text), "{text}");
+            assert!(is_rejected(option, text), "{text}");
         }
     }
 
     #[test]
-    fn one_line_means_one_line() {
-        assert!(is_wrong(&Settings::host, "a\n# b"));
-        assert!(is_wrong(&TransportSettings::transport_url, "a\nb"));
+    fn only_lists_may_span_several_lines() {
+        assert!(is_rejected(&Settings::host, "a\n# b"));
+        assert!(is_rejected(&TransportSettings::transport_url, "a\nb"));
         assert_eq!(ok(&Settings::host, "\na"), "a");
         assert_eq!(ok(&PublisherSettings::collectors, "a,\nb"), ["a", "b"]);
     }

@@ -11,22 +11,22 @@ use super::draft::Draft;
 use super::options::OPTIONS;
 use super::origin::{Origin, SetOption};
 use super::problem::{Problem, Severity};
-use super::spec::{Form, Key, OptionSpec, OptionType, Reader, TypedOption, Written};
+use super::spec::{Form, Key, Normalised, OptionSpec, OptionType, Reader, TypedOption};
 use super::substitution::Expansion;
 use super::value::NOT_SHOWN;
 use crate::model::Secret;
 
-/// How much of a wrong value is repeated in a message, in characters; the rest is left out.
+/// Maximum number of characters of an invalid value that a message quotes.
 const FOUND_CHARS_MAX: usize = 60;
 
-/// Every option's value.
+/// The resolved values of all options.
 pub(super) struct Values<'a> {
     pub(super) draft: &'a Draft,
-    /// Each value in its type's one way of writing; of several, each on a line.
+    /// Each value in canonical form. A repeatable option has one value per line.
     texts: HashMap<Key, String>,
-    /// What is set, in the order of the table.
+    /// The explicitly set options, in declaration order.
     pub(super) set: Vec<SetOption>,
-    /// What is wrong so far.
+    /// The problems found so far.
     pub(super) problems: Vec<Problem>,
 }
 
@@ -40,37 +40,37 @@ impl<'a> Values<'a> {
             problems: Vec::new(),
         };
         for spec in OPTIONS {
-            let written = match draft.written(spec) {
-                Ok(written) => {
-                    values.note_set(spec, &written);
-                    written
+            let normalised = match draft.normalised(spec) {
+                Ok(normalised) => {
+                    values.note_set(spec, &normalised);
+                    normalised
                 }
                 Err(problems) => {
                     values.problems.extend(problems);
-                    Draft::default().written(spec).unwrap_or_default()
+                    Draft::default().normalised(spec).unwrap_or_default()
                 }
             };
-            let texts: Vec<String> = written.into_iter().map(|one| one.text).collect();
+            let texts: Vec<String> = normalised.into_iter().map(|one| one.text).collect();
             values.texts.insert(spec.key(), texts.join("\n"));
         }
         values
     }
 
-    /// Remembers what an option is set to and where, if it is set.
-    fn note_set(&mut self, spec: &'static OptionSpec, written: &[Written]) {
-        for (one, placed) in written.iter().zip(self.draft.setting(spec)) {
+    /// Records an option's values and their origins, if the option is set.
+    fn note_set(&mut self, spec: &'static OptionSpec, normalised: &[Normalised]) {
+        for (one, raw) in normalised.iter().zip(self.draft.setting(spec)) {
             let default = self.draft.read_text(spec, spec.default, None);
             self.set.push(SetOption {
                 spec,
                 value: Secret::new(one.text.as_str()),
                 shown: one.shown.clone(),
-                origin: placed.origin.clone(),
+                origin: raw.origin.clone(),
                 is_default: default.is_ok_and(|default| default.text == one.text),
             });
         }
     }
 
-    /// Gives an option the value that another one holds for it; the error says what would be right.
+    /// Overrides `spec` with a value embedded in the option `other`. The error describes the expected value.
     pub(super) fn set_by(
         &mut self,
         other: &OptionSpec,
@@ -78,20 +78,20 @@ impl<'a> Values<'a> {
         text: &str,
     ) -> Result<(), String> {
         let base = self.draft.base_of(other);
-        let written = spec.read(text, &base).map_err(|wrong| wrong.expected)?;
-        self.texts.insert(spec.key(), written.text);
+        let normalised = spec.read(text, &base).map_err(|invalid| invalid.expected)?;
+        self.texts.insert(spec.key(), normalised.text);
         Ok(())
     }
 
-    /// Reports it if an option has more of something than it may have.
-    pub(super) fn limit(&mut self, spec: &OptionSpec, (count, of): (usize, &str), most: usize) {
-        if count > most {
-            let message = format!("found {count} {of}, expected at most {most}");
+    /// Reports an error if an option has more than `maximum` items.
+    pub(super) fn limit(&mut self, spec: &OptionSpec, (count, of): (usize, &str), maximum: usize) {
+        if count > maximum {
+            let message = format!("found {count} {of}, expected at most {maximum}");
             self.report(Severity::Error, spec, message);
         }
     }
 
-    /// Adds a problem about an option, at the place where it is set.
+    /// Reports a problem with an option, at the location where it is set.
     pub(super) fn report(
         &mut self,
         severity: Severity,
@@ -112,20 +112,20 @@ impl Reader for Values<'_> {
 }
 
 impl Draft {
-    /// Reads one option: each text that it is set to, or its default. An unset one fails without a word: its
-    /// default is wrong only through another option, which has a problem of its own.
-    pub(super) fn written(&self, spec: &OptionSpec) -> Result<Vec<Written>, Vec<Problem>> {
+    /// Expands and normalises each value of an option, or its default. An unset option fails without a problem of its
+    /// own, because a default can be invalid only through a reference to another invalid option.
+    pub(super) fn normalised(&self, spec: &OptionSpec) -> Result<Vec<Normalised>, Vec<Problem>> {
         let setting = self.setting(spec);
         if setting.is_empty() {
             let default = self.read_text(spec, spec.default, None);
             return default.map(|one| vec![one]).map_err(|_| Vec::new());
         }
-        let mut all: Vec<Written> = Vec::new();
+        let mut all: Vec<Normalised> = Vec::new();
         let mut problems = Vec::new();
-        for placed in setting {
-            let written = self.read_text(spec, &placed.text, Some(&placed.origin));
-            let name = |one: &Written| first_word(&one.text).to_owned();
-            let problem = match written {
+        for raw in setting {
+            let normalised = self.read_text(spec, &raw.text, Some(&raw.origin));
+            let name = |one: &Normalised| first_word(&one.text).to_owned();
+            let problem = match normalised {
                 Ok(one)
                     if spec.words.is_empty()
                         && !spec.is_secret()
@@ -140,7 +140,7 @@ impl Draft {
                 Err(problem) => problem,
             };
             let problem = Problem::new(Severity::Error, problem);
-            problems.push(problem.set_at(Some(&placed.origin), spec.title()));
+            problems.push(problem.set_at(Some(&raw.origin), spec.title()));
         }
         match problems.is_empty() {
             true => Ok(all),
@@ -153,24 +153,26 @@ impl Draft {
         spec: &OptionSpec,
         text: &str,
         origin: Option<&Origin>,
-    ) -> Result<Written, String> {
-        let mut expansion = Expansion::by(self);
+    ) -> Result<Normalised, String> {
+        let mut expansion = Expansion::new(self);
         let expanded = expansion.text(spec, text, origin)?;
-        let written = spec.read(&expanded, &self.base(origin)).map_err(|wrong| {
-            // What is shown is the text of the file: the substituted one may hold a secret.
-            let part = wrong.found.filter(|found| text.contains(found.as_str()));
-            let whole = match spec.form {
-                Form::Multi => first_word(text),
-                _ => text,
-            };
-            wrong_value(spec, part.as_deref().unwrap_or(whole), &wrong.expected)
-        })?;
+        let normalised = spec
+            .read(&expanded, &self.base(origin))
+            .map_err(|invalid| {
+                // Quote only text from the file, because the expanded text may contain a secret.
+                let part = invalid.found.filter(|found| text.contains(found.as_str()));
+                let whole = match spec.form {
+                    Form::Multi => first_word(text),
+                    _ => text,
+                };
+                invalid_value_message(spec, part.as_deref().unwrap_or(whole), &invalid.expected)
+            })?;
         Ok(match expansion.refers_to_secret {
-            true => Written {
+            true => Normalised {
                 shown: NOT_SHOWN.to_owned(),
-                ..written
+                ..normalised
             },
-            false => written,
+            false => normalised,
         })
     }
 }
@@ -179,7 +181,7 @@ fn first_word(text: &str) -> &str {
     text.split_whitespace().next().unwrap_or_default()
 }
 
-fn wrong_value(spec: &OptionSpec, found: &str, expected: &str) -> String {
+fn invalid_value_message(spec: &OptionSpec, found: &str, expected: &str) -> String {
     let count = found.chars().count();
     if spec.is_secret() {
         format!("invalid value ({count} characters, not shown), expected {expected}")
@@ -202,14 +204,18 @@ mod tests {
     #[test]
     fn every_default_fits_its_type() {
         for spec in OPTIONS.iter().filter(|spec| spec.form != Form::Multi) {
-            let written = Draft::default().written(spec);
-            assert!(written.is_ok_and(|all| all.len() == 1), "{}", spec.title());
+            let normalised = Draft::default().normalised(spec);
+            assert!(
+                normalised.is_ok_and(|all| all.len() == 1),
+                "{}",
+                spec.title()
+            );
         }
         assert_eq!(Values::read(&Draft::default()).problems, []);
     }
 
     #[test]
-    fn what_a_type_writes_it_reads_again() {
+    fn normalisation_is_idempotent() {
         for (group, name, text) in [
             ("ipmi", "command", "a \"b c\" \"\" --x=\"d e\""),
             ("plugins", "pollster", "raid nagios /opt/check \"a b\""),

@@ -4,8 +4,7 @@
 
 use sha2::{Digest, Sha256};
 
-/// SHA-256, in hex, of secrets in lower case that stand in configurations, operators and guides which
-/// anybody can read.
+/// Hex SHA-256 digests of lower-cased secrets found in public configurations, operators and guides.
 const PUBLISHED: &[&str] = &[
     "6cc0a1e09d2877ffe07e4c39cf437395f62fe5e2a0d8ebea190262cc99237533",
     "7d7ae9d74a6c65d364098e009aa996a2fc54b7ee7790d45c059b21853e9c0be8",
@@ -20,13 +19,13 @@ const PUBLISHED: &[&str] = &[
     "e3dd42356c2c7054ddf62d566b318093c05a7d49a301333f14baebdbd03d1a69",
 ];
 
-/// Examples printed in the manual of release f54a2a6, which accepted them as real secrets.
+/// Examples printed in the manual of release 0.2, which accepted them as real secrets.
 const EXAMPLES: &[&str] = &[
     "0d5cbb1d3f0e4a5d9b6a2f4c8e71d602",
     "8a1f6c0e27d94b53a1f0cc27de5b9640",
 ];
 
-/// The words of defaults and placeholders, beside which only digits and signs stand.
+/// Words that occur in default and placeholder secrets, which contain only these words, digits and punctuation.
 const WORDS: &str = "
     admin agent authentication be ceilometer change changeit changeme cloud compute config controller dark
     default demo digits enter every example fixme for generate generated guide hacked here hex host in insert
@@ -35,7 +34,7 @@ const WORDS: &str = "
     server service shared signing some stack string telemetry test the this to todo token ubuntu user valid
     value values var with xxx your";
 
-/// A longer text is no placeholder. A whole sentence of these words has fifty characters.
+/// Maximum length of a text that can count as a placeholder. A whole sentence of these words has about 50 characters.
 const PLACEHOLDER_CHARS_MAX: usize = 128;
 
 /// Why a secret offers no protection.
@@ -69,12 +68,12 @@ pub(crate) fn weakness(secret: &str) -> Option<Weakness> {
     }
 }
 
-/// Whether a text can be cut into the words, digits and signs, and has one word at least.
+/// Whether `text` consists only of `WORDS`, digits and punctuation, and contains at least one word.
 fn is_placeholder(text: &str) -> bool {
     if text.len() > PLACEHOLDER_CHARS_MAX || !text.contains(char::is_alphabetic) {
         return false;
     }
-    // Where a cut may be, from the left.
+    // The offsets at which a token can start, explored from left to right.
     let mut cuts = vec![0];
     let mut next = 0;
     while let Some(&at) = cuts.get(next) {
@@ -102,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_stands_in_guides_is_no_secret() {
+    fn secrets_from_public_guides_are_weak() {
         for text in [
             "change this or be hacked",
             "change this for valid signing",
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_made_up_is_one() {
+    fn original_secrets_are_not_weak() {
         for text in [
             "b6f2a87f5e9c41d6ac0b3d27",
             "correct horse battery staple",
@@ -140,13 +139,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_is_too_strange(text in any::<String>(), words in "(secret|the|[ _0-9a-c]){0,40}") {
+        fn arbitrary_text_never_panics(text in any::<String>(), words in "(secret|the|[ _0-9a-c]){0,40}") {
             weakness(&text);
             weakness(&words);
         }
 
         #[test]
-        fn random_digits_are_a_secret(text in "[0-9a-f]{24,48}") {
+        fn random_hex_strings_are_not_weak(text in "[0-9a-f]{24,48}") {
             prop_assert_eq!(weakness(&text), None);
         }
     }

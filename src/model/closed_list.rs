@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// Declares one: an enum, all its members in their order, each one's name and, if they have any, words for people.
+/// Declares an enum with a list of all variants, a stable name for each, and optional human-readable descriptions.
 macro_rules! closed_list {
     ($(#[$about:meta])* $vis:vis $list:ident {
         $($(#[$doc:meta])* $member:ident = $name:literal $(, $words:literal)?;)+
@@ -12,11 +12,11 @@ macro_rules! closed_list {
         $vis enum $list { $($(#[$doc])* $member,)+ }
 
         impl $list {
-            /// Every member, in this order.
-            #[allow(dead_code)] // Not everybody needs all.
+            /// All variants, in declaration order.
+            #[allow(dead_code)] // Not every enum uses `ALL`.
             $vis const ALL: [$list; [$($name),+].len()] = [$($list::$member),+];
 
-            /// The name that programs go by.
+            /// Returns the stable, machine-readable name.
             $vis fn as_str(self) -> &'static str {
                 match self { $($list::$member => $name),+ }
             }
@@ -33,7 +33,7 @@ macro_rules! closed_list {
     (@words $list:ident { $($member:ident;)+ }) => {};
     (@words $list:ident { $($member:ident $words:literal;)+ }) => {
         impl $list {
-            /// What to tell a person.
+            /// Returns the human-readable description.
             pub fn words(self) -> &'static str {
                 match self { $($list::$member => $words),+ }
             }

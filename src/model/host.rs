@@ -2,11 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// The longest, in characters: what the database's columns hold.
+/// Maximum length of a host name in characters, which is the width of the database columns.
 const CHARS_MAX: usize = 255;
 
-/// What a machine is called that nobody has named, up to the first dot: every one of them is.
-const NAMELESS: [&str; 7] = [
+/// First labels of the default names of unconfigured machines, which identify no particular host.
+const GENERIC_NAMES: [&str; 7] = [
     "localhost",
     "localhost4",
     "localhost6",
@@ -16,23 +16,25 @@ const NAMELESS: [&str; 7] = [
     "(none)",
 ];
 
-/// Whether readings can go under this name. It is in printable ASCII, without blanks at its ends: no database takes two
-/// such names for one unless they differ by letter case alone. It has no slash, behind which readings name what is the host's.
+/// Whether `name` is a valid host name for readings. It must be printable ASCII without leading or trailing spaces, so
+/// that database collations can conflate two names only by letter case. It must not contain a slash, which separates
+/// the host from the rest of a resource ID.
 pub fn is_host_name(name: &str) -> bool {
     let is_fit = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'/';
     let is_whole = (1..=CHARS_MAX).contains(&name.len()) && name.trim() == name;
-    is_whole && name.bytes().all(is_fit) && !is_nameless(name)
+    is_whole && name.bytes().all(is_fit) && !is_generic(name)
 }
 
-/// Whether an observer may be a host. `compute-ha send-sample` says what it says under a name with an `@`, which no host has.
+/// Whether an observer name can belong to a real host. `compute-ha send-sample` reports under a name with an `@`, which
+/// no host has.
 pub fn may_be_host(observer: &str) -> bool {
     !observer.contains('@')
 }
 
-fn is_nameless(name: &str) -> bool {
+fn is_generic(name: &str) -> bool {
     let first = name.split('.').next().unwrap_or_default();
     let is_loopback = |address: std::net::IpAddr| address.is_loopback();
-    NAMELESS
+    GENERIC_NAMES
         .iter()
         .any(|known| known.eq_ignore_ascii_case(first))
         || name.parse().is_ok_and(is_loopback)
@@ -43,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_of_names() {
+    fn generic_and_malformed_host_names_are_rejected() {
         let long = "n".repeat(256);
         for name in [
             "",

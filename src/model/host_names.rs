@@ -12,14 +12,14 @@ use std::net::IpAddr;
 #[derive(Debug, Default)]
 pub(crate) struct HostNames<'a>(BTreeMap<String, Vec<&'a str>>);
 
-/// What a name refers to.
+/// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Resolved<'a> {
     /// Exactly one agent, under the agent's spelling.
     Host(&'a str),
-    /// Any of these agents.
+    /// The name could refer to any of these agents.
     Ambiguous(Vec<&'a str>),
-    /// No agent.
+    /// The name matches no agent.
     Unknown,
 }
 

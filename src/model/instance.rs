@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// The names by `virDomainState` (libvirt-domain.h).
+/// State names, indexed by `virDomainState` (libvirt-domain.h).
 pub const INSTANCE_STATES: [&str; 8] = [
     "nostate",
     "running",
@@ -14,7 +14,7 @@ pub const INSTANCE_STATES: [&str; 8] = [
     "pmsuspended",
 ];
 
-/// The name of a state; None for one of a later libvirt.
+/// Returns the name of a state, or `None` for a state added by a newer libvirt.
 pub fn instance_state_name(state: i64) -> Option<&'static str> {
     let index = usize::try_from(state).ok()?;
     INSTANCE_STATES.get(index).copied()

@@ -6,28 +6,26 @@ use std::time::Duration;
 
 use super::Value;
 
-/// The key under which a reading says how often it comes, in seconds.
+/// The metadata key in which a reading declares its polling interval, in seconds.
 pub const INTERVAL: &str = "interval";
 
-/// How many intervals a reading may be late. One may get lost on the network and the next may be
-/// late behind a batch; after three in a row it is no accident.
+/// Number of intervals after which a reading is stale. One reading may be lost on the network and the next delayed by
+/// batching, but three missing in a row indicate a fault.
 const INTERVALS_UNTIL_STALE: f64 = 3.0;
 
-/// The least time for which a reading is believed, in seconds. With intervals below a second, three
-/// of them are shorter than what the collector's batch and a busy database may take, and a live
-/// host would flicker.
-const BELIEVED_SECONDS_MIN: f64 = 3.0;
+/// Minimum time for which a reading stays fresh, in seconds. Three sub-second intervals can be shorter than the delay
+/// from batching and a busy database, which would make a live host flap.
+const FRESH_SECONDS_MIN: f64 = 3.0;
 
-/// The interval of a reading that declares none, in seconds: that of the original deployment. A
-/// shorter guess would call its healthy hosts unknown between two readings.
+/// The interval assumed for a reading that declares none, in seconds. It matches the original deployment, whose healthy
+/// hosts would become unknown between readings with a shorter value.
 const UNDECLARED_INTERVAL_SECONDS: f64 = 30.0;
 
-/// The longest interval that is believed, in seconds: twice that of the original deployment. A host
-/// that declares more is believed for three minutes, like one that declares this: who declares a day
-/// would be shown with its last reading for three days after its death.
+/// Maximum interval used to compute freshness, in seconds: twice that of the original deployment. It caps freshness at
+/// three minutes; otherwise a dead host that declared a day would look alive for three days.
 pub const INTERVAL_SECONDS_MAX: f64 = 60.0;
 
-/// The seconds that a reading declares, as a number or as text, if they can be an interval.
+/// Parses a declared interval in seconds from a number or text. Returns `None` unless it is finite and positive.
 pub fn declared_interval(value: &Value) -> Option<f64> {
     let seconds: f64 = match value {
         Value::Text(text) => text.trim().parse().ok()?,
@@ -37,12 +35,12 @@ pub fn declared_interval(value: &Value) -> Option<f64> {
     (seconds.is_finite() && seconds > 0.0).then_some(seconds)
 }
 
-/// For how long a reading that declares this interval is believed.
+/// Returns how long a reading with this declared interval stays fresh.
 pub fn believed_for(declared_seconds: Option<f64>) -> Duration {
     let interval = declared_seconds.unwrap_or(UNDECLARED_INTERVAL_SECONDS);
     let intervals = INTERVALS_UNTIL_STALE * interval.min(INTERVAL_SECONDS_MAX);
-    // Within the limits it always is a duration.
-    Duration::try_from_secs_f64(intervals.max(BELIEVED_SECONDS_MIN)).unwrap_or_default()
+    // The value is clamped, so the conversion cannot fail.
+    Duration::try_from_secs_f64(intervals.max(FRESH_SECONDS_MIN)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -50,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_intervals_within_limits_are_believed() {
+    fn readings_stay_fresh_for_three_intervals_within_limits() {
         for (declared, expected) in [
             (Some(0.2), 3),
             (Some(4.0), 12),
@@ -63,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_can_be_an_interval_is_declared() {
+    fn declared_interval_must_be_finite_and_positive() {
         for (value, expected) in [
             (Value::from("1"), Some(1.0)),
             (Value::from(" 0.5 "), Some(0.5)),

@@ -15,7 +15,7 @@ pub(crate) fn write(bytes: &mut Vec<u8>, mut number: u64) {
     }
 }
 
-/// Takes a number from the front; None if it is cut short or exceeds 64 bits.
+/// Consumes a number from the start of `rest`. Returns `None` if it is truncated or exceeds 64 bits.
 pub(crate) fn read(rest: &mut &[u8]) -> Option<u64> {
     let mut number: u64 = 0;
     for shift in (0..u64::BITS).step_by(7) {

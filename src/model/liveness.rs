@@ -13,14 +13,14 @@ use super::UtcTime;
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Liveness {
-    /// Its readings arrive.
+    /// The host's readings are arriving.
     #[default]
     Up,
-    /// Its readings are missing or untrusted, but the host may not be at fault.
+    /// The host's readings are missing or untrusted, but the host may not be at fault.
     Unknown,
-    /// Its readings have stopped although a collector was able to receive them.
+    /// The host's readings have stopped although a collector was able to receive them.
     Silent,
-    /// It is silent, fails external probes, and is neither in maintenance nor rebooting.
+    /// The host is silent, fails external probes, and is neither in maintenance nor rebooting.
     Dead,
 }
 
@@ -55,14 +55,14 @@ pub(crate) struct Maintenance {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LivenessRow {
     pub(crate) state: Liveness,
-    /// Since when all conditions of `silent` or `dead` have held.
+    /// The time since which all conditions of `silent` or `dead` have held.
     pub(crate) since: Option<UtcTime>,
-    /// Why the readings that do arrive are not used: a refusal reason, or `delayed`.
+    /// Why the readings that do arrive are not used: a rejection reason, or `delayed`.
     pub(crate) unusable: Option<String>,
     /// The host kept reporting while it failed external probes.
     pub(crate) ignores_pings: bool,
     pub(crate) shutdown: Option<Shutdown>,
-    /// Maintenance or an announced shutdown explains its silence.
+    /// Whether maintenance or an announced shutdown explains the host's silence.
     pub(crate) is_excused: bool,
     pub(crate) maintenance: Option<Maintenance>,
 }

@@ -5,35 +5,35 @@
 use super::{UtcTime, closed_list};
 
 closed_list! {
-    /// What may have happened, by Nova's names of versioned notifications. Those of a service say what it became.
+    /// A Nova event, named after its versioned notification. Service events are named after the service's new state.
     pub NovaEvent {
-        /// An instance began its life on a host.
+        /// An instance was created on a host.
         Created = "instance.create.end";
-        /// An instance went to another host and ran on.
+        /// An instance was live-migrated to another host.
         LiveMigrated = "instance.live_migration_post_dest.start";
-        /// An instance was stopped, and went to another host.
+        /// An instance was cold-migrated or resized to another host.
         Migrated = "instance.resize.end";
-        /// An instance was built anew on another host, because its own was down.
+        /// An instance was evacuated: rebuilt on another host because its own was down.
         Evacuated = "instance.rebuild.end";
-        /// Somebody deleted an instance.
+        /// An instance was deleted.
         Deleted = "instance.delete.end";
         /// A host could not build a new instance.
         CreateFailed = "instance.create.error";
-        /// No host took a new instance.
+        /// The scheduler found no host for a new instance.
         CreateRefused = "compute_task.build_instances.error";
-        /// An instance stays where it was.
+        /// A live migration was rolled back, so the instance stays on its host.
         LiveMigrationFailed = "instance.live_migration_rollback.end";
-        /// No host took an instance that was to migrate.
+        /// The scheduler found no host for a migration.
         MigrateRefused = "compute_task.migrate_server.error";
-        /// A host could not build an instance anew.
+        /// A host failed to rebuild an instance.
         RebuildFailed = "instance.rebuild.error";
-        /// No host took an instance that was to be evacuated.
+        /// The scheduler found no host for an evacuation.
         RebuildRefused = "compute_task.rebuild_server.error";
-        /// A host gets no new instances.
+        /// A compute service was disabled, so its host gets no new instances.
         Disabled = "service.disabled";
-        /// A host gets new instances again.
+        /// A compute service was enabled again.
         Enabled = "service.enabled";
-        /// Somebody said that a host is down.
+        /// A compute service was forced down.
         ForcedDown = "service.forced_down";
     }
 }
@@ -44,9 +44,9 @@ closed_list! {
     pub(crate) NovaDetail {
         /// A resize or cold migration was confirmed.
         ResizeConfirmed = "instance.resize_confirm.end";
-        /// It was reverted, and the instance is back on its host.
+        /// A resize or cold migration was reverted, and the instance is back on its source host.
         ResizeReverted = "instance.resize_revert.end";
-        /// A host could not prepare it.
+        /// A host failed to prepare a resize or cold migration.
         ResizeFailed = "instance.resize.error";
         /// A live migration was aborted.
         LiveMigrationAborted = "instance.live_migration_abort.end";
@@ -77,22 +77,22 @@ impl NovaDetail {
     }
 }
 
-/// A notification. It is nobody's reading and unsigned, so it moves no state.
+/// A Nova notification. It is unsigned and has no observer, so it never updates current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NovaNotification {
-    /// Its id.
+    /// The notification's message ID.
     pub message_id: String,
-    /// When it was sent, by Nova's clock.
+    /// The time of sending, by Nova's clock.
     pub sent_at: UtcTime,
-    /// What happened.
+    /// The type of event.
     pub event: NovaEvent,
-    /// The host, or the one that an instance left.
+    /// The affected host, or the source host of a move.
     pub host: Option<String>,
-    /// The host that an instance went to.
+    /// The destination host of a move.
     pub destination: Option<String>,
     /// The instance's UUID.
     pub instance_id: Option<String>,
-    /// The name that its user gave it.
+    /// The instance's display name.
     pub display_name: Option<String>,
     /// Why a host was disabled, or Nova's event type if `event` is only the nearest match.
     pub reason: Option<String>,

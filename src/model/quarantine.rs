@@ -6,43 +6,43 @@ use serde::{Serialize, Serializer};
 
 use super::UtcTime;
 
-/// A message that could not be stored, without the message itself. Its texts came from the network. The names in
-/// JSON are a contract.
+/// The summary of a message that could not be stored, without its body. The strings come from the network. The JSON
+/// field names are a stable interface.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Quarantined {
-    /// Its number in the quarantine.
+    /// The ID of the quarantine entry.
     pub id: i64,
-    /// When it was put there, by the database's clock.
+    /// The time of quarantining, by the database clock.
     #[serde(rename = "quarantined_at", serialize_with = "crate::model::as_text")]
     pub at: UtcTime,
-    /// How long ago that was.
+    /// Seconds since the message was quarantined.
     pub age_seconds: f64,
-    /// Why, as in metric labels.
+    /// The reason code, as used in metric labels.
     pub reason: String,
-    /// Why in words; the engine's own where it refused.
+    /// A description of the reason: the database's error message if the database rejected the message.
     pub detail: String,
-    /// Who saw it; None for a plain Ceilometer sender's.
+    /// The reporting host, or `None` for a plain Ceilometer sender.
     pub observer: Option<String>,
     /// The meter's name.
     pub meter: String,
-    /// The resource.
+    /// The resource ID.
     pub resource_id: String,
-    /// The message's own id.
+    /// The message ID.
     pub message_id: String,
 }
 
-/// The same with the message.
+/// A quarantined message with its body.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct QuarantinedMessage {
-    /// What is said about it.
+    /// The summary of the message.
     #[serde(flatten)]
     pub about: Quarantined,
-    /// The message as JSON, under the names of the wire.
+    /// The message as JSON, with the field names of the wire format.
     #[serde(serialize_with = "as_json")]
     pub message: String,
 }
 
-/// A text of JSON as what it says, and one that is no JSON as a text.
+/// Serializes JSON text as the value it encodes, and any other text as a string.
 fn as_json<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     match serde_json::from_str::<serde_json::Value>(text) {
         Ok(value) => value.serialize(serializer),

@@ -9,17 +9,17 @@ use sha2::{Digest, Sha256};
 
 use super::{Sample, Value, uuid};
 
-/// Who saw it, and where it stands in the order of what they saw.
+/// Identifies a reading by its observer and its position in that observer's sequence.
 ///
-/// Order is (epoch, seq) and never a clock: an epoch is one life of an agent, and a sequence
-/// number is never given twice within it.
+/// Readings are ordered by (epoch, seq), never by a clock. An epoch is one run of an agent, within which sequence
+/// numbers are unique.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
-    /// The host name of the agent that saw it.
+    /// The host name of the reporting agent.
     pub observer: String,
-    /// Which life of that agent.
+    /// The agent run that produced the reading.
     pub epoch: u64,
-    /// Which reading of that life, from 1.
+    /// The sequence number within the epoch, starting at 1.
     pub seq: u64,
 }
 
@@ -37,95 +37,96 @@ impl Identity {
     }
 }
 
-/// A sample on its way out: ours, numbered, not yet signed for a path.
+/// An outgoing sample that has been numbered but not yet signed for a delivery path.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reading {
     /// Observer, epoch and sequence.
     pub identity: Identity,
-    /// Unique among all messages of all senders.
+    /// The message ID, unique across all senders.
     pub message_id: String,
-    /// What was seen.
+    /// The measured sample.
     pub sample: Sample,
 }
 
-/// A metering message that arrived, was verified and understood.
+/// An incoming metering message, verified and decoded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Received {
-    /// Who saw it; None for a plain Ceilometer sender, which has no order and moves no state.
+    /// The observer and sequence position. `None` for a plain Ceilometer sender, whose messages are unordered and never
+    /// update current state.
     pub identity: Option<Identity>,
-    /// The publisher it came by, as the sender named it.
+    /// The delivery path (publisher URL), as named by the sender.
     pub path: Option<String>,
-    /// How well its origin is proven, and whether it speaks of now.
+    /// How the message was authenticated, and whether it is current.
     pub evidence: Evidence,
-    /// When the kernel got its datagram, or when it was taken from the broker, by this machine's clock;
-    /// as much earlier as it is known to have waited on its way. None: just now.
+    /// The time at which the kernel received the datagram or the message was consumed from the broker, by this
+    /// machine's clock, minus any known queueing delay. `None` means now.
     pub arrived_at: Option<super::UtcTime>,
-    /// The message's own id.
+    /// The message ID.
     pub message_id: String,
-    /// The signature it carried, as it goes into the `sample` table.
+    /// The message's signature, as stored in the `sample` table.
     pub signature: String,
     /// Ceilometer's `source`, such as `openstack`.
     pub source: String,
-    /// Meter name, type and unit as the sender wrote them: they may be null or strange.
+    /// The meter's name, type and unit as sent. The type and unit may be null or invalid.
     pub meter: ReceivedMeter,
-    /// The volume; a sender may have sent anything that Python's `float()` takes, or null.
+    /// The volume. A sender may use null or anything that Python's `float()` accepts.
     pub volume: Option<f64>,
-    /// The resource.
+    /// The resource ID.
     pub resource_id: String,
-    /// The owner.
+    /// The user ID of the resource's owner.
     pub user_id: Option<String>,
-    /// The owner's project.
+    /// The project ID of the resource's owner.
     pub project_id: Option<String>,
-    /// When, by the sender's clock; None when it sent null.
+    /// The sample's time by the sender's clock, or `None` if it was null.
     pub timestamp: Option<super::UtcTime>,
-    /// The resource's metadata: a map, order as sent, from every real sender. The original stored
-    /// null, text and lists as well. What comes together mostly has the same, and shares it.
+    /// The resource's metadata. Real senders use a map, kept in the order sent, but the original Ceilometer also stored
+    /// null, text and lists. Messages that arrive together usually have identical metadata and share it.
     pub metadata: Arc<Value>,
 }
 
-/// What a message is worth as evidence: only what is proven well enough and live moves state.
+/// The trustworthiness of a message. Only live, sufficiently authenticated messages update current state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 pub struct Evidence {
-    /// How well its origin is proven.
+    /// How the message was authenticated.
     #[serde(flatten)]
     pub proof: Proof,
-    /// Whether it speaks of now.
+    /// Whether the message is current.
     pub standing: Standing,
 }
 
-/// How well the origin of a message is proven.
+/// The method by which a message was authenticated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(tag = "proof", content = "key", rename_all = "snake_case")]
 pub enum Proof {
-    /// By the secret that the whole fleet shares: any of its hosts could have made it.
+    /// The fleet-wide shared secret, so any host could have sent the message.
     #[default]
     SharedSecret,
-    /// By the key of this number that only its observer and the collectors hold.
+    /// The host key with this number, which only the observer and the collectors hold.
     HostKey(u32),
 }
 
 impl Proof {
-    /// Marks a reading of a 3bc7489 agent, which is unfit for fencing. Match it before `HostKey`: the
-    /// released enum cannot gain a variant, so it uses key number 0, which is never issued.
+    /// Marks a reading from a release 0.1 agent, which is unfit for fencing. Match it before `HostKey`: the released
+    /// enum cannot gain a variant, so it uses key number 0, which is never issued.
     pub(crate) const LEGACY: Proof = Proof::HostKey(0);
 }
 
-/// Whether a message speaks of now. What doesn't is history, and moves no state.
+/// Whether a message is current. Other messages are stored only as history and never update current state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {
-    /// It came as it was sent.
+    /// Delivered without delay.
     #[default]
     Live,
-    /// It waited in a queue or a spool for nobody knows how long.
+    /// Delayed in a queue or spool for an unknown time.
     Backlog,
-    /// Its time is too long ago.
+    /// The timestamp is too far in the past.
     Ancient,
-    /// Its time is too far ahead.
+    /// The timestamp is too far in the future.
     Future,
 }
 
-/// A meter as a sender wrote it.
+/// A meter's name, type and unit as sent, without validation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ReceivedMeter {
     /// `counter_name`.

@@ -23,7 +23,7 @@ closed_list! {
 }
 
 impl MeterType {
-    /// The type that a word on the wire names.
+    /// Parses a meter type from its name in the wire format.
     pub fn from_name(name: &str) -> Option<Self> {
         clap::ValueEnum::from_str(name, false).ok()
     }
@@ -74,8 +74,8 @@ pub mod meters {
     /// libvirt's state of the domain (`virDomainState`), with its reason in the metadata. Resource:
     /// the instance's UUID.
     pub const INSTANCE_STATE: Meter = gauge("instance.state", "");
-    /// How many instances a complete round saw; that many `instance.state` are numbered right
-    /// before it. Resource: the host.
+    /// The number of instances in a complete poll. That many `instance.state` readings directly precede it in sequence.
+    /// Resource: the host.
     pub const INSTANCE_ROUND: Meter = gauge("instance.round", "instance");
     /// 1 if libvirt responds, 0 if not. Resource: the host.
     pub const HYPERVISOR_CONNECTIVITY: Meter = gauge("hypervisor.connectivity", "");
@@ -110,7 +110,8 @@ pub mod meters {
     /// The code of a [`FailReason`](crate::model::FailReason). Resource: host/pollster.
     pub const POLLSTER_FAILED: Meter = gauge("pollster.failed", "");
 
-    /// Whether a meter's values are states: then another value is an event, and not just the next measurement.
+    /// Whether a meter's values are discrete states, so that a changed value is an event and not just another
+    /// measurement.
     pub fn is_state(name: &str) -> bool {
         let states = [
             STORAGE_CONNECTIVITY,
@@ -128,24 +129,24 @@ pub mod meters {
     }
 }
 
-/// A sample's value. Whole numbers stay whole: Python prints `1` and `1.0` differently, and the
-/// text is what gets signed.
+/// A sample's value. Integers are kept distinct from floats, because Python prints `1` and `1.0` differently and the
+/// signature covers the text.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub enum Volume {
-    /// A whole number.
+    /// An integer.
     Int(i64),
-    /// A double; ours have at most six decimal places, so that old and new senders' texts agree.
+    /// A double. The agent uses at most six decimal places, so that old and new senders format it identically.
     Float(f64),
 }
 
 impl Volume {
-    /// A ratio, rounded to the six places that every verifier prints alike.
+    /// Creates a ratio, rounded to six decimal places so that every verifier formats it identically.
     pub fn ratio(value: f64) -> Self {
         Volume::Float((value * 1e6).round() / 1e6)
     }
 
-    /// A number that somebody else measured, as every verifier prints it alike: at most six decimal
-    /// places and, because old ones print no more, twelve digits. None if it is no finite number.
+    /// Rounds an externally measured number so that every verifier formats it identically: at most six decimal places
+    /// and, for old verifiers, twelve significant digits. Returns `None` if it is not finite.
     pub fn measured(value: f64) -> Option<Self> {
         if !value.is_finite() {
             return None;
@@ -158,7 +159,7 @@ impl Volume {
         Some(whole.map_or(Volume::Float(rounded), Volume::Int))
     }
 
-    /// As the database keeps it.
+    /// Returns the value as a double, as the database stores it.
     pub fn as_f64(self) -> f64 {
         match self {
             Volume::Int(number) => number as f64,
@@ -167,10 +168,10 @@ impl Volume {
     }
 }
 
-/// What is known about a resource beside its meters. Sorted, because its text is hashed.
+/// A resource's metadata. The keys are sorted, because the serialized text is hashed.
 pub type Metadata = BTreeMap<String, Value>;
 
-/// Metadata with these entries.
+/// Builds metadata from key-value pairs.
 pub fn metadata<const N: usize>(entries: [(&str, Value); N]) -> Metadata {
     entries.map(|(key, value)| (key.to_owned(), value)).into()
 }
@@ -178,25 +179,25 @@ pub fn metadata<const N: usize>(entries: [(&str, Value); N]) -> Metadata {
 /// One sample of one meter, as a pollster yields it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    /// What was measured.
+    /// The meter that was measured.
     pub meter: Meter,
-    /// How much.
+    /// The measured value.
     pub volume: Volume,
-    /// Of what.
+    /// The ID of the measured resource.
     pub resource_id: String,
-    /// The owner, where the resource has one.
+    /// The user ID of the resource's owner, if any.
     pub user_id: Option<String>,
-    /// The owner's project, where the resource has one.
+    /// The project ID of the resource's owner, if any.
     pub project_id: Option<String>,
-    /// When, by the observer's clock.
+    /// The time of measurement, by the observer's clock.
     pub timestamp: UtcTime,
-    /// What else is known about the resource. Nothing that changes each round belongs here: every
-    /// distinct metadata makes a row in `resource`.
+    /// The resource's metadata. It must not contain values that change with every poll, because each distinct value
+    /// adds a row to the `resource` table.
     pub metadata: Metadata,
 }
 
 impl Sample {
-    /// A sample of something that belongs to no user and no project.
+    /// Creates a sample of a resource without a user or project.
     pub fn new(
         meter: Meter,
         volume: Volume,
@@ -215,7 +216,7 @@ impl Sample {
         }
     }
 
-    /// A sample of a host as a whole.
+    /// Creates a sample whose resource is the host itself.
     pub fn of_host(meter: Meter, volume: i64, host: &str, timestamp: UtcTime) -> Self {
         let metadata = metadata([("node", host.into())]);
         Sample::new(meter, Volume::Int(volume), host, timestamp, metadata)
@@ -227,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_measured_has_a_text_that_all_agree_about() {
+    fn measured_values_are_rounded_to_a_portable_precision() {
         for (value, expected) in [
             (1.0, Some(Volume::Int(1))),
             (-0.0, Some(Volume::Int(0))),

@@ -7,22 +7,22 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-/// Clones share one value. Whoever reads has the whole old value or the whole new one.
+/// A replaceable value shared by all clones. Readers see either the whole old value or the whole new one.
 pub struct Shared<T>(Arc<RwLock<Arc<T>>>);
 
 impl<T> Shared<T> {
-    /// Starts with this value.
+    /// Creates a shared cell with an initial value.
     pub fn new(value: T) -> Self {
         Shared(Arc::new(RwLock::new(Arc::new(value))))
     }
 
-    /// What it is now.
+    /// Returns the current value.
     pub fn get(&self) -> Arc<T> {
         let value = self.0.read();
         Arc::clone(&value)
     }
 
-    /// What it is from now on.
+    /// Replaces the value for all clones.
     pub fn set(&self, value: T) {
         *self.0.write() = Arc::new(value);
     }

@@ -13,57 +13,57 @@ use super::{Metadata, UtcTime};
 /// The newest reading of one meter about one resource by one observer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StateRow {
-    /// Who saw it.
+    /// The reporting host.
     pub observer: String,
     /// The meter's name.
     pub meter: String,
-    /// The resource.
+    /// The resource ID.
     pub resource_id: String,
     /// The observer's epoch.
     pub epoch: u64,
-    /// The reading's number within it.
+    /// The sequence number within the epoch.
     pub seq: u64,
-    /// The value.
+    /// The reading's value.
     pub volume: f64,
-    /// Since when it has this value, by the database's clock.
+    /// The time since which the state has had this value, by the database clock.
     pub since: UtcTime,
-    /// Over how many readings in a row it has this value, at least.
+    /// A lower bound on the number of consecutive readings with this value.
     pub rounds: u64,
-    /// Seconds since it was seen.
+    /// Seconds since the reading was last seen.
     pub age_seconds: f64,
-    /// What may be made of it now.
+    /// The current interpretation of the reading.
     pub verdict: Verdict,
-    /// Where the newest round of its host has the instance; of `instance.state` alone.
+    /// Whether the host's latest poll includes the instance. Only set for `instance.state`.
     pub place: Option<Place>,
-    /// The `cluster` tag that it carries.
+    /// The reading's `cluster` tag.
     pub cluster: Option<String>,
-    /// How well its origin is proven, such as `shared_secret`.
+    /// How the reading was authenticated, such as `shared_secret`.
     pub quality: String,
-    /// When, by the observer's clock.
+    /// The time of measurement, by the observer's clock.
     pub observed_at: UtcTime,
     /// Metadata of the reading.
     pub metadata: Metadata,
-    /// The paths by which this very reading was heard.
+    /// The delivery paths over which this reading was received.
     pub paths: BTreeSet<String>,
-    /// Seconds since a complete round last saw the instance; of `instance.state` alone.
+    /// Seconds since a complete poll last included the instance. Only set for `instance.state`.
     pub confirmed_age_seconds: Option<f64>,
 }
 
-/// What may be made of a reading now.
+/// The current interpretation of a reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It says 1; a heartbeat: it beats.
+    /// The value is 1, or the reading is a fresh heartbeat.
     Up,
-    /// It says 0.
+    /// The value is 0.
     Down,
-    /// Its value stands, and is neither good nor bad.
+    /// The value is valid, but means neither up nor down.
     Known,
-    /// It says nothing about now.
+    /// The reading does not show the current state.
     Unknown(UnknownReason),
 }
 
 impl Verdict {
-    /// By the names in the database; None if there is none of these.
+    /// Parses the verdict and reason names used in the database. Returns `None` for an invalid combination.
     pub fn read(verdict: &str, reason: Option<&str>) -> Option<Self> {
         Some(match (verdict, reason) {
             ("up", None) => Verdict::Up,
@@ -74,7 +74,7 @@ impl Verdict {
         })
     }
 
-    /// Why the reading says nothing about now.
+    /// Returns the reason if the verdict is unknown.
     pub fn reason(self) -> Option<UnknownReason> {
         match self {
             Verdict::Unknown(reason) => Some(reason),
@@ -99,7 +99,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// By the name in the database, of those that a reading may have.
+    /// Parses the name used in the database. Rejects `unknown`, which a reading cannot have.
     pub fn read(name: &str) -> Option<Self> {
         named(name).filter(|place| *place != Place::Unknown)
     }
@@ -120,9 +120,9 @@ pub enum UnknownReason {
     IdentityConflict,
     /// The host's clock differs from the collector's by more than `clock_tolerance`.
     ClockOff,
-    /// The reading was seen in the future: the database's clock went back.
+    /// The reading's arrival time is in the future, because the database clock was set back.
     ClockWentBack,
-    /// The host never sent a reading of its storage.
+    /// The host has never sent a storage reading.
     NoReading,
     /// The host has never reported; it is known only from external probes.
     NeverReported,
@@ -136,13 +136,13 @@ pub enum UnknownReason {
     StrangeValue,
 }
 
-/// The member of a closed list that has this name in JSON and in the database.
+/// Parses an enum variant from the name it has in JSON and in the database.
 pub(crate) fn named<'n, T: Deserialize<'n>>(name: &'n str) -> Option<T> {
     T::deserialize(BorrowedStrDeserializer::<Error>::new(name)).ok()
 }
 
 impl UnknownReason {
-    /// Whether it says something about a collector, and nothing about the host.
+    /// Whether the reason concerns a collector and implies nothing about the host.
     pub fn is_of_collector(self) -> bool {
         matches!(
             self,
@@ -151,134 +151,135 @@ impl UnknownReason {
     }
 }
 
-/// An observer that says something whose time is too far from the collector's.
+/// An observer whose timestamps differ too much from the collector's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClockOff {
-    /// Its name.
+    /// The observer's host name.
     pub observer: String,
-    /// The life in which it said so.
+    /// The epoch of the skewed reading.
     pub epoch: u64,
-    /// How long ago that came.
+    /// Time since the skewed reading arrived.
     pub age: Duration,
 }
 
-/// A collector.
+/// The status of one collector.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CollectorRow {
-    /// Its name.
+    /// The collector's name.
     pub collector: String,
-    /// Seconds since its newest sign of life was sent.
+    /// Seconds since the collector's latest heartbeat was sent.
     pub age_seconds: f64,
-    /// How many hosts it hears, or heard together before it heard nobody any more.
+    /// The number of hosts that the collector receives from. If it receives nothing, the number just before reception
+    /// stopped.
     pub hosts: u64,
-    /// How many seconds that sign took through socket, queue and database.
+    /// Seconds that the latest heartbeat took to pass through the socket, queue and database.
     pub lag_seconds: f64,
-    /// How many messages it has refused since its start, by why.
+    /// The number of messages rejected since the collector started, by reason.
     pub refused: BTreeMap<String, u64>,
 }
 
-/// When a path from an observer last brought anything.
+/// The latest activity on one delivery path from an observer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PathRow {
-    /// Who sent it.
+    /// The sending host.
     pub observer: String,
-    /// The publisher, as the sender names it.
+    /// The publisher URL, as named by the sender.
     pub path: String,
-    /// Seconds since it last brought an authentic reading.
+    /// Seconds since the path last delivered an authentic reading.
     pub age_seconds: f64,
-    /// It brought something within the time for which the observer's heartbeat is believed.
+    /// Whether the path delivered a reading within the freshness period of the observer's heartbeat.
     pub is_fresh: bool,
 }
 
-/// A round of instances of an observer: its newest one, or the newest of which every reading has arrived.
+/// An observer's poll of its instances: the latest poll, or the latest whose readings have all arrived.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoundRow {
-    /// Who looked.
+    /// The polling host.
     pub observer: String,
-    /// The epoch of its `instance.round`.
+    /// The epoch of the poll's `instance.round` reading.
     pub epoch: u64,
-    /// The number of that reading within it.
+    /// The sequence number of the poll's `instance.round` reading.
     pub seq: u64,
-    /// How many instances it saw.
+    /// The number of instances that the poll found.
     pub instances: u64,
-    /// How many of its readings have not arrived.
+    /// The number of the poll's readings that have not arrived.
     pub missing: u64,
-    /// Seconds since it was made.
+    /// Seconds since the poll.
     pub age_seconds: f64,
 }
 
-/// Who observes, in which life, and by which clock.
+/// An observer with its current epoch and clock offset.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObserverRow {
-    /// Its name.
+    /// The observer's host name.
     pub observer: String,
-    /// Its newest epoch.
+    /// The observer's latest epoch.
     pub epoch: u64,
-    /// The number of its newest reading within that.
+    /// The latest sequence number within that epoch.
     pub seq: u64,
-    /// Seconds since that was seen.
+    /// Seconds since the latest reading was seen.
     pub age_seconds: f64,
-    /// How far the observer's clock is behind the database's, in seconds, as its newest reading has it. A
-    /// clock that is ahead is below 0.
+    /// Seconds by which the observer's clock lags the database clock, according to its latest reading. Negative if it
+    /// is ahead.
     pub clock_behind_seconds: f64,
-    /// Another agent that uses the name just now.
+    /// Another agent that is currently using the same name.
     pub rival: Option<Rival>,
-    /// The collector that last heard it.
+    /// The collector that last received a reading from the observer.
     pub collector: String,
 }
 
 /// Another agent that uses an observer's name.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Rival {
-    /// Its epoch, older than the newest.
+    /// The other agent's epoch, which is older than the observer's latest.
     pub epoch: u64,
-    /// Seconds since a reading of it last arrived.
+    /// Seconds since a reading from the other agent last arrived.
     pub age_seconds: f64,
 }
 
-/// A moment at which a state got another value, or was seen again after nobody knew it for a while.
+/// A change of a state's value, or the state's reappearance after a period of being unknown.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ChangeRow {
-    /// When its new value was first seen, by the database's clock.
+    /// The time at which the new value was first seen, by the database clock.
     pub since: UtcTime,
-    /// Who saw it.
+    /// The reporting host.
     pub observer: String,
     /// The meter's name.
     pub meter: String,
-    /// The resource.
+    /// The resource ID.
     pub resource_id: String,
     /// The new value.
     pub volume: f64,
-    /// What it was before, and when that was last seen; None for the first reading.
+    /// The previous value and the time it was last seen. `None` for the first reading.
     pub before: Option<(f64, UtcTime)>,
 }
 
-/// A sample of history that is a figure.
+/// A stored sample of a numeric measurement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FigureRow {
     /// The meter's name.
     pub meter: String,
-    /// The resource.
+    /// The resource ID.
     pub resource_id: String,
-    /// When it was taken, by its sender's clock.
+    /// The time of measurement, by the sender's clock.
     pub at: Option<UtcTime>,
-    /// The value.
+    /// The measured value.
     pub volume: Option<f64>,
 }
 
-/// The present of everything that is observed, as the database holds it at one moment.
+/// A snapshot of the whole fleet's current state in the database.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fleet {
-    /// The database's clock.
+    /// The time of the snapshot, by the database clock.
     pub now: UtcTime,
     /// The newest readings, by observer, meter and resource.
     pub states: Vec<StateRow>,
-    /// When each path was last heard, by observer and path.
+    /// The latest activity on each delivery path, ordered by observer and path.
     pub paths: Vec<PathRow>,
-    /// The rounds of instances that are kept, by observer, oldest first.
+    /// The retained instance polls, ordered by observer, oldest first.
     pub rounds: Vec<RoundRow>,
-    /// Who observes, by observer.
+    /// The observers, ordered by name.
     pub observers: Vec<ObserverRow>,
-    /// Who hears them, by name.
+    /// The collectors, ordered by name.
     pub collectors: Vec<CollectorRow>,
 }

@@ -7,10 +7,10 @@
 
 use std::net::IpAddr;
 
-/// The metadata key of `storage_connectivity` that lists what a failed service or path has taken away.
+/// The metadata key of `storage_connectivity` that lists the storage made unavailable by a failed service or path.
 pub(crate) const LOST_STORAGE: &str = "lost_storage";
 
-/// The entry of [`LOST_STORAGE`] for storage that is not identified. A loss that rests on pings alone means the same.
+/// The entry of [`LOST_STORAGE`] for unidentified storage. A loss detected only by pings has the same meaning.
 pub(crate) const ANY_STORAGE: &str = "*";
 
 /// The prefixes of the disks that other hosts can attach.
@@ -42,7 +42,7 @@ impl ProbeKind {
         found.unwrap_or(Ping)
     }
 
-    /// What the names of this kind begin with.
+    /// Returns the name prefix of this kind of probe.
     pub(crate) fn prefix(self) -> &'static str {
         match self {
             ProbeKind::Ping => "",

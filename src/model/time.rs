@@ -16,16 +16,16 @@ pub struct UtcTime {
     micros: i64,
 }
 
-/// The first year that Python and SQL have; what is dated earlier has no text that reads back.
+/// The earliest year that Python and SQL support. Earlier times could not be formatted and parsed back.
 const YEAR_FIRST: i16 = 1;
 
-/// A text that is no point in time.
+/// The error for text that is not a valid timestamp.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not an ISO 8601 time such as 2016-05-04T03:02:01.123456")]
 pub struct ParseTimeError(String);
 
 impl UtcTime {
-    /// From microseconds since 1970-01-01T00:00:00 UTC.
+    /// Creates a time from microseconds since 1970-01-01T00:00:00 UTC.
     pub fn from_unix_micros(micros: i64) -> Self {
         UtcTime { micros }
     }
@@ -40,21 +40,21 @@ impl UtcTime {
         u64::try_from(self.micros.div_euclid(1000)).unwrap_or(0)
     }
 
-    /// How long ago `earlier` was, in seconds; negative if it is still to come.
+    /// Returns the seconds from `earlier` to `self`; negative if `earlier` is later.
     pub fn seconds_since(self, earlier: UtcTime) -> f64 {
         let micros = self.micros.saturating_sub(earlier.micros) as f64;
         micros / 1e6
     }
 
-    /// So many seconds earlier; itself where that is no number, or below 0.
+    /// Subtracts `seconds`. Returns `self` unchanged if `seconds` is NaN or negative.
     pub fn before(self, seconds: f64) -> Self {
         let earlier = Duration::try_from_secs_f64(seconds).unwrap_or_default();
         let micros = i64::try_from(earlier.as_micros()).unwrap_or(i64::MAX);
         UtcTime::from_unix_micros(self.micros.saturating_sub(micros))
     }
 
-    /// Reads ISO 8601 with `T` or a blank between date and time, with or without a fraction; a
-    /// zone is applied, and none means UTC.
+    /// Parses ISO 8601 with `T` or a space between date and time, and an optional fraction. An offset is applied;
+    /// without one the time is UTC.
     pub fn parse(text: &str) -> Result<Self, ParseTimeError> {
         let bad = || ParseTimeError(text.chars().take(64).collect());
         let pieces = Pieces::parse(text).map_err(|_| bad())?;
@@ -74,14 +74,14 @@ impl UtcTime {
         Some(Offset::UTC.to_datetime(timestamp))
     }
 
-    /// `2016-05-04 03:02:01`, for people.
+    /// Formats as `2016-05-04 03:02:01`, for display.
     pub fn to_second_text(self) -> String {
         let mut text = self.to_sql_text();
         text.truncate(text.find('.').unwrap_or(text.len()));
         text
     }
 
-    /// `2016-05-04 03:02:01.123456`, the way SQLAlchemy writes a DATETIME into SQLite.
+    /// Formats as `2016-05-04 03:02:01.123456`, as SQLAlchemy writes a DATETIME to SQLite.
     pub fn to_sql_text(self) -> String {
         self.to_string().replacen('T', " ", 1)
     }
@@ -93,7 +93,7 @@ impl From<UtcTime> for serde_json::Value {
     }
 }
 
-/// Serializes a time, or none, as the text that people and programs read.
+/// Serializes a time or an optional time as ISO 8601 text.
 pub(crate) fn as_text<S: Serializer, T>(time: &T, serializer: S) -> Result<S::Ok, S::Error>
 where
     T: Copy + Into<serde_json::Value>,
@@ -102,11 +102,11 @@ where
 }
 
 impl fmt::Display for UtcTime {
-    /// `2016-05-04T03:02:01.123456`: always six digits, never a zone, as Ceilometer's samples.
+    /// Formats as `2016-05-04T03:02:01.123456`, like Ceilometer's samples: always six fractional digits and no zone.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.civil() {
             Some(at) => write!(f, "{at:.6}"),
-            // Beyond the year 9999: no calendar has it, so say the number.
+            // Outside the calendar's range (beyond the year 9999), print the raw number.
             None => write!(f, "{}us", self.micros),
         }
     }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_senders_write() {
+    fn parses_the_timestamp_formats_of_senders() {
         let expected = UtcTime::from_unix_micros(1_462_330_921_123_456);
         for text in [
             "2016-05-04T03:02:01.123456",
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dated_before_the_first_year_or_after_the_last_is_no_time() {
+    fn times_outside_years_1_to_9999_are_rejected() {
         for (text, is_time) in [
             ("0001-01-01T00:00:00", true),
             ("0000-12-31T23:59:59", false),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_time_print() {
+    fn extreme_timestamps_can_be_displayed() {
         for micros in [i64::MIN, i64::MAX, 0, -1] {
             assert!(!UtcTime::from_unix_micros(micros).to_string().is_empty());
         }

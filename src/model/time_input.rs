@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 
 use super::UtcTime;
 
-/// The longest input, in bytes. A weekday, nanoseconds and a zone name together take about 80.
+/// Maximum input length, in bytes. A weekday, nanoseconds and a zone name together take about 80.
 const INPUT_BYTES_MAX: usize = 128;
 
 const DAY: f64 = 86_400.0;
@@ -37,16 +37,16 @@ const WEEKDAYS: [&str; 7] = [
     "sunday",
 ];
 
-/// Which way a duration without a sign, such as `2h`, counts from now.
+/// The direction in which an unsigned duration, such as `2h`, counts from now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
-    /// Two hours ago.
+    /// `2h` means two hours ago.
     Past,
-    /// In two hours.
+    /// `2h` means in two hours.
     Future,
 }
 
-/// Why a text is not a time. It does not repeat the text.
+/// The error from parsing a time. The message does not quote the whole input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TimeError {
     #[error(
@@ -261,7 +261,7 @@ fn calendar_time(text: &str, now: Result<Timestamp, TimeError>) -> Result<Timest
     time.map_err(|_| TimeError::OutOfRange)
 }
 
-/// Counts from Monday as 0.
+/// Parses a weekday name, with Monday as 0.
 fn weekday(word: &str) -> Option<i8> {
     let word = word.trim_end_matches(',').to_ascii_lowercase();
     let is_named = |name: &str| name == word || name.get(..3) == Some(&word);
@@ -431,7 +431,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_panics(text in "[-+@0-9:. TZPWhµé\\[\\]]{0,24}") {
+        fn arbitrary_text_never_panics(text in "[-+@0-9:. TZPWhµé\\[\\]]{0,24}") {
             let _ = parse_time(&text, now(), Direction::Past);
         }
     }

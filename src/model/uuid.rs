@@ -10,7 +10,7 @@ const PLACEHOLDERS: [u128; 3] = [
     0x4c4c4544_0000_2010_8020_80c04f202020,
 ];
 
-/// 128 bits as a UUID of this version, by whose bits and the variant's six of them are replaced.
+/// Formats 128 bits as a UUID, overwriting six of them with the version and variant.
 pub fn uuid(bits: u128, version: u8) -> String {
     let version = u128::from(version & 0xf) << 76;
     hyphenated((bits & !(0xf << 76) & !(0x3 << 62)) | version | (0x2 << 62))

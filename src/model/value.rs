@@ -6,19 +6,18 @@ use serde::{Deserialize, Serialize};
 
 /// One value of a metering message or of a resource's metadata.
 ///
-/// Maps keep the order in which they arrived. Nothing depends on it: whoever signs or hashes a map
-/// sorts its keys first.
+/// Maps keep their order of arrival, but nothing depends on it: signing and hashing sort the keys first.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Value {
     /// Python's `None`, msgpack's nil, JSON's null.
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// Any integer that a signed or an unsigned 64-bit sender can express.
     Int(i128),
-    /// A double; NaN and the infinities travel in msgpack and must not surprise anyone.
+    /// A double. It may be NaN or infinite, because msgpack can carry both.
     Float(f64),
-    /// Text; messages whose strings aren't UTF-8 are refused when they are decoded.
+    /// Text. Messages with strings that are not UTF-8 are rejected during decoding.
     Text(String),
     /// An ordered list; a tuple arrives as a list too.
     List(Vec<Value>),
@@ -35,12 +34,12 @@ impl Value {
         }
     }
 
-    /// The number as a double, if this is a number or a truth value (1 or 0, as Python has it).
+    /// Returns the value as a double if it is a number or a boolean (1 or 0, as in Python).
     pub fn as_f64(&self) -> Option<f64> {
         match self {
             Value::Int(number) => Some(*number as f64),
             Value::Float(number) => Some(*number),
-            Value::Bool(truth) => Some(f64::from(u8::from(*truth))),
+            Value::Bool(flag) => Some(f64::from(u8::from(*flag))),
             _ => None,
         }
     }
@@ -86,9 +85,9 @@ impl From<f64> for Value {
     }
 }
 
-/// The count that a double is, if it is one of 32 bits. -0.0 is none.
+/// Converts a double to `u32` if that is exact. Returns `None` for -0.0.
 pub fn as_count(number: f64) -> Option<u32> {
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // it is compared
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // checked below
     let count = number as u32;
     f64::from(count).total_cmp(&number).is_eq().then_some(count)
 }

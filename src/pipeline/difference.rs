@@ -6,15 +6,18 @@ use std::collections::BTreeSet;
 
 use super::{Pipeline, Source};
 
-/// Each difference: sources first, then publishers.
+/// Describes each difference, sources first and then publishers.
 pub fn differences(running: &Pipeline, new: &Pipeline) -> Vec<String> {
-    let mut words = names(&sources_of(running), &sources_of(new));
+    let mut changes = added_and_removed(&sources_of(running), &sources_of(new));
     for source in &new.sources {
         let before = running.sources.iter().find(|old| old.name == source.name);
-        words.extend(before.and_then(|before| of_source(before, source)));
+        changes.extend(before.and_then(|before| source_changes(before, source)));
     }
-    words.extend(names(&publishers_of(running), &publishers_of(new)));
-    words
+    changes.extend(added_and_removed(
+        &publishers_of(running),
+        &publishers_of(new),
+    ));
+    changes
 }
 
 fn sources_of(pipeline: &Pipeline) -> BTreeSet<String> {
@@ -32,7 +35,7 @@ fn publishers_of(pipeline: &Pipeline) -> BTreeSet<String> {
     of_sink.collect()
 }
 
-fn names(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Vec<String> {
+fn added_and_removed(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Vec<String> {
     let new = after.difference(before).map(|name| format!("{name} added"));
     let gone = before
         .difference(after)
@@ -40,8 +43,8 @@ fn names(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Vec<String> {
     new.chain(gone).collect()
 }
 
-/// What differs between two sources of one name.
-fn of_source(before: &Source, after: &Source) -> Option<String> {
+/// Describes the changed fields of a source, if any.
+fn source_changes(before: &Source, after: &Source) -> Option<String> {
     let Source {
         name,
         interval,
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn differences_are_named() {
+    fn added_removed_and_changed_items_are_described() {
         let before = pipeline(&[("a", "1", "cpu"), ("b", "1", "cpu")], &["udp://h:1"]);
         assert!(differences(&before, &before).is_empty());
         let after = pipeline(&[("b", "2", "vcpus"), ("c", "1", "cpu")], &["udp://h:2"]);
@@ -106,6 +109,9 @@ mod tests {
             ]
         );
         let order = pipeline(&[("b", "1", "cpu"), ("a", "1", "cpu")], &["udp://h:1"]);
-        assert!(differences(&before, &order).is_empty(), "order is nothing");
+        assert!(
+            differences(&before, &order).is_empty(),
+            "the order of sources is irrelevant"
+        );
     }
 }

@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use crate::config::ComputeSettings;
 use crate::model::{INTERVAL, Identity, Metadata, Reading, Sample, Value, Volume, meters};
 
-/// The key under which tags appear once more, as an existing decider looks for them.
+/// The metadata key under which tags are duplicated, because an existing fencing tool looks for them there.
 const USER_METADATA: &str = "user_metadata";
-/// The key under which a heartbeat says which life it is of.
+/// The metadata key that holds a heartbeat's epoch.
 const EPOCH: &str = "epoch";
 
-/// Numbers everything that an agent says. Numbers start at 1 in each epoch, and none is given twice.
+/// Assigns sequence numbers to all of an agent's readings. They start at 1 in each epoch and are never reused.
 #[derive(Debug)]
 pub struct Emitter {
     observer: String,
@@ -26,7 +26,7 @@ struct State {
     epoch: u64,
     last_seq: u64,
     tags: Metadata,
-    /// Whether the last reading was numbered.
+    /// Whether the agent's final reading has been emitted.
     is_closed: bool,
 }
 
@@ -44,25 +44,25 @@ impl Emitter {
         }
     }
 
-    /// Other tags from the next number on; numbers go on.
+    /// Replaces the tags for subsequent readings. The sequence continues.
     pub fn retag(&self, tags: Metadata) {
         self.state.lock().tags = tags;
     }
 
-    /// The epoch that it numbers in.
+    /// Returns the current epoch.
     pub fn epoch(&self) -> u64 {
         self.state.lock().epoch
     }
 
-    /// Numbers in another epoch from now on, from 1 again.
+    /// Switches to a new epoch and restarts the sequence at 1.
     pub fn begin(&self, epoch: u64) {
         let mut state = self.state.lock();
         state.epoch = epoch;
         state.last_seq = 0;
     }
 
-    /// Numbers the samples of one round, which comes every `interval`, and hands them to `publish` before anybody else gets a
-    /// number, so that they leave in the order of their numbers.
+    /// Numbers the samples of one poll, which repeats every `interval`. Calls `publish` while holding the lock, so that
+    /// readings are published in sequence order.
     pub fn emit(
         &self,
         interval: Duration,
@@ -81,7 +81,7 @@ impl Emitter {
         publish(readings);
     }
 
-    /// Takes so many sequence numbers, and returns the first.
+    /// Reserves `count` sequence numbers and returns the first.
     #[cfg(feature = "decider")]
     pub(crate) fn take_numbers(&self, count: u64) -> u64 {
         let mut state = self.state.lock();
@@ -121,7 +121,7 @@ impl Emitter {
     }
 }
 
-/// The tags that a node is configured to have.
+/// Returns the node's configured tags, including `cluster`.
 pub fn tags(settings: &ComputeSettings) -> Metadata {
     let cluster = settings.cluster.iter();
     let cluster = cluster.map(|cluster| ("cluster".to_owned(), cluster.clone()));
@@ -129,7 +129,7 @@ pub fn tags(settings: &ComputeSettings) -> Metadata {
     all.map(|(key, value)| (key, value.into())).collect()
 }
 
-/// As `cluster` and as `user_metadata.cluster`; what a pollster said itself stays, there as well.
+/// Adds each tag both at the top level and under `user_metadata`. Values set by the pollster are never overwritten.
 fn tag(tags: &Metadata, metadata: &mut Metadata) {
     if tags.is_empty() {
         return;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_on_and_the_heartbeat_counts_them() {
+    fn sequence_is_consecutive_and_is_the_heartbeat_value() {
         let emitter = Emitter::new("n", 7, Metadata::new());
         let first = emit(
             &emitter,
@@ -193,22 +193,22 @@ mod tests {
         assert_eq!(
             first[0].sample.volume,
             Volume::Int(0),
-            "only the heartbeat counts"
+            "only the heartbeat carries the sequence number as its value"
         );
     }
 
     #[test]
-    fn another_epoch_counts_from_one_and_the_heartbeat_names_it() {
+    fn new_epoch_restarts_the_sequence_and_appears_in_the_heartbeat() {
         let emitter = Emitter::new("n", 7, Metadata::new());
         emit(&emitter, vec![sample(meters::HEARTBEAT)]);
         emitter.begin(5);
-        let beat = emit(&emitter, vec![sample(meters::HEARTBEAT)]).remove(0);
-        assert_eq!((beat.identity.epoch, beat.identity.seq), (5, 1));
-        assert_eq!(beat.sample.metadata[EPOCH], Value::from(5_u64));
+        let heartbeat = emit(&emitter, vec![sample(meters::HEARTBEAT)]).remove(0);
+        assert_eq!((heartbeat.identity.epoch, heartbeat.identity.seq), (5, 1));
+        assert_eq!(heartbeat.sample.metadata[EPOCH], Value::from(5_u64));
     }
 
     #[test]
-    fn other_tags_hold_from_the_next_number_on() {
+    fn retagging_applies_to_later_readings_only() {
         let emitter = Emitter::new("n", 7, metadata([("cluster", "blue".into())]));
         let before = emit(&emitter, vec![sample(meters::HEARTBEAT)]);
         emitter.retag(metadata([("rack", "r7".into())]));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_appear_twice_and_replace_nothing() {
+    fn tags_are_copied_to_user_metadata_and_overwrite_nothing() {
         let tags = [("rack", "r7"), ("node", "other"), ("cluster", "blue")];
         let tags = tags.map(|(key, value)| (key, value.into()));
         let emitter = Emitter::new("n", 1, metadata(tags));
@@ -256,17 +256,20 @@ mod tests {
     }
 
     #[test]
-    fn tags_join_user_metadata_that_is_there() {
+    fn tags_are_merged_into_existing_user_metadata() {
         let tags = metadata([("rack", "r7".into()), ("cluster", "blue".into())]);
         let emitter = Emitter::new("n", 1, tags);
-        let mut of_a_user = sample(meters::INSTANCE);
+        let mut with_user_metadata = sample(meters::INSTANCE);
         let entries = vec![
             ("stack".to_owned(), Value::from("web")),
             ("rack".to_owned(), Value::from("mine")),
         ];
         let key = USER_METADATA.to_owned();
-        of_a_user.metadata.insert(key, Value::Map(entries));
-        let metadata = emit(&emitter, vec![of_a_user])[0].sample.metadata.clone();
+        with_user_metadata.metadata.insert(key, Value::Map(entries));
+        let metadata = emit(&emitter, vec![with_user_metadata])[0]
+            .sample
+            .metadata
+            .clone();
         assert_eq!(metadata["rack"], Value::from("r7"));
         let mut entries = metadata[USER_METADATA].as_map().unwrap().to_vec();
         entries.sort_by(|a, b| a.0.cmp(&b.0));

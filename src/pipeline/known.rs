@@ -7,18 +7,18 @@ use std::collections::BTreeSet;
 use super::{matches, may_match_below};
 use crate::config::nearest::nearest;
 
-/// Meters that pollsters yield.
+/// The meters that the pollsters provide.
 #[derive(Debug, Clone, Default)]
 pub struct KnownMeters {
     names: BTreeSet<String>,
     families: BTreeSet<String>,
-    /// Every name counts as known.
+    /// Whether every name counts as known.
     is_open: bool,
 }
 
 impl KnownMeters {
-    /// Meters by their names, and families of which any meter may come whose name is the family's or
-    /// begins with it and a dot.
+    /// Creates the set from exact meter names and from families. A family covers its own name and every name that
+    /// starts with it and a dot.
     pub fn new<'n>(
         names: impl IntoIterator<Item = &'n str>,
         families: impl IntoIterator<Item = &'n str>,
@@ -30,7 +30,7 @@ impl KnownMeters {
         }
     }
 
-    /// For a program that does not know the agents' meters.
+    /// Returns a set that accepts every name, for programs that do not know the agents' meters.
     pub(crate) fn any() -> Self {
         KnownMeters {
             is_open: true,
@@ -38,16 +38,15 @@ impl KnownMeters {
         }
     }
 
-    /// Whether a name or wildcard of a source may stand for one of them.
-    pub(super) fn may_hold(&self, pattern: &str) -> bool {
+    /// Whether a source's meter name or wildcard may match a known meter.
+    pub(super) fn may_match(&self, pattern: &str) -> bool {
         let below = |family: &String| matches(pattern, family) || may_match_below(pattern, family);
         self.is_open
             || self.names.iter().any(|name| matches(pattern, name))
             || self.families.iter().any(below)
     }
 
-    /// The name that a misspelt one was probably meant to be; for a wildcard, one such as
-    /// `storage_gateway.*`.
+    /// Suggests a correction for a misspelt name. For a wildcard it suggests a wildcard, such as `storage_gateway.*`.
     pub(super) fn nearest(&self, pattern: &str) -> Option<String> {
         let all: BTreeSet<String> = if pattern.contains('*') {
             self.wildcards().collect()
@@ -57,14 +56,14 @@ impl KnownMeters {
         nearest(pattern, all.iter().map(String::as_str)).map(str::to_owned)
     }
 
-    /// What stands for all meters below a name.
+    /// Returns a `prefix.*` wildcard for each family and each dotted prefix of a meter name.
     fn wildcards(&self) -> impl Iterator<Item = String> {
         let dots = self.names.iter().flat_map(|name| {
-            let above = |(at, _)| name.get(..at);
-            name.match_indices('.').filter_map(above)
+            let prefix = |(at, _)| name.get(..at);
+            name.match_indices('.').filter_map(prefix)
         });
         dots.chain(self.families.iter().map(String::as_str))
-            .map(|above| format!("{above}.*"))
+            .map(|prefix| format!("{prefix}.*"))
     }
 }
 
@@ -78,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn names_wildcards_and_what_is_below_a_family_are_known() {
+    fn names_wildcards_and_family_members_are_known() {
         for (pattern, is_known) in [
             ("cpu", true),
             ("cpu.*", false),
@@ -92,13 +91,13 @@ mod tests {
             ("storage_gatewy.*", false),
             ("", false),
         ] {
-            assert_eq!(known().may_hold(pattern), is_known, "{pattern}");
+            assert_eq!(known().may_match(pattern), is_known, "{pattern}");
         }
     }
 
     #[test]
-    fn the_nearest_is_of_the_same_kind() {
-        for (pattern, meant) in [
+    fn suggestion_is_a_name_or_wildcard_like_the_input() {
+        for (pattern, intended) in [
             ("cpuu", Some("cpu")),
             ("rad", Some("raid")),
             ("storage_gatewy.rtt", Some("storage_gateway.rtt")),
@@ -107,7 +106,7 @@ mod tests {
             ("riad.*", Some("raid.*")),
             ("nothing.of.the.kind", None),
         ] {
-            assert_eq!(known().nearest(pattern).as_deref(), meant, "{pattern}");
+            assert_eq!(known().nearest(pattern).as_deref(), intended, "{pattern}");
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use glob::Pattern;
 
-/// The meters of a source.
+/// The meter selection of a source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MeterFilter {
     included: Vec<String>,
@@ -28,7 +28,7 @@ pub(super) enum FilterError {
 }
 
 impl MeterFilter {
-    /// Reads `name`, `na*`, `*` and `!name`.
+    /// Parses entries of the forms `name`, `na*`, `*` and `!name`.
     pub(super) fn new(meters: &[String]) -> Result<Self, FilterError> {
         let mut filter = MeterFilter::default();
         for meter in meters {
@@ -41,7 +41,7 @@ impl MeterFilter {
         Ok(filter)
     }
 
-    /// What stands in for a list that was refused.
+    /// Returns a filter that selects all meters, as the placeholder for an invalid list.
     pub(super) fn everything() -> Self {
         MeterFilter {
             included: vec!["*".to_owned()],
@@ -57,8 +57,7 @@ impl MeterFilter {
         if names.any(String::is_empty) {
             return Err(FilterError::EmptyName);
         }
-        // Ceilometer takes whatever begins with '*' for a wildcard here, and allows it beside
-        // exclusions.
+        // Ceilometer treats any name that starts with '*' as a wildcard here, and allows it together with exclusions.
         let has_names = self.included.iter().any(|name| !name.starts_with('*'));
         if has_names && !self.excluded.is_empty() {
             return Err(FilterError::Mixed);
@@ -69,21 +68,20 @@ impl MeterFilter {
         Ok(())
     }
 
-    /// Whether the source wants this meter.
+    /// Whether the source selects this meter.
     pub fn wants(&self, meter: &str) -> bool {
         !self.excludes_by_name(meter)
             && (self.included.is_empty() || self.included.iter().any(|name| matches(name, meter)))
     }
 
-    /// Whether a `!name` of the source says no to this meter.
+    /// Whether a `!name` entry excludes this meter.
     pub fn excludes_by_name(&self, meter: &str) -> bool {
         self.excluded.iter().any(|name| matches(name, meter))
     }
 
-    /// Whether the source may want this meter or any whose name begins with it and a dot, without
-    /// knowing which there are.
+    /// Whether the source may select this meter or any meter named `name.*`. The actual meter names need not be known.
     pub fn may_want(&self, name: &str) -> bool {
-        // Only a wildcard that excludes everything below matches a name that nothing has.
+        // No real meter has this name, so only a wildcard that covers all of `name.*` excludes it.
         let below = format!("{name}.\u{1}");
         self.wants(name)
             || (!self.excludes_by_name(&below)
@@ -94,8 +92,8 @@ impl MeterFilter {
                         .any(|pattern| may_match_below(pattern, name))))
     }
 
-    /// Every name and wildcard that the source mentions, without its `!`; with [`matches`] a caller
-    /// finds those that no pollster emits.
+    /// Returns every name and wildcard in the list, without the `!`. Callers use [`matches`] to find those that no
+    /// pollster provides.
     pub fn meter_names(&self) -> impl Iterator<Item = &str> {
         self.included
             .iter()
@@ -104,10 +102,11 @@ impl MeterFilter {
     }
 }
 
-/// Whether a meter fits a name with `*` for anything, `?` for one character, `[ab]`, `[a-z]` and
-/// `[!a]` for one of a set. A set without an end is a plain name.
+/// Whether a meter matches a pattern: `*` matches any text, `?` one character, and `[ab]`, `[a-z]` or `[!a]` one
+/// character from a set. A pattern with an unclosed set is compared literally.
 pub fn matches(pattern: &str, meter: &str) -> bool {
-    // Several stars say what one does; to a glob they are folders.
+    // Collapse `**` to `*`: `fnmatch` treats them alike, but the `glob` crate reads `**` as a recursive directory
+    // wildcard.
     let mut stars = pattern.to_owned();
     while stars.contains("**") {
         stars = stars.replace("**", "*");
@@ -115,9 +114,8 @@ pub fn matches(pattern: &str, meter: &str) -> bool {
     Pattern::new(&stars).map_or(pattern == meter, |pattern| pattern.matches(meter))
 }
 
-/// Whether a pattern may match a name that begins with this one and a dot. It goes by what stands
-/// before the first wildcard, so it may say yes where there is nothing to match; it never says no where
-/// there is.
+/// Whether a pattern may match a meter named `name.*`. It considers only the text before the first wildcard, so false
+/// positives are possible but false negatives are not.
 pub fn may_match_below(pattern: &str, name: &str) -> bool {
     let below = format!("{name}.");
     match pattern.split_once(['*', '?', '[']) {
@@ -137,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn names_match_as_fnmatch_has_it() {
+    fn patterns_match_like_fnmatch() {
         for (pattern, meter, expected) in [
             ("cpu", "cpu", true),
             ("cpu", "cpu_util", false),
@@ -170,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusions_come_first_and_alone_want_the_rest() {
+    fn exclusions_take_precedence_and_alone_select_all_other_meters() {
         for (meters, meter, wanted, excluded) in [
             (&["a", "b.*"][..], "a", true, false),
             (&["a", "b.*"], "b.c", true, false),
@@ -193,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_below_a_name_is_wanted_or_not() {
+    fn may_want_considers_meters_under_a_prefix() {
         for (meters, wanted) in [
             (&["raid"][..], true),
             (&["raid.*"], true),
@@ -221,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_that_contradict_themselves_are_refused() {
+    fn contradictory_meter_lists_are_rejected() {
         for (meters, error) in [
             (&[][..], FilterError::Nothing),
             (&["a", ""], FilterError::EmptyName),
@@ -234,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_of_stars_costs_no_more_than_its_size() {
+    fn many_wildcards_do_not_take_exponential_time() {
         assert!(!matches(&"*a".repeat(200), &"a".repeat(150)));
         assert!(!matches(
             &format!("{}b", "*a".repeat(200)),
@@ -244,26 +242,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_matches_below_is_never_denied(pattern in "[ab.*?]{0,6}", name in "[ab]{1,3}", rest in "[ab.]{1,3}") {
+        fn may_match_below_has_no_false_negatives(pattern in "[ab.*?]{0,6}", name in "[ab]{1,3}", rest in "[ab.]{1,3}") {
             let is_denied = !may_match_below(&pattern, &name);
             let meter = format!("{name}.{rest}");
             prop_assert!(!is_denied || !matches(&pattern, &meter));
         }
 
         #[test]
-        fn a_plain_name_matches_itself_alone(a in "[a-z.]{0,8}", b in "[a-z.]{0,8}") {
+        fn literal_pattern_matches_only_itself(a in "[a-z.]{0,8}", b in "[a-z.]{0,8}") {
             prop_assert_eq!(matches(&a, &b), a == b);
         }
 
         #[test]
-        fn a_star_stands_for_anything(a in "[a-z.]{0,8}", b in any::<String>(), c in "[a-z.]{0,8}") {
+        fn star_matches_any_text(a in "[a-z.]{0,8}", b in any::<String>(), c in "[a-z.]{0,8}") {
             let pattern = format!("{a}*{c}");
             let meter = format!("{a}{b}{c}");
             prop_assert!(matches(&pattern, &meter));
         }
 
         #[test]
-        fn no_pattern_is_too_strange(pattern in "[*?a\\[\\]!-]{0,12}", meter in "[a!\\[\\]-]{0,12}") {
+        fn arbitrary_patterns_never_panic(pattern in "[*?a\\[\\]!-]{0,12}", meter in "[a!\\[\\]-]{0,12}") {
             matches(&pattern, &meter);
         }
     }

@@ -29,7 +29,7 @@ pub use reader::quoted;
 pub(crate) use target::COMPACT;
 pub use target::{DEFAULT_UDP_PORT, Publisher, UdpTarget};
 
-/// The keys at the top of a file. docs/reference/pipeline.md explains all keys to operators.
+/// The top-level keys of a pipeline file. `docs/reference/pipeline.md` documents all keys.
 pub const KEYS: [&str; 2] = ["sources", "sinks"];
 /// The keys of a source.
 pub const SOURCE_KEYS: [&str; 6] = [
@@ -43,27 +43,27 @@ pub const SOURCE_KEYS: [&str; 6] = [
 /// The keys of a sink.
 pub const SINK_KEYS: [&str; 3] = ["name", "publishers", "transformers"];
 
-/// A whole file, checked: every source's sinks exist.
+/// A validated pipeline. Every sink that a source names exists.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Pipeline {
-    /// What is polled, in the order of the file.
+    /// The sources to poll, in file order.
     pub sources: Vec<Source>,
-    /// Where it goes, in the order of the file.
+    /// The sinks that publish the readings, in file order.
     pub sinks: Vec<Sink>,
 }
 
 /// Meters that are polled together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Source {
-    /// Its name, which no other source has.
+    /// The source's unique name.
     pub name: String,
-    /// The time from one polling to the next; more than zero.
+    /// The polling interval, greater than zero.
     pub interval: Duration,
-    /// Which meters.
+    /// The meters to poll.
     pub meters: MeterFilter,
-    /// Resources given by hand, as Ceilometer's URLs.
+    /// Statically configured resources, as Ceilometer URLs.
     pub resources: Vec<String>,
-    /// Names of discoveries.
+    /// The names of Ceilometer discovery plug-ins, which are ignored.
     pub discovery: Vec<String>,
     /// Names of sinks; at least one.
     pub sinks: Vec<String>,
@@ -72,27 +72,27 @@ pub struct Source {
 /// Publishers that get the same readings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sink {
-    /// Its name, which no other sink has.
+    /// The sink's unique name.
     pub name: String,
-    /// At least one; no two with the same path.
+    /// The sink's publishers: at least one, each with a distinct path.
     pub publishers: Vec<Publisher>,
 }
 
-/// What a file is checked against beside its own rules.
+/// The context from the configuration against which a pipeline file is validated.
 #[derive(Debug, Clone, Default)]
 pub struct Against {
-    /// The meters that there are; others are unknown names.
+    /// The available meters. Other names are reported as unknown.
     pub meters: KnownMeters,
-    /// The topic of a `notifier://` that names none.
+    /// The default topic of `notifier://` publishers.
     pub topic: String,
-    /// The collectors that a `udp://` without a host stands for, each as `host:port`.
+    /// The collectors, as `host:port`, to which a `udp://` without a host expands.
     pub collectors: Vec<String>,
     /// Whether unknown names are errors instead of warnings.
     pub strict: bool,
 }
 
-/// Reads a file's text; `path` is for the messages. Gives the pipeline with what is odd about it, or
-/// every problem at once.
+/// Parses a pipeline file; `path` is used only in messages. Returns the pipeline with its warnings and notes, or all
+/// problems if there is an error.
 pub fn parse(
     path: &Path,
     text: &str,

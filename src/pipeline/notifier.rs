@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use super::target::{Found, Odd, Publisher, PublisherError};
+use super::target::{ParsedUrl, Publisher, PublisherError, UrlWarning};
 
-/// The longest topic: a queue's name has 255 bytes, and `.sample` is added.
+/// Maximum length of a topic. A queue name is limited to 255 bytes and includes the suffix `.sample`.
 const TOPIC_CHARS_MAX: usize = 200;
-/// The most rounds that a `max_queue_length` may ask for: a day of one round each second takes more, and
-/// is for a disk.
+/// Maximum `max_queue_length`, in polls. A longer backlog, such as a day at one poll per second, belongs in the disk
+/// spool.
 const QUEUE_LENGTH_MAX: usize = 65_536;
-/// The most tries that a `max_retry` may ask for.
+/// Maximum value of `max_retry`.
 const RETRIES_MAX: u32 = 100_000;
-/// The longest part of a wrong value that is repeated in a message.
+/// Maximum number of characters of an invalid value that a message quotes.
 const VALUE_CHARS_MAX: usize = 16;
 
-/// What Ceilometer takes where a URL says nothing.
+/// Ceilometer's defaults for `max_queue_length` and `max_retry`.
 const QUEUE_LENGTH: usize = 1024;
 const RETRIES: u32 = 100;
 
@@ -27,37 +27,37 @@ const RETRIES: u32 = 100;
 pub struct NotifierTarget {
     /// The topic; its queue and routing key are `TOPIC.sample`.
     pub topic: String,
-    /// What becomes of what can't be delivered.
+    /// The handling of undeliverable messages.
     pub policy: Policy,
-    /// Whether every message is sent once more, named by its meter.
+    /// Whether each message is also sent to a topic named after its meter.
     pub per_meter: bool,
-    /// `notifier://?topic=TOPIC`: what readings call this path.
+    /// The delivery path recorded in readings: `notifier://?topic=TOPIC`.
     pub path: String,
 }
 
-/// What becomes of rounds that can't be delivered.
+/// The handling of polls that cannot be delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Policy {
-    /// They are lost.
+    /// Drop undeliverable polls.
     Drop,
-    /// They are tried so often, and then lost.
+    /// Attempt delivery this many times, then drop the poll.
     Retry(u32),
-    /// So many are kept until there is a way again.
+    /// Queue up to this many polls until the broker is reachable again.
     Queue(usize),
 }
 
 impl NotifierTarget {
-    /// Reads what stands behind `notifier://`; the topic is this one unless the URL names one.
-    pub(super) fn parse(rest: &str, topic: &str) -> Result<Found, PublisherError> {
+    /// Parses the text after `notifier://`. `topic` is the default topic.
+    pub(super) fn parse(rest: &str, topic: &str) -> Result<ParsedUrl, PublisherError> {
         let rest = rest.split('#').next().unwrap_or_default();
         let (before, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, folder) = before.split_once('/').unwrap_or((before, ""));
+        let (authority, url_path) = before.split_once('/').unwrap_or((before, ""));
         if !authority.is_empty() {
             return Err(PublisherError::OwnBroker);
         }
-        let mut odd = Vec::new();
-        if !folder.is_empty() {
-            odd.push(Odd::Ignored("unexpected text".to_owned()));
+        let mut warnings = Vec::new();
+        if !url_path.is_empty() {
+            warnings.push(UrlWarning::Ignored("unexpected text".to_owned()));
         }
         // The last value of each option. One without a value counts as absent, as it does in Ceilometer.
         let mut options = BTreeMap::new();
@@ -68,21 +68,21 @@ impl NotifierTarget {
                 "topic" | "policy" | "max_queue_length" | "per_meter_topic" | "max_retry" => {
                     options.insert(name.into_owned(), value.into_owned());
                 }
-                "driver" => odd.push(Odd::Driver),
-                name => odd.push(Odd::option(name)),
+                "driver" => warnings.push(UrlWarning::Driver),
+                name => warnings.push(UrlWarning::option(name)),
             }
         }
-        let target = NotifierTarget::new(&options, topic, &mut odd)?;
-        Ok(Found {
+        let target = NotifierTarget::new(&options, topic, &mut warnings)?;
+        Ok(ParsedUrl {
             publisher: Publisher::Notifier(target),
-            odd,
+            warnings,
         })
     }
 
     fn new(
         options: &BTreeMap<String, String>,
         topic: &str,
-        odd: &mut Vec<Odd>,
+        warnings: &mut Vec<UrlWarning>,
     ) -> Result<Self, PublisherError> {
         let topic = options.get("topic").map_or(topic, String::as_str);
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
@@ -94,14 +94,14 @@ impl NotifierTarget {
         let expected = "an integer from 1 to 65536 (unbounded queues are not supported)";
         let rounds = number(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
         let per_meter = number(options, "per_meter_topic", 0..=1, "0 or 1")?;
-        // The first try is none of again; who asks for none has it all the same.
+        // `max_retry` counts attempts, so even 0 makes one attempt.
         let retry = Policy::Retry(tries.unwrap_or(RETRIES).max(1));
         let policy = match options.get("policy").map(String::as_str) {
             None | Some("default") => retry,
             Some("queue") => Policy::Queue(rounds.unwrap_or(QUEUE_LENGTH)),
             Some("drop") => Policy::Drop,
             Some(other) => {
-                odd.push(Odd::Policy(shown(other)));
+                warnings.push(UrlWarning::Policy(shown(other)));
                 retry
             }
         };
@@ -113,7 +113,7 @@ impl NotifierTarget {
         })
     }
 
-    /// The URL in one spelling, with every option that isn't Ceilometer's default.
+    /// Returns the canonical URL, with every option that differs from Ceilometer's default.
     pub fn url(&self) -> String {
         let NotifierTarget {
             policy,
@@ -133,7 +133,7 @@ impl NotifierTarget {
     }
 }
 
-/// An option that takes a number in this range, if it is there.
+/// Parses an optional numeric parameter and checks its range.
 fn number<T: FromStr + PartialOrd>(
     options: &BTreeMap<String, String>,
     name: &'static str,
@@ -165,16 +165,19 @@ mod tests {
 
     const TOPIC: &str = "metering_ha";
 
-    fn parse(url: &str) -> Result<(NotifierTarget, Vec<Odd>), PublisherError> {
-        let Found { publisher, odd } = Publisher::parse(url, TOPIC)?;
+    fn parse(url: &str) -> Result<(NotifierTarget, Vec<UrlWarning>), PublisherError> {
+        let ParsedUrl {
+            publisher,
+            warnings,
+        } = Publisher::parse(url, TOPIC)?;
         match publisher {
-            Publisher::Notifier(target) => Ok((target, odd)),
+            Publisher::Notifier(target) => Ok((target, warnings)),
             Publisher::Udp(target) => panic!("{target:?}"),
         }
     }
 
     #[test]
-    fn options_are_read_as_current_ceilometer_does() {
+    fn options_are_parsed_like_current_ceilometer() {
         for (url, topic, policy, per_meter) in [
             ("notifier://", TOPIC, Policy::Retry(100), false),
             ("notifier", TOPIC, Policy::Retry(100), false),
@@ -237,10 +240,10 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_said() {
-        let ignored = |words: &str| Odd::Ignored(words.to_owned());
-        for (url, odd) in [
-            ("notifier://?driver=kafka", vec![Odd::Driver]),
+    fn ignored_url_parts_produce_warnings() {
+        let ignored = |words: &str| UrlWarning::Ignored(words.to_owned());
+        for (url, warnings) in [
+            ("notifier://?driver=kafka", vec![UrlWarning::Driver]),
             (
                 "notifier://?copies=2",
                 vec![ignored("unknown option copies")],
@@ -252,17 +255,17 @@ mod tests {
             ("notifier:///x", vec![ignored("unexpected text")]),
             (
                 "notifier://?policy=qeue",
-                vec![Odd::Policy("qeue".to_owned())],
+                vec![UrlWarning::Policy("qeue".to_owned())],
             ),
         ] {
             let (target, found) = parse(url).unwrap();
-            assert_eq!(found, odd, "{url}");
+            assert_eq!(found, warnings, "{url}");
             assert_eq!(target.policy, Policy::Retry(100), "{url}");
         }
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn invalid_urls_are_rejected() {
         use PublisherError::*;
         let option = |name, found: &str, expected| Option {
             name,
@@ -309,7 +312,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_url_in_one_spelling_reads_back(
+        fn canonical_url_round_trips(
             topic in "[a-z._-]{1,9}",
             policy in prop_oneof![
                 Just(Policy::Drop),
@@ -325,7 +328,7 @@ mod tests {
         }
 
         #[test]
-        fn no_query_is_too_strange(query in any::<String>()) {
+        fn arbitrary_queries_never_panic(query in any::<String>()) {
             let _ = Publisher::parse(&format!("notifier://?{query}"), TOPIC);
         }
     }

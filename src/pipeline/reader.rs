@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_saphyr::Spanned;
 
-use super::target::{Found, Odd};
+use super::target::{ParsedUrl, UrlWarning};
 use super::yaml::{Kind, Node, line_of};
 use super::{
     Against, KEYS, MeterFilter, Pipeline, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source,
@@ -18,25 +18,25 @@ use super::{
 use crate::config::nearest::nearest;
 use crate::config::{EFFECTIVE_TIMEOUT_MIN, Problem, Severity};
 
-/// The longest interval, a day: whoever polls health more rarely has mistaken the unit.
+/// Maximum polling interval: one day. A longer one is probably given in the wrong unit.
 const INTERVAL_MAX: Duration = Duration::from_secs(86_400);
 
-/// The most sources, the most sinks, and the most publishers of a sink. Each pollster of a source and
-/// each publisher has a thread of its own; a deployment has a handful of each. What is beyond is refused.
+/// Maximum number of sources, of sinks, and of publishers per sink; more are rejected. Each pollster of a source and
+/// each publisher needs a thread, and real deployments have only a few.
 const ITEMS_MAX: usize = 64;
 
-/// Problems told of one file. Whoever mistook it needs no thousand lines to see it; how many more
-/// there are is said.
+/// Maximum number of problems reported for one file. The rest are only counted, so that loading the wrong file does not
+/// flood the log.
 const PROBLEMS_MAX: usize = 100;
 
-/// Longer texts are not repeated whole in a message.
+/// Maximum number of characters of a text that a message quotes.
 const SHOWN_CHARS_MAX: usize = 60;
 
-/// Older names of keys, which work with a warning.
-const OLDER: &[(&str, &str)] = &[("counters", "meters")];
+/// Deprecated keys and their replacements. They still work, with a warning.
+const DEPRECATED_KEYS: &[(&str, &str)] = &[("counters", "meters")];
 
-/// What else somebody should know who left a key out: Ceilometer's newer files are divided otherwise.
-const LEFT_OUT: &[(&str, &str)] = &[
+/// Hints for missing keys that newer Ceilometer releases keep in a different file.
+const MISSING_KEY_HINTS: &[(&str, &str)] = &[
     (
         "interval",
         "; add it to the source, as in `interval: 10` (Ceilometer has kept it in polling.yaml \
@@ -48,13 +48,13 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ),
 ];
 
-/// What else is said of a file that begins with a list.
-const OLD_LIST: &str = "; to convert Ceilometer's old list format, move each item's name, \
+/// The hint for a file in Ceilometer's old format, whose root is a list.
+const OLD_FORMAT_HINT: &str = "; to convert Ceilometer's old list format, move each item's name, \
     interval and meters under sources and its publishers under sinks, and list the sink in the \
     source";
 
-/// Keys of Ceilometer's pipelines of events.
-const OF_EVENTS: &[&str] = &["events", "triggers"];
+/// Keys of Ceilometer's event pipelines.
+const EVENT_KEYS: &[&str] = &["events", "triggers"];
 
 /// Collects problems while the tree is read.
 pub(super) struct Reader<'a> {
@@ -63,38 +63,38 @@ pub(super) struct Reader<'a> {
     problems: Vec<Problem>,
 }
 
-/// Where something stands, and what it belongs to, such as `source a: interval`.
+/// The line and title under which a problem is reported, such as `source a: interval`.
 #[derive(Clone)]
 struct Subject {
     line: Option<usize>,
     title: String,
 }
 
-/// A map, and what to call it.
+/// A YAML map, and the subject under which its problems are reported.
 struct Fields<'n> {
     itself: Subject,
     entries: &'n [(Spanned<String>, Node)],
 }
 
 impl<'n> Fields<'n> {
-    /// A field, by its name or an older one; one with nothing behind it counts as missing.
+    /// Returns a field by its current or deprecated name. A null value counts as missing.
     fn get(&self, name: &str) -> Option<&'n Node> {
         let filled = |name: &str| {
             let mut entries = self.entries.iter();
             entries.find(|(key, node)| key.value == name && !matches!(node.value, Kind::Null))
         };
-        let older = OLDER.iter().find(|(_, newer)| *newer == name);
+        let older = DEPRECATED_KEYS.iter().find(|(_, newer)| *newer == name);
         let found = filled(name).or_else(|| filled(older?.0));
         found.map(|(_, node)| node)
     }
 
     /// Whether a field that should hold a list is missing or holds an empty one.
-    fn has_nothing(&self, name: &str) -> bool {
+    fn is_missing_or_empty(&self, name: &str) -> bool {
         self.get(name)
             .is_none_or(|node| matches!(&node.value, Kind::List(items) if items.is_empty()))
     }
 
-    /// A field, in the line of its key.
+    /// Returns the subject for a field, at the line of its key.
     fn field(&self, name: &str) -> Subject {
         let key = self.entries.iter().find(|(key, _)| key.value == name);
         Subject {
@@ -103,7 +103,7 @@ impl<'n> Fields<'n> {
         }
     }
 
-    /// What stands in a field, in its own line.
+    /// Returns the subject for a value within a field, at the line of that value.
     fn inside(&self, name: &str, node: &Node) -> Subject {
         Subject {
             line: line_of(node),
@@ -121,13 +121,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What is wrong, in the order of the lines.
+    /// Returns the collected problems, ordered by line.
     pub(super) fn finish(mut self) -> Vec<Problem> {
-        let told = self.problems.len().min(PROBLEMS_MAX);
-        let untold = self.problems.split_off(told);
+        let reported = self.problems.len().min(PROBLEMS_MAX);
+        let omitted = self.problems.split_off(reported);
         self.problems.sort_by_key(|problem| problem.line);
-        if let Some(worst) = untold.iter().map(|problem| problem.severity).max() {
-            let message = format!("{} more problems omitted", untold.len());
+        if let Some(worst) = omitted.iter().map(|problem| problem.severity).max() {
+            let message = format!("{} more problems omitted", omitted.len());
             let last = self.problems.last().and_then(|problem| problem.line);
             let problem = Problem::new(worst, message).in_file(self.path, last);
             self.problems.push(problem);
@@ -146,12 +146,12 @@ impl<'a> Reader<'a> {
                 line: fields.field(name).line,
                 ..fields.itself.clone()
             };
-            let hint = left_out(name);
+            let hint = missing_key_hint(name);
             let message = format!("Both sources & sinks are required, found no {name}{hint}");
             self.error(subject, message);
         }
         let mut subjects = Vec::new();
-        for node in self.few(&fields, "sinks") {
+        for node in self.bounded_list(&fields, "sinks") {
             if let Some(fields) = self.fields(node, "sink", &SINK_KEYS) {
                 self.check_transformers(&fields);
                 let others = pipeline.sinks.iter().map(|sink| &sink.name);
@@ -161,7 +161,7 @@ impl<'a> Reader<'a> {
                 subjects.push(fields.itself);
             }
         }
-        for node in self.few(&fields, "sources") {
+        for node in self.bounded_list(&fields, "sources") {
             if let Some(fields) = self.fields(node, "source", &SOURCE_KEYS) {
                 let source = self.source(&fields, &pipeline);
                 pipeline.sources.push(source);
@@ -211,7 +211,7 @@ impl<'a> Reader<'a> {
             self.error(subject, message);
             return Duration::ZERO;
         };
-        // What is too small for a Duration is too small to wait for.
+        // A value that rounds to a zero `Duration` is rejected like zero.
         let interval = Duration::try_from_secs_f64(number).unwrap_or(INTERVAL_MAX * 2);
         let found = number_text(number);
         if number <= 0.0 || interval.is_zero() {
@@ -221,9 +221,9 @@ impl<'a> Reader<'a> {
             let message = format!("Invalid interval value: found {found}, {expected}");
             self.error(subject, message);
         } else if interval < EFFECTIVE_TIMEOUT_MIN {
-            let least = EFFECTIVE_TIMEOUT_MIN.as_secs_f64();
+            let minimum = EFFECTIVE_TIMEOUT_MIN.as_secs_f64();
             let message = format!(
-                "an interval of {found} s is shorter than the minimum ping timeout of {least} s"
+                "an interval of {found} s is shorter than the minimum ping timeout of {minimum} s"
             );
             self.warn(subject, message);
         }
@@ -239,41 +239,40 @@ impl<'a> Reader<'a> {
                 meters.push(meter.to_owned());
             }
         }
-        // Of something else than a list of names that was said already.
-        let is_told =
-            meters.len() < nodes.len() || (nodes.is_empty() && !fields.has_nothing("meters"));
+        // A value that is not a list of strings has already been reported.
+        let is_reported = meters.len() < nodes.len()
+            || (nodes.is_empty() && !fields.is_missing_or_empty("meters"));
         MeterFilter::new(&meters).unwrap_or_else(|error| {
-            if !is_told {
+            if !is_reported {
                 self.error(fields.field("meters"), error.to_string());
             }
             MeterFilter::everything()
         })
     }
 
-    /// A name that no pollster yields, whichever namespace it runs in: one file may serve nodes of all
-    /// kinds.
+    /// Reports a name that no pollster provides. All namespaces count, because one file may serve every kind of node.
     fn check_meter(&mut self, subject: Subject, meter: &str) {
         let name = meter.strip_prefix('!').unwrap_or(meter);
         let known = &self.against.meters;
-        if name.is_empty() || known.may_hold(name) {
+        if name.is_empty() || known.may_match(name) {
             return;
         }
-        let meant = known
-            .nearest(name)
-            .map_or_else(String::new, |meant| format!("; did you mean {meant}"));
-        let message = format!("no pollster provides the meter {}{meant}", plain(name));
-        self.report(self.unknown(), subject, message);
+        let suggestion = known.nearest(name).map_or_else(String::new, |suggestion| {
+            format!("; did you mean {suggestion}")
+        });
+        let message = format!("no pollster provides the meter {}{suggestion}", plain(name));
+        self.report(self.severity_of_unknown(), subject, message);
     }
 
-    /// The sinks that a source names, of those that there are.
-    fn sinks_of(&mut self, fields: &Fields<'_>, there: &[Sink]) -> Vec<String> {
+    /// Returns the sink names that a source lists, and reports those that are not defined.
+    fn sinks_of(&mut self, fields: &Fields<'_>, defined: &[Sink]) -> Vec<String> {
         let title = &fields.itself.title;
-        if fields.has_nothing("sinks") {
+        if fields.is_missing_or_empty("sinks") {
             let message = format!("No sink defined in {title}");
             self.error(fields.field("sinks"), message);
         }
         let mut sinks: Vec<String> = Vec::new();
-        for node in self.few(fields, "sinks") {
+        for node in self.bounded_list(fields, "sinks") {
             let Some(sink) = self.text(fields, "sinks", node) else {
                 continue;
             };
@@ -283,11 +282,11 @@ impl<'a> Reader<'a> {
                 self.warn(subject, message);
                 continue;
             }
-            if there.iter().all(|known| known.name != sink) {
-                let names = there.iter().map(|known| known.name.as_str());
+            if defined.iter().all(|known| known.name != sink) {
+                let names = defined.iter().map(|known| known.name.as_str());
                 let mut named = names.filter(|name| !name.is_empty());
                 let hint = match (nearest(sink, named.clone()), named.next()) {
-                    (Some(meant), _) => format!("did you mean {}", plain(meant)),
+                    (Some(suggestion), _) => format!("did you mean {}", plain(suggestion)),
                     (None, Some(first)) => format!("the first defined sink is {}", plain(first)),
                     (None, None) => "no sinks are defined".to_owned(),
                 };
@@ -319,8 +318,8 @@ impl<'a> Reader<'a> {
     }
 
     fn publishers(&mut self, fields: &Fields<'_>) -> Vec<Publisher> {
-        let nodes = self.few(fields, "publishers");
-        if fields.has_nothing("publishers") {
+        let nodes = self.bounded_list(fields, "publishers");
+        if fields.is_missing_or_empty("publishers") {
             let message = "No publisher specified, expected at least one URL under publishers";
             self.error(fields.field("publishers"), message);
         }
@@ -339,7 +338,7 @@ impl<'a> Reader<'a> {
                 let Some(publisher) = self.publisher(&subject, &url) else {
                     continue;
                 };
-                // Readings call their path by this name, so that it must be one publisher's.
+                // Readings identify their delivery path by this name, so it must be unique.
                 let path = publisher.path();
                 if publishers.iter().any(|known| known.path() == path) {
                     let message = format!("duplicate publisher {path} is used once");
@@ -353,7 +352,10 @@ impl<'a> Reader<'a> {
     }
 
     fn publisher(&mut self, subject: &Subject, url: &str) -> Option<Publisher> {
-        let Found { publisher, odd } = match Publisher::parse(url, &self.against.topic) {
+        let ParsedUrl {
+            publisher,
+            warnings,
+        } = match Publisher::parse(url, &self.against.topic) {
             Ok(found) => found,
             Err(error) => {
                 self.error(subject.clone(), error.to_string());
@@ -361,15 +363,15 @@ impl<'a> Reader<'a> {
             }
         };
         let path = publisher.path();
-        for odd in odd {
-            let (severity, found, effect) = match odd {
-                Odd::Ignored(found) => (self.unknown(), found, " is ignored"),
-                Odd::Driver => (
+        for warning in warnings {
+            let (severity, found, effect) = match warning {
+                UrlWarning::Ignored(found) => (self.severity_of_unknown(), found, " is ignored"),
+                UrlWarning::Driver => (
                     Severity::Note,
                     "driver".to_owned(),
                     " is ignored: only RabbitMQ is supported",
                 ),
-                Odd::Policy(policy) => (
+                UrlWarning::Policy(policy) => (
                     Severity::Warning,
                     format!("unknown policy {}", plain(&policy)),
                     ", expected default, queue or drop; using default",
@@ -381,7 +383,8 @@ impl<'a> Reader<'a> {
         Some(publisher)
     }
 
-    /// A map's fields, with a name for it if it has one. None, and a problem, if it is no map.
+    /// Returns a map's fields, titled with its name if it has one. Reports an error and returns `None` if the node is
+    /// not a map.
     fn fields<'n>(&mut self, node: &'n Node, what: &str, known: &[&str]) -> Option<Fields<'n>> {
         let mut itself = Subject {
             line: line_of(node),
@@ -389,8 +392,8 @@ impl<'a> Reader<'a> {
         };
         let Kind::Map(entries) = &node.value else {
             let is_old = what == "pipeline" && matches!(node.value, Kind::List(_));
-            let (found, known) = (node.value.words(), known.join(", "));
-            let hint = if is_old { OLD_LIST } else { "" };
+            let (found, known) = (node.value.type_name(), known.join(", "));
+            let hint = if is_old { OLD_FORMAT_HINT } else { "" };
             let message = format!("found {found}, expected a map with {known}{hint}");
             self.error(itself, message);
             return None;
@@ -407,24 +410,29 @@ impl<'a> Reader<'a> {
                 ..itself.clone()
             };
             let name = key.value.as_str();
-            let older = OLDER.iter().find(|(older, _)| *older == name);
+            let older = DEPRECATED_KEYS.iter().find(|(older, _)| *older == name);
             if let Some((older, newer)) = older.filter(|(_, newer)| known.contains(newer)) {
                 self.warn(subject, format!("{older}: deprecated, use {newer}"));
-            } else if OF_EVENTS.contains(&name) {
+            } else if EVENT_KEYS.contains(&name) {
                 let message = "belong to an event pipeline, which is not supported";
-                self.report(self.unknown(), subject, format!("{name} {message}"));
+                self.report(
+                    self.severity_of_unknown(),
+                    subject,
+                    format!("{name} {message}"),
+                );
             } else if !known.contains(&name) {
-                let meant = nearest(name, known.iter().copied());
-                let hint = meant.map(|meant| format!("; did you mean {meant}"));
+                let suggestion = nearest(name, known.iter().copied());
+                let hint = suggestion.map(|suggestion| format!("; did you mean {suggestion}"));
                 let hint = hint.unwrap_or_default();
                 let message = format!("unknown field {} is ignored{hint}", quoted(name));
-                self.report(self.unknown(), subject, message);
+                self.report(self.severity_of_unknown(), subject, message);
             }
         }
         Some(Fields { itself, entries })
     }
 
-    /// The name, which no other one of its kind may have; an empty one, after a problem, if there is none.
+    /// Returns the `name` field, and reports an error if it is a duplicate. If it is missing, reports an error and
+    /// returns an empty name.
     fn name<'o>(
         &mut self,
         fields: &Fields<'_>,
@@ -445,7 +453,10 @@ impl<'a> Reader<'a> {
     }
 
     fn required(&mut self, fields: &Fields<'_>, name: &str) {
-        let message = format!("Required field {name} not specified{}", left_out(name));
+        let message = format!(
+            "Required field {name} not specified{}",
+            missing_key_hint(name)
+        );
         self.error(fields.field(name), message);
     }
 
@@ -455,8 +466,9 @@ impl<'a> Reader<'a> {
         texts.collect()
     }
 
-    /// A list of which each item has a thread, or leads to one that has.
-    fn few<'n>(&mut self, fields: &Fields<'n>, name: &str) -> &'n [Node] {
+    /// Returns a list of at most `ITEMS_MAX` items. The limit applies because each item needs a thread, directly or
+    /// indirectly.
+    fn bounded_list<'n>(&mut self, fields: &Fields<'n>, name: &str) -> &'n [Node] {
         let items = self.list(fields, name);
         if items.len() > ITEMS_MAX {
             let message = format!("found {} {name}, expected at most {ITEMS_MAX}", items.len());
@@ -473,7 +485,7 @@ impl<'a> Reader<'a> {
             return items;
         }
         let (first, rest) = name.split_at(1);
-        let (first, found) = (first.to_ascii_uppercase(), node.value.words());
+        let (first, found) = (first.to_ascii_uppercase(), node.value.type_name());
         let message = format!("{first}{rest} should be a list, found {found}");
         self.error(fields.inside(name, node), message);
         &[]
@@ -481,7 +493,7 @@ impl<'a> Reader<'a> {
 
     fn text<'n>(&mut self, fields: &Fields<'_>, name: &str, node: &'n Node) -> Option<&'n str> {
         let Kind::Text(text) = &node.value else {
-            let found = node.value.words();
+            let found = node.value.type_name();
             let message = format!("found {found}, expected a string; put it in quotes");
             self.error(fields.inside(name, node), message);
             return None;
@@ -501,8 +513,8 @@ impl<'a> Reader<'a> {
         self.report(Severity::Warning, subject, message);
     }
 
-    /// What a name is that nobody knows: as an unknown option, an error only to whoever wants it to be.
-    fn unknown(&self) -> Severity {
+    /// Returns the severity of an unknown name. As with unknown options, it is an error only in strict mode.
+    fn severity_of_unknown(&self) -> Severity {
         match self.against.strict {
             true => Severity::Error,
             false => Severity::Warning,
@@ -515,8 +527,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn left_out(name: &str) -> &'static str {
-    let found = LEFT_OUT.iter().find(|(key, _)| *key == name);
+fn missing_key_hint(name: &str) -> &'static str {
+    let found = MISSING_KEY_HINTS.iter().find(|(key, _)| *key == name);
     found.map_or("", |(_, words)| words)
 }
 
@@ -524,17 +536,17 @@ fn shown(node: &Node) -> String {
     match &node.value {
         Kind::Text(text) => quoted(text),
         Kind::Number(number) => number_text(*number),
-        other => other.words().to_owned(),
+        other => other.type_name().to_owned(),
     }
 }
 
-/// As one writes it; with an exponent where that would be a long row of zeros.
+/// Formats a number without a trailing `.0`, using an exponent for very large or small values.
 fn number_text(number: f64) -> String {
     let text = format!("{number:?}");
     text.strip_suffix(".0").unwrap_or(&text).to_owned()
 }
 
-/// A name as it is, if it is one; otherwise between quotes, and not all of it.
+/// Returns a short, printable name unchanged, and any other text quoted and truncated.
 fn plain(name: &str) -> String {
     let is_plain = |c: char| !c.is_control() && !c.is_whitespace();
     if name.chars().all(is_plain) && name.chars().nth(SHOWN_CHARS_MAX).is_none() {
@@ -544,7 +556,7 @@ fn plain(name: &str) -> String {
     }
 }
 
-/// A text between quotes, and of a long one the start.
+/// Quotes a text, truncating it if it is long.
 pub fn quoted(text: &str) -> String {
     let start: String = text.chars().take(SHOWN_CHARS_MAX).collect();
     let rest = if start.len() < text.len() { "…" } else { "" };

@@ -6,17 +6,16 @@ use super::notifier::NotifierTarget;
 use crate::config::nearest::nearest;
 use crate::config::{host_in, joined};
 
-/// The longest name of a URL's option that is repeated in a message; Ceilometer's longest has half of
-/// it.
+/// Maximum length of a URL parameter name that a message quotes. Ceilometer's longest is half as long.
 const OPTION_CHARS_MAX: usize = 32;
 
-/// The port of a URL that names none: the one of Ceilometer's own collector.
+/// The default UDP port, which is that of Ceilometer's own collector.
 pub const DEFAULT_UDP_PORT: u16 = 4952;
 
-/// The end of the URL of a publisher that sends compact frames.
+/// The URL suffix that selects compact frames.
 pub(crate) const COMPACT: &str = "?format=compact";
 
-/// Where a sink's readings go.
+/// A destination of a sink's readings.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Publisher {
     /// Signed datagrams to one address.
@@ -25,7 +24,7 @@ pub enum Publisher {
     Notifier(NotifierTarget),
 }
 
-/// A receiver of datagrams.
+/// The destination of a UDP publisher.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct UdpTarget {
     /// Address or host name, without brackets.
@@ -37,7 +36,7 @@ pub struct UdpTarget {
     pub path: String,
 }
 
-/// A URL that is no publisher of this version. Only what can't be a password is repeated.
+/// An invalid or unsupported publisher URL. Messages quote only parts that cannot be a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PublisherError {
     #[error("unsupported publisher {0}://, expected udp://host:port or notifier://{1}")]
@@ -100,32 +99,33 @@ const FOREIGN: &[(&str, &str)] = &[
     ("test", ""),
 ];
 
-/// A publisher, and what of its URL has no effect.
+/// A parsed publisher URL.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
-    /// Where readings go.
+pub(super) struct ParsedUrl {
+    /// The publisher that the URL describes.
     pub(super) publisher: Publisher,
-    /// What is odd about it.
-    pub(super) odd: Vec<Odd>,
+    /// Warnings about ignored parts of the URL.
+    pub(super) warnings: Vec<UrlWarning>,
 }
 
-/// What is odd about a URL that can be used.
+/// A non-fatal problem in a publisher URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Odd {
-    /// Words for something that has no effect at all.
+pub(super) enum UrlWarning {
+    /// A description of a part that is ignored.
     Ignored(String),
-    /// A driver, which has none here: there is one.
+    /// The `driver` parameter, which is ignored because only RabbitMQ is supported.
     Driver,
-    /// A policy that nobody knows.
+    /// An unknown policy name.
     Policy(String),
 }
 
-impl Odd {
-    /// An option that nobody knows. A name that isn't even one may be a password and isn't repeated.
+impl UrlWarning {
+    /// Creates the warning for an unknown parameter. Text that does not look like a name may be a password and is not
+    /// quoted.
     pub(super) fn option(name: &str) -> Self {
         let is_name = (1..=OPTION_CHARS_MAX).contains(&name.len())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        Odd::Ignored(if is_name {
+        UrlWarning::Ignored(if is_name {
             format!("unknown option {name}")
         } else {
             "unexpected text".to_owned()
@@ -134,39 +134,38 @@ impl Odd {
 }
 
 impl Publisher {
-    /// Reads a URL that stands in no file; a topic that it doesn't name is this one. What is odd about
-    /// it is left out.
+    /// Parses a URL given outside a pipeline file, and discards any warnings. `topic` is the default topic.
     pub fn read(url: &str, topic: &str) -> Result<Publisher, String> {
         let found = Publisher::parse(url, topic).map_err(|error| error.to_string())?;
         Ok(found.publisher)
     }
 
-    /// Reads a URL; a topic that it doesn't name is this one.
-    pub(super) fn parse(url: &str, topic: &str) -> Result<Found, PublisherError> {
+    /// Parses a publisher URL. `topic` is the default topic.
+    pub(super) fn parse(url: &str, topic: &str) -> Result<ParsedUrl, PublisherError> {
         let (scheme, rest) = match url.split_once("://") {
             Some(parts) => parts,
-            // Ceilometer's oldest files have a bare name.
+            // Ceilometer's oldest files give only the scheme name.
             None => (url, ""),
         };
         match scheme.to_ascii_lowercase().as_str() {
             "udp" => {}
             "notifier" => return NotifierTarget::parse(rest, topic),
-            _ => return Err(not_ours(scheme)),
+            _ => return Err(unsupported_scheme(scheme)),
         }
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, surplus) = rest.split_at_checked(end).unwrap_or((rest, ""));
         let mut target = UdpTarget::parse(authority)?;
-        let (is_compact, odd) = udp_options(surplus)?;
+        let (is_compact, warning) = udp_options(surplus)?;
         if is_compact {
             target.path += COMPACT;
         }
-        Ok(Found {
+        Ok(ParsedUrl {
             publisher: Publisher::Udp(target),
-            odd: odd.into_iter().collect(),
+            warnings: warning.into_iter().collect(),
         })
     }
 
-    /// What readings call this path.
+    /// Returns the delivery path that readings record.
     pub fn path(&self) -> &str {
         match self {
             Publisher::Udp(target) => target.without_options(),
@@ -174,7 +173,7 @@ impl Publisher {
         }
     }
 
-    /// The path with the options that make it another publisher.
+    /// Returns the canonical URL: the path plus the options that distinguish this publisher.
     pub fn url(&self) -> String {
         match self {
             Publisher::Udp(target) => target.path.clone(),
@@ -184,12 +183,12 @@ impl Publisher {
 }
 
 impl UdpTarget {
-    /// Whether it gets compact frames instead of Ceilometer's messages.
+    /// Whether the target receives compact frames instead of Ceilometer messages.
     pub(crate) fn is_compact(&self) -> bool {
         self.path.ends_with(COMPACT)
     }
 
-    /// The path that readings, metrics and messages name.
+    /// Returns the path used in readings, metrics and messages.
     pub(crate) fn without_options(&self) -> &str {
         self.path.strip_suffix(COMPACT).unwrap_or(&self.path)
     }
@@ -202,7 +201,7 @@ impl UdpTarget {
             Some((host, port)) if !port.contains(']') => (host, parse_port(port)?),
             _ => (authority, DEFAULT_UDP_PORT),
         };
-        // An address without brackets was cut at its last colon.
+        // Reject an IPv6 address without brackets, which was split at its last colon.
         let is_whole = host.starts_with('[') || !host.contains(':');
         let host = host_in(host).filter(|_| is_whole);
         let host = host.ok_or(PublisherError::Host)?.to_ascii_lowercase();
@@ -219,11 +218,12 @@ fn parse_port(text: &str) -> Result<u16, PublisherError> {
         .ok_or_else(|| PublisherError::Port(text.chars().take(8).collect()))
 }
 
-/// Why this is no scheme of ours. A text that isn't even one may be a password and isn't repeated.
-fn not_ours(scheme: &str) -> PublisherError {
+/// Returns the error for an unsupported scheme. Text that does not look like a scheme may be a password and is not
+/// quoted.
+fn unsupported_scheme(scheme: &str) -> PublisherError {
     let lower = scheme.to_ascii_lowercase();
-    if let Some((name, lacking)) = FOREIGN.iter().find(|(name, _)| *name == lower) {
-        return PublisherError::Foreign(name, lacking);
+    if let Some((name, alternative)) = FOREIGN.iter().find(|(name, _)| *name == lower) {
+        return PublisherError::Foreign(name, alternative);
     }
     let is_scheme = |c: char| c.is_ascii_lowercase() || c == '+';
     if !(1..=16).contains(&lower.len()) || !lower.chars().all(is_scheme) {
@@ -237,22 +237,26 @@ fn not_ours(scheme: &str) -> PublisherError {
     PublisherError::Unknown(scheme.to_owned(), hint)
 }
 
-/// Reads what follows the host and port: whether the format is compact, and the first thing that has no effect.
-fn udp_options(surplus: &str) -> Result<(bool, Option<Odd>), PublisherError> {
+/// Parses the text after the host and port. Returns whether the format is compact, and a warning for the first ignored
+/// part.
+fn udp_options(surplus: &str) -> Result<(bool, Option<UrlWarning>), PublisherError> {
     let (before, fragment) = surplus.split_once('#').unzip();
     let before = before.unwrap_or(surplus);
     let (path, query) = before.split_once('?').unwrap_or((before, ""));
-    let (mut is_compact, mut odd) = (false, None);
+    let (mut is_compact, mut warning) = (false, None);
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match (&*name, value.to_ascii_lowercase().as_str()) {
             ("format", "compact") => is_compact = true,
             ("format", "ceilometer") => is_compact = false,
             ("format", _) => return Err(PublisherError::Format(value.chars().take(16).collect())),
-            _ => odd = odd.or(Some(Odd::option(&name))),
+            _ => warning = warning.or(Some(UrlWarning::option(&name))),
         }
     }
     let has_other_text = !matches!(path, "" | "/") || fragment.is_some();
-    Ok((is_compact, odd.or(has_other_text.then(|| Odd::option("")))))
+    Ok((
+        is_compact,
+        warning.or(has_other_text.then(|| UrlWarning::option(""))),
+    ))
 }
 
 /// The options of a `udp://` URL without a host, which stands for all collectors; None for any other URL.
@@ -268,7 +272,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn urls_become_targets_with_one_spelling() {
+    fn udp_urls_are_normalised() {
         for (url, host, port, path) in [
             (
                 "udp://192.168.0.6:4953",
@@ -307,16 +311,16 @@ mod tests {
                 port,
                 path: path.into(),
             };
-            let found = Found {
+            let found = ParsedUrl {
                 publisher: Publisher::Udp(target),
-                odd: vec![],
+                warnings: vec![],
             };
             assert_eq!(Publisher::parse(url, ""), Ok(found), "{url}");
         }
     }
 
     #[test]
-    fn what_follows_host_and_port_is_ignored_and_said() {
+    fn text_after_the_port_is_ignored_with_a_warning() {
         for (url, words) in [
             ("udp://h:1/x", "unexpected text"),
             ("udp://h:1?a=b", "unknown option a"),
@@ -324,13 +328,13 @@ mod tests {
             ("udp://h:1?pass word", "unexpected text"),
             ("udp://h:1#x", "unexpected text"),
         ] {
-            let odd = Publisher::parse(url, "").unwrap().odd;
-            assert_eq!(odd, [Odd::Ignored(words.to_owned())], "{url}");
+            let warnings = Publisher::parse(url, "").unwrap().warnings;
+            assert_eq!(warnings, [UrlWarning::Ignored(words.to_owned())], "{url}");
         }
     }
 
     #[test]
-    fn other_urls_are_refused_by_name() {
+    fn invalid_urls_are_rejected_with_a_specific_error() {
         use PublisherError::*;
         let near = "; did you mean udp";
         for (url, error) in [
@@ -372,13 +376,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_path_is_a_url_of_itself(url in "udp://([a-z]{1,5}|10\\.0\\.0\\.[0-9]|\\[fd00::[1-9]\\])(:[1-9][0-9]{0,3})?") {
+        fn path_parses_to_the_same_publisher(url in "udp://([a-z]{1,5}|10\\.0\\.0\\.[0-9]|\\[fd00::[1-9]\\])(:[1-9][0-9]{0,3})?") {
             let found = Publisher::parse(&url, "").unwrap();
             prop_assert_eq!(Publisher::parse(found.publisher.path(), ""), Ok(found));
         }
 
         #[test]
-        fn no_url_is_too_strange(url in any::<String>()) {
+        fn arbitrary_urls_never_panic(url in any::<String>()) {
             let _ = Publisher::parse(&url, "t");
             let _ = Publisher::parse(&format!("udp://{url}"), "t");
         }
@@ -387,15 +391,21 @@ mod tests {
     #[test]
     fn the_format_is_part_of_the_url_but_not_of_the_path() {
         let read = |options: &str| Publisher::parse(&format!("udp://h:1{options}"), "topic");
-        for (options, url, oddities) in [
+        for (options, url, warning_count) in [
             ("", "udp://h:1", 0),
             ("?format=ceilometer", "udp://h:1", 0),
             ("/?format=Compact", "udp://h:1?format=compact", 0),
             ("?formt=compact", "udp://h:1", 1),
             ("?x=1&format=compact", "udp://h:1?format=compact", 1),
         ] {
-            let Found { publisher, odd } = read(options).unwrap();
-            assert_eq!((publisher.url().as_str(), odd.len()), (url, oddities));
+            let ParsedUrl {
+                publisher,
+                warnings,
+            } = read(options).unwrap();
+            assert_eq!(
+                (publisher.url().as_str(), warnings.len()),
+                (url, warning_count)
+            );
             assert_eq!(publisher.path(), "udp://h:1");
         }
         let error = read("?format=small").unwrap_err().to_string();

@@ -7,21 +7,21 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
 
-/// The deepest nesting that is read. A pipeline has five levels; the limit keeps the stack safe,
-/// and a deeper file is refused.
+/// Maximum nesting depth, which prevents stack overflow; deeper files are rejected. A pipeline has five levels.
 const DEPTH_MAX: usize = 16;
 
-/// The most values that are read, those that aliases repeat included. A pipeline has some dozens; a
-/// file with more is refused.
+/// Maximum number of values, including those repeated by aliases; larger files are rejected. A pipeline has a few
+/// dozen.
 const NODES_MAX: usize = 20_000;
 
-/// The reader's own words about what is no YAML are a sentence; what is longer is cut.
+/// Maximum length of the YAML parser's error message, in characters. Normal messages are one sentence; longer ones are
+/// truncated.
 const SHOWN_CHARS_MAX: usize = 200;
 
-/// A value and where it stands.
+/// A YAML value with its source location.
 pub(super) type Node = Spanned<Kind>;
 
-/// What a value is.
+/// A YAML value.
 #[derive(Debug)]
 pub(super) enum Kind {
     Null,
@@ -33,8 +33,8 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// What to call it in a message.
-    pub(super) fn words(&self) -> &'static str {
+    /// Returns the name of the value's type, for error messages.
+    pub(super) fn type_name(&self) -> &'static str {
         match self {
             Kind::Null => "nothing",
             Kind::Bool => "a boolean",
@@ -46,20 +46,20 @@ impl Kind {
     }
 }
 
-/// Where a value stands, if the reader knows.
+/// Returns the line number of a value, if the parser recorded one.
 pub(super) fn line_of<T>(spanned: &Spanned<T>) -> Option<usize> {
     usize::try_from(spanned.referenced.line())
         .ok()
         .filter(|line| *line > 0)
 }
 
-/// What is no YAML.
+/// A YAML syntax error.
 pub(super) struct Unreadable {
     pub(super) line: Option<usize>,
     pub(super) message: String,
 }
 
-/// Reads a file; an empty one is [`Kind::Null`].
+/// Parses a YAML document. An empty one is [`Kind::Null`].
 pub(super) fn read(text: &str) -> Result<Node, Unreadable> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
@@ -85,7 +85,7 @@ pub(super) fn read(text: &str) -> Result<Node, Unreadable> {
     })
 }
 
-/// The words of the YAML reader, which may repeat a key of any length and with any characters.
+/// Truncates the parser's message and removes control characters, because it may quote an arbitrary key.
 fn one_line(message: &str) -> String {
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     message
@@ -118,12 +118,12 @@ impl<'de> Visitor<'de> for KindVisitor {
         Ok(Kind::Bool)
     }
 
-    #[allow(clippy::cast_precision_loss)] // an interval beyond 2^53 s is refused anyway
+    #[allow(clippy::cast_precision_loss)] // an interval beyond 2^53 s is rejected anyway
     fn visit_i64<E>(self, number: i64) -> Result<Kind, E> {
         Ok(Kind::Number(number as f64))
     }
 
-    #[allow(clippy::cast_precision_loss)] // an interval beyond 2^53 s is refused anyway
+    #[allow(clippy::cast_precision_loss)] // an interval beyond 2^53 s is rejected anyway
     fn visit_u64<E>(self, number: u64) -> Result<Kind, E> {
         Ok(Kind::Number(number as f64))
     }
@@ -159,7 +159,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn lines_are_known_through_lists_and_maps() {
+    fn line_numbers_are_kept_in_nested_lists_and_maps() {
         let root = read("a:\n  - x\n  - b: 1\n    c:\n").ok().unwrap();
         let Kind::Map(map) = &root.value else {
             panic!("{root:?}")
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn bombs_are_refused() {
+    fn alias_bombs_and_oversized_documents_are_rejected() {
         let mut aliases = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();
         for level in 1..10 {
             let inner = format!("*a{}, ", level - 1).repeat(9);
@@ -202,12 +202,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_is_too_strange(text in any::<String>()) {
+        fn arbitrary_text_never_panics(text in any::<String>()) {
             let _ = read(&text);
         }
 
         #[test]
-        fn no_text_made_of_yaml_signs_is_too_strange(text in "[-?:,\\[\\]{}#&*!|>'\"% \na<]{0,60}") {
+        fn arbitrary_yaml_punctuation_never_panics(text in "[-?:,\\[\\]{}#&*!|>'\"% \na<]{0,60}") {
             let _ = read(&text);
         }
     }

@@ -5,38 +5,38 @@ use std::path::PathBuf;
 use super::output;
 use crate::config::Problems;
 
-/// Why a program ends other than as asked.
+/// The reason for which a program exits early or unsuccessfully.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// The configuration can't be used: exit code 2.
+    /// The configuration is invalid: exit code 2.
     #[error("invalid configuration:\n{0}")]
     Config(Problems),
-    /// A file that is needed can't be read: exit code 2.
+    /// A required file cannot be read: exit code 2.
     #[error("failed to read {path}")]
     Read {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// Whoever read stdout has gone, as `head` does: nothing is left to do, and nobody to tell.
+    /// The reader of stdout closed the pipe, as `head` does: exit code 0, without a message.
     #[error("stdout was closed")]
     Unread,
-    /// What was asked for is told, and somebody should be woken: exit code 3, and nothing more to say.
+    /// The command succeeded but found urgent problems: exit code 3, without a further message.
     #[error("urgent problems found")]
     Unwell,
-    /// Anything else: exit code 1.
+    /// Any other failure: exit code 1.
     #[error("{what} failed")]
     Failed {
         /// The operation and its subject.
         what: String,
-        /// Why.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
 
 impl DaemonError {
-    /// An operation that failed.
+    /// Creates the error for a failed operation.
     pub fn failed(
         what: impl Into<String>,
         source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -48,8 +48,8 @@ impl DaemonError {
     }
 }
 
-/// Ends a program: what went wrong, with its causes, on stderr, and the exit code: 2 for wrong use or configuration,
-/// 3 for what is wrong with others, 1 for the rest that is an error at all.
+/// Prints any error and its causes to stderr, and returns the exit code: 2 for usage or configuration errors, 3 for
+/// urgent problems in the fleet, and 1 for other failures.
 pub fn exit(result: Result<(), DaemonError>) -> std::process::ExitCode {
     let (error, code) = match result {
         Ok(()) | Err(DaemonError::Unread) => return 0.into(),

@@ -40,5 +40,5 @@ pub(crate) use loader::pipeline_file;
 pub(crate) use loader::{check_config, defaults, files};
 pub(crate) use runtime::{signals, stop, workers};
 
-/// What SIGTERM leaves a daemon to send or store what it has; then it ends all the same.
+/// Time allowed after SIGTERM for a daemon to send or store its queued data before it exits.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);

@@ -3,41 +3,41 @@
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 
-/// What a daemon can tell about itself.
+/// The health and metrics that a daemon reports.
 pub trait Health: Send + Sync + 'static {
-    /// What is stuck, in words; nothing if the process works. A restart may help.
+    /// Describes each stuck component; empty if the process is healthy. A restart may fix these problems.
     fn stuck(&self) -> Vec<String>;
 
-    /// What keeps it from doing its job or from doing it as configured, and why, beside what is
-    /// stuck. A restart would hardly help.
+    /// Describes the other problems that keep the daemon from working as configured. A restart is unlikely to fix
+    /// these.
     fn not_ready(&self) -> Vec<String>;
 
-    /// Its metrics in Prometheus' text format, and among them whether it is ready.
+    /// Renders the metrics, including the readiness gauge, in the Prometheus text format.
     fn metrics(&self, is_ready: bool) -> String;
 }
 
-/// Answers whoever asks for a path: 200 `ok` or 503 and the troubles, one a line, under `/healthz` (what is
-/// stuck) and `/readyz` (that, and what isn't ready).
+/// Builds the response for a request path. `/healthz` reports stuck components and `/readyz` also readiness problems:
+/// 200 `ok` if there are none, or else 503 with one problem per line.
 pub fn answer(health: &dyn Health, path: &str) -> Response<String> {
-    let troubles = || [health.stuck(), health.not_ready()].concat();
+    let problems = || [health.stuck(), health.not_ready()].concat();
     let (status, text) = match path {
-        "/healthz" => told(&health.stuck()),
-        "/readyz" => told(&troubles()),
-        "/metrics" => (StatusCode::OK, health.metrics(troubles().is_empty())),
+        "/healthz" => health_response(&health.stuck()),
+        "/readyz" => health_response(&problems()),
+        "/metrics" => (StatusCode::OK, health.metrics(problems().is_empty())),
         _ => (StatusCode::NOT_FOUND, String::new()),
     };
     let mut response = Response::new(text);
     *response.status_mut() = status;
-    // What Prometheus asks for; the others are plain text as well.
+    // Prometheus requires this content type, and it also suits the plain-text health responses.
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, kind);
     response
 }
 
-fn told(troubles: &[String]) -> (StatusCode, String) {
-    if troubles.is_empty() {
+fn health_response(problems: &[String]) -> (StatusCode, String) {
+    if problems.is_empty() {
         (StatusCode::OK, "ok\n".to_owned())
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, troubles.join("\n") + "\n")
+        (StatusCode::SERVICE_UNAVAILABLE, problems.join("\n") + "\n")
     }
 }

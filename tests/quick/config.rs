@@ -1,5 +1,5 @@
-//! Configuration as a deployer meets it: the shipped samples, the original deployment's files, and
-//! files that are wrong or odd, each beside the exact words that it earns.
+//! Tests configuration loading with the shipped samples, the original deployment's files, and invalid or questionable
+//! files with their exact expected messages.
 
 use std::fs;
 use std::net::IpAddr;
@@ -49,7 +49,7 @@ fn settings(content: &str) -> Settings {
         .settings
 }
 
-/// A pipeline as an agent without plug-ins reads it.
+/// Parses a pipeline as an agent without plug-ins would.
 fn parse(path: &Path, text: &str, strict: bool) -> Result<(Pipeline, Vec<Problem>), Problems> {
     let meters = known_meters(&[]);
     pipeline::parse(
@@ -78,7 +78,7 @@ fn shipped(name: &str) -> String {
 }
 
 #[test]
-fn the_shipped_configuration_loads_without_a_word_even_when_strict() {
+fn sample_configuration_loads_without_warnings_in_strict_mode() {
     let sample = shipped("ceilometer_ha.conf");
     let files = [text("/etc/ceilometer/ceilometer_ha.conf", &sample)];
     let loaded = load(Purpose::Everything, &files, &[], "node-1", true).unwrap();
@@ -99,13 +99,13 @@ fn the_shipped_configuration_loads_without_a_word_even_when_strict() {
     );
 }
 
-/// Nobody should have to think about these.
+/// Whether an option is deliberately omitted from the sample file, because operators rarely need it.
 fn is_hidden(spec: &OptionSpec) -> bool {
     matches!(spec.name, "sample_source" | "meter_dispatchers")
         || matches!(spec.group, "dispatcher_gnocchi" | "service_credentials")
 }
 
-/// The sample with an option that it lacks, at the end of its section.
+/// Returns the sample with a missing option appended to its section.
 fn with_option(sample: &str, spec: &OptionSpec) -> String {
     let header = format!("\n[{}]\n", spec.group);
     let start = sample.find(&header).expect("a section") + header.len();
@@ -125,9 +125,9 @@ fn with_option(sample: &str, spec: &OptionSpec) -> String {
     format!("{text}\n#{} = {}{gap}{rest}", spec.name, spec.default)
 }
 
-/// `BLESS=1` adds what is missing.
+/// `BLESS=1` adds missing options to the sample file.
 #[test]
-fn the_shipped_configuration_shows_every_option_with_its_true_default() {
+fn sample_configuration_lists_every_option_with_its_default() {
     let mut sample = shipped("ceilometer_ha.conf");
     if std::env::var_os("BLESS").is_some() {
         for spec in OPTIONS.iter().filter(|spec| !is_hidden(spec)) {
@@ -148,7 +148,7 @@ fn the_shipped_configuration_shows_every_option_with_its_true_default() {
             continue;
         };
         let Some(spec) = lookup::find(section, name) else {
-            assert!(name.contains(' '), "[{section}] {name} is no option");
+            assert!(name.contains(' '), "[{section}] {name} is not an option");
             continue;
         };
         if !spec.default.is_empty() {
@@ -172,11 +172,11 @@ fn the_shipped_configuration_shows_every_option_with_its_true_default() {
 }
 
 #[test]
-fn the_shipped_pipeline_loads_without_a_word() {
+fn sample_pipeline_loads_without_warnings() {
     let sample = shipped("pipeline_ha.yaml");
     let (pipeline, warnings) = parse(Path::new("pipeline_ha.yaml"), &sample, true).unwrap();
     assert_eq!(lines(&warnings), "");
-    let [fast, slow, outside] = &pipeline.sources[..] else {
+    let [fast, slow, external] = &pipeline.sources[..] else {
         panic!("{pipeline:?}")
     };
     assert_eq!(fast.interval, Duration::from_secs(1));
@@ -202,7 +202,7 @@ fn the_shipped_pipeline_loads_without_a_word() {
             "{meter}"
         );
     }
-    assert!(outside.meters.wants("host.connectivity"));
+    assert!(external.meters.wants("host.connectivity"));
     assert!(!slow.meters.wants("cpu"), "statistics are opt-in");
     let collectors = ["udp://10.0.0.6:4953", "udp://[fd00::6]:4953"];
     assert_eq!(paths(&pipeline), collectors);
@@ -219,7 +219,7 @@ fn paths(pipeline: &Pipeline) -> Vec<&str> {
 
 // ------------------------------------------------------------------ the original deployment
 
-/// A file as it was published, with its secret, which is an error unless it is allowed.
+/// Loads a published file of the original deployment. Its secret is an error unless `allow_weak_secret` is set.
 fn load_original(name: &str) -> Loaded {
     let original = fixture(name);
     let problems = load_one(&original).unwrap_err().to_string();
@@ -236,7 +236,7 @@ fn load_original(name: &str) -> Loaded {
 }
 
 #[test]
-fn the_original_agents_file_works_unchanged_but_for_its_secret() {
+fn original_agent_config_loads_once_its_weak_secret_is_allowed() {
     let loaded = load_original("original_agent.conf");
     let warnings: Vec<_> = loaded
         .warnings
@@ -268,7 +268,7 @@ fn the_original_agents_file_works_unchanged_but_for_its_secret() {
 }
 
 #[test]
-fn the_original_collectors_file_works_unchanged_but_for_its_secret() {
+fn original_collector_config_loads_once_its_weak_secret_is_allowed() {
     let settings = load_original("original_collector.conf").settings;
     assert_eq!(settings.collector.udp_port, 4953);
     assert_eq!(settings.collector.udp_address, "0.0.0.0".parse().ok());
@@ -283,9 +283,9 @@ fn the_original_collectors_file_works_unchanged_but_for_its_secret() {
     assert_eq!(mysql.database, "ceilometer");
 }
 
-/// Copies of a whole `ceilometer.conf`, and who has no use for the wrong value in it.
+/// Each case is an invalid value in a shared `ceilometer.conf`, with the programs that do not use the option.
 #[test]
-fn what_a_program_has_no_use_for_keeps_it_from_nothing() {
+fn errors_in_unused_options_do_not_prevent_startup() {
     let both = [Purpose::Agent, Purpose::Collector];
     for (lines, unused_by) in [
         (
@@ -314,8 +314,8 @@ fn what_a_program_has_no_use_for_keeps_it_from_nothing() {
             match load(purpose, &files, &[], "node-1", false) {
                 Ok(loaded) => {
                     assert!(unused_by.contains(&purpose), "{purpose:?} {lines}");
-                    let is_told = !loaded.warnings.is_empty() || lines.contains("facility");
-                    assert!(is_told, "{purpose:?} {lines}");
+                    let is_reported = !loaded.warnings.is_empty() || lines.contains("facility");
+                    assert!(is_reported, "{purpose:?} {lines}");
                 }
                 Err(problems) => {
                     assert!(!unused_by.contains(&purpose), "{lines}: {problems}");
@@ -326,7 +326,7 @@ fn what_a_program_has_no_use_for_keeps_it_from_nothing() {
 }
 
 #[test]
-fn options_of_ceilometer_have_the_effect_that_they_have_there() {
+fn ceilometer_options_behave_as_in_ceilometer() {
     let database = |lines: &str| settings(lines).database.connection;
     let own = "[database]\nconnection = mysql://c:p@a/x\n";
     let metering = "metering_connection = mysql://c:p@b/x\n";
@@ -393,25 +393,26 @@ fn the_original_pipeline_works_unchanged() {
     );
 }
 
-// ------------------------------------------------------------------ what is wrong or odd
+// ------------------------------------------------------------------ errors and warnings
 
-/// Every file in a folder beside the words it earns. `BLESS=1` writes those words anew, to be read
-/// before they are committed.
-fn check_folder(folder: &str, loads: bool) {
-    let folder = root().join("tests/fixtures/config").join(folder);
+/// Compares the messages for each fixture in a directory with its `.txt` file. `BLESS=1` regenerates those files;
+/// review them before committing.
+fn check_fixtures(directory: &str, loads: bool) {
+    let directory = root().join("tests/fixtures/config").join(directory);
     let mut checked = 0;
-    for entry in fs::read_dir(&folder).unwrap() {
+    for entry in fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_some_and(|extension| extension == "txt") {
             continue;
         }
         let name = path.file_name().unwrap().to_str().unwrap();
-        let (found, loaded) = words(name, &String::from_utf8_lossy(&fs::read(&path).unwrap()));
-        let beside = path.with_file_name(format!("{name}.txt"));
+        let (found, loaded) =
+            load_messages(name, &String::from_utf8_lossy(&fs::read(&path).unwrap()));
+        let expected_file = path.with_file_name(format!("{name}.txt"));
         if std::env::var_os("BLESS").is_some() {
-            fs::write(&beside, &found).unwrap();
+            fs::write(&expected_file, &found).unwrap();
         }
-        let expected = fs::read_to_string(&beside).unwrap_or_default();
+        let expected = fs::read_to_string(&expected_file).unwrap_or_default();
         assert_eq!(found, expected, "{name}");
         assert_eq!(loaded, loads, "{name}");
         assert!(
@@ -423,7 +424,7 @@ fn check_folder(folder: &str, loads: bool) {
     assert!(checked > 0);
 }
 
-fn words(name: &str, content: &str) -> (String, bool) {
+fn load_messages(name: &str, content: &str) -> (String, bool) {
     let result = if name.ends_with(".yaml") {
         parse(Path::new(name), content, name.starts_with("strict")).map(|(_, warnings)| warnings)
     } else {
@@ -444,40 +445,45 @@ fn words(name: &str, content: &str) -> (String, bool) {
 }
 
 #[test]
-fn bad_files_are_refused_with_all_that_is_wrong() {
-    check_folder("bad", false);
+fn invalid_files_are_rejected_with_all_their_errors() {
+    check_fixtures("bad", false);
 }
 
 #[test]
-fn every_option_that_can_be_wrong_is_wrong_in_a_fixture() {
-    let folder = root().join("tests/fixtures/config/bad");
-    let all: String = fs::read_dir(folder)
+fn every_validated_option_has_an_invalid_fixture() {
+    let directory = root().join("tests/fixtures/config/bad");
+    let all: String = fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.to_string_lossy().ends_with(".conf.txt"))
         .map(|path| fs::read_to_string(path).unwrap())
         .collect();
     for spec in OPTIONS {
-        // Any one line is right for these; a file that is named is tried in tests/quick/config_sources.rs.
+        // These types accept any single line. Secret files are tested in `tests/quick/config_sources.rs`.
         let is_optional_path = spec.form == Form::Path && spec.default.is_empty();
-        let takes_all = ["string", "secret", "list"].contains(&spec.takes) || is_optional_path;
-        if takes_all && spec.words.is_empty() {
+        let accepts_anything =
+            ["string", "secret", "list"].contains(&spec.takes) || is_optional_path;
+        if accepts_anything && spec.words.is_empty() {
             continue;
         }
-        let told = all.lines().any(|line| {
+        let is_covered = all.lines().any(|line| {
             line.starts_with("error: ") && line.contains(&format!("{}: ", spec.title()))
         });
-        assert!(told, "{} is wrong in no bad fixture", spec.title());
+        assert!(
+            is_covered,
+            "no bad fixture has an error for {}",
+            spec.title()
+        );
     }
 }
 
 #[test]
-fn odd_files_load_with_a_warning() {
-    check_folder("odd", true);
+fn questionable_files_load_with_warnings() {
+    check_fixtures("odd", true);
 }
 
 #[test]
-fn a_file_without_end_is_refused_as_a_whole() {
+fn oversized_file_is_rejected() {
     let huge = "#".repeat((1 << 20) + 1);
     let problems = load_one(&huge).unwrap_err();
     assert_eq!(
@@ -490,7 +496,7 @@ fn a_file_without_end_is_refused_as_a_whole() {
 // ------------------------------------------------------------------ values
 
 #[test]
-fn without_any_file_the_defaults_hold() {
+fn defaults_apply_without_any_file() {
     let loaded = load(Purpose::Everything, &[], &[], "node-1", true).unwrap();
     assert_eq!(lines(&loaded.warnings), "");
     let settings = loaded.settings;
@@ -594,7 +600,7 @@ fn every_setting_can_be_set() {
 }
 
 #[test]
-fn the_ratio_means_what_it_is_said_to_mean() {
+fn ping_ratio_meaning_determines_the_accepted_loss() {
     for (lines, accepted_loss, warned) in [
         ("", 0.5, false),
         ("ping_loss_ratio = 0.5", 0.5, false),
@@ -632,9 +638,9 @@ fn the_ratio_means_what_it_is_said_to_mean() {
 }
 
 #[test]
-fn a_secret_that_everybody_knows_is_none_unless_it_is_allowed() {
+fn weak_secret_is_rejected_unless_allowed() {
     assert_eq!(settings("[publisher]\n").publisher.telemetry_secret, None);
-    for (secret, words) in [
+    for (secret, expected) in [
         ("", "the secret is empty"),
         ("\"\"", "the secret is empty"),
         ("change this for valid signing", "known default"),
@@ -654,11 +660,12 @@ fn a_secret_that_everybody_knows_is_none_unless_it_is_allowed() {
                 let problems = load(purpose, &files, &[], "n", false)
                     .unwrap_err()
                     .to_string();
-                assert!(problems.contains(words), "{problems}");
+                assert!(problems.contains(expected), "{problems}");
                 assert!(!problems.contains("nmWpu7"), "{problems}");
             }
             let files = [text("/etc/ha/ha.conf", &lines)];
-            load(Purpose::Operator, &files, &[], "n", false).expect("it needs no secret");
+            load(Purpose::Operator, &files, &[], "n", false)
+                .expect("operator commands need no secret");
         }
         let lines = format!("[publisher]\ntelemetry_secret = {secret}\nallow_weak_secret = true\n");
         let loaded = load_one(&lines).unwrap();
@@ -670,7 +677,7 @@ fn a_secret_that_everybody_knows_is_none_unless_it_is_allowed() {
 }
 
 #[test]
-fn paths_start_where_their_file_is() {
+fn relative_paths_are_resolved_against_their_config_file() {
     let files = [
         text(
             "/etc/a/a.conf",
@@ -709,7 +716,7 @@ fn paths_start_where_their_file_is() {
 // ------------------------------------------------------------------ layers and substitution
 
 #[test]
-fn later_files_win_and_variables_above_them() {
+fn later_files_override_earlier_ones_and_variables_override_all() {
     let files = [
         text(
             "a",
@@ -728,7 +735,7 @@ fn later_files_win_and_variables_above_them() {
 }
 
 #[test]
-fn an_old_name_in_a_later_file_wins_too() {
+fn deprecated_name_in_a_later_file_overrides_the_current_name() {
     let files = [
         text("a", "[database]\nconnection = sqlite:////a\n"),
         text("b", "[sql]\nconnection = sqlite:////b\n"),
@@ -741,7 +748,7 @@ fn an_old_name_in_a_later_file_wins_too() {
 }
 
 #[test]
-fn variables_have_their_place_in_messages() {
+fn messages_name_the_environment_variable() {
     let environment = |name: &str, value: &str| [(name.to_owned(), value.to_owned())];
     let problems = load(
         Purpose::Everything,
@@ -787,7 +794,7 @@ fn variables_have_their_place_in_messages() {
 }
 
 #[test]
-fn an_option_set_in_several_lines_grows_over_files() {
+fn repeatable_option_accumulates_across_files() {
     let files = [
         text("a", "[DEFAULT]\nmeter_dispatchers = http\n"),
         text(
@@ -810,7 +817,7 @@ fn an_option_set_in_several_lines_grows_over_files() {
 }
 
 #[test]
-fn dollars_stand_for_other_options() {
+fn dollar_references_expand_to_other_options() {
     for (value, expected) in [
         ("$host", "node"),
         ("${host}", "node"),
@@ -845,7 +852,7 @@ fn dollars_stand_for_other_options() {
 }
 
 #[test]
-fn a_section_may_be_opened_again_and_named_in_any_case() {
+fn sections_can_be_reopened_and_are_case_insensitive() {
     let settings =
         settings("[compute]\nping_count = 3\n[DEFAULT]\ndebug = 1\n[Compute]\ncluster = x\n");
     assert_eq!(settings.compute.ping_count, 3);
@@ -853,7 +860,7 @@ fn a_section_may_be_opened_again_and_named_in_any_case() {
 }
 
 #[test]
-fn lists_go_over_lines_and_leave_blanks_out() {
+fn lists_may_span_lines_and_drop_empty_items() {
     let settings = settings("[compute]\nstorage_server_address = 10.0.0.1,, \n    10.0.0.2 ,\n");
     assert_eq!(
         settings.compute.storage_server_address,
@@ -862,7 +869,7 @@ fn lists_go_over_lines_and_leave_blanks_out() {
 }
 
 #[test]
-fn nothing_that_is_printed_holds_a_secret() {
+fn debug_output_contains_no_secrets() {
     let file = text(
         "a",
         "[publisher]\ntelemetry_secret = hunter2hunter2hunter2\n[database]\nconnection = sqlite:////hunter2\n",
@@ -880,7 +887,7 @@ fn nothing_that_is_printed_holds_a_secret() {
 }
 
 #[test]
-fn secrets_are_all_known_as_such() {
+fn options_with_secret_like_names_are_marked_secret() {
     for spec in OPTIONS {
         let secret = ["secret", "password", "transport_url", "connection", "token"]
             .iter()
@@ -916,7 +923,7 @@ mod any_text {
 
     proptest! {
         #[test]
-        fn loads_or_says_why_not(
+        fn arbitrary_configuration_loads_or_reports_an_error(
             file in prop::collection::vec(a_line(), 0..20),
             variable in "OS_[A-Z_]{0,20}",
             value in any::<String>(),
@@ -931,13 +938,13 @@ mod any_text {
         }
 
         #[test]
-        fn a_number_is_taken_just_within_its_range(count in any::<i64>()) {
+        fn ping_count_is_accepted_only_within_its_range(count in any::<i64>()) {
             let result = load_one(&format!("[compute]\nping_count = {count}\n"));
             prop_assert_eq!(result.is_ok(), (1..=100).contains(&count));
         }
 
         #[test]
-        fn a_pipeline_is_read_or_refused(yaml in "(sources|sinks|name|interval|meters|publishers|transformers|[-: \n\\[\\]{}*&!a0'\"]){0,30}") {
+        fn arbitrary_pipeline_parses_or_reports_an_error(yaml in "(sources|sinks|name|interval|meters|publishers|transformers|[-: \n\\[\\]{}*&!a0'\"]){0,30}") {
             if let Err(problems) = parse(Path::new("p.yaml"), &yaml, false) {
                 prop_assert!(problems.errors().count() > 0);
             }
@@ -946,7 +953,7 @@ mod any_text {
 }
 
 #[test]
-fn a_probe_interval_that_could_get_a_healthy_host_fenced_is_warned_about() {
+fn unsafe_storage_probe_interval_produces_a_warning() {
     let is_warned = |seconds: u32| {
         let loaded = load_one(&format!("[compute]\nstorage_probe_interval = {seconds}\n"));
         lines(&loaded.unwrap().warnings).contains("the first may be fenced")

@@ -1,5 +1,5 @@
-//! Our reader of configuration files against oslo.config's: the same files, option by option. What
-//! differs on purpose is named here and in docs/reference/configuration.md, nothing else may.
+//! Differential tests of the configuration parser against oslo.config, comparing every option. The only differences
+//! allowed are those listed here and in `docs/reference/configuration.md`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,10 +14,10 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value as Json, json};
 
-/// Generated cases; each is one start of oslo.config inside one process.
+/// Number of generated cases. oslo.config loads all of them in one Python process.
 const GENERATED: usize = 200;
 
-/// Files that lie upon each other, and the environment above them.
+/// One test input: layered files, and environment variables that override them.
 #[derive(Debug, Clone)]
 struct Case {
     name: String,
@@ -25,7 +25,7 @@ struct Case {
     environment: Vec<(String, String)>,
 }
 
-/// The type that oslo.config knows an option of ours as.
+/// Returns the oslo.config type that corresponds to an option.
 fn kind(spec: &OptionSpec) -> &'static str {
     match spec.form {
         Form::Bool => "bool",
@@ -49,15 +49,15 @@ fn described(spec: &OptionSpec) -> Json {
     })
 }
 
-/// Writes the cases into a folder and lets oslo.config read them.
-fn oslo(folder: &Path, cases: &[Case]) -> Vec<Json> {
+/// Writes the cases to a directory and returns oslo.config's result for each.
+fn oslo(directory: &Path, cases: &[Case]) -> Vec<Json> {
     let described: Vec<Json> = OPTIONS.iter().map(described).collect();
     let cases: Vec<Json> = cases
         .iter()
         .enumerate()
         .map(|(number, case)| {
             let files = case.files.iter().enumerate().map(|(layer, text)| {
-                let path = path_of(folder, number, layer);
+                let path = path_of(directory, number, layer);
                 fs::write(&path, text).unwrap();
                 path
             });
@@ -65,23 +65,23 @@ fn oslo(folder: &Path, cases: &[Case]) -> Vec<Json> {
             json!({"files": files.collect::<Vec<_>>(), "environment": environment})
         })
         .collect();
-    let asked = json!({"options": described, "cases": cases}).to_string();
-    let answer = crate::ceilometer::run_script("configuration.py", &["read"], &asked)
+    let request = json!({"options": described, "cases": cases}).to_string();
+    let answer = crate::ceilometer::run_script("configuration.py", &["read"], &request)
         .unwrap_or_else(|problem| panic!("{problem}"));
     serde_json::from_value(answer).unwrap()
 }
 
-fn path_of(folder: &Path, number: usize, layer: usize) -> PathBuf {
-    folder.join(format!("{number}.{layer}.conf"))
+fn path_of(directory: &Path, number: usize, layer: usize) -> PathBuf {
+    directory.join(format!("{number}.{layer}.conf"))
 }
 
-fn ours(folder: &Path, number: usize, case: &Case) -> Result<Loaded, Problems> {
+fn load_case(directory: &Path, number: usize, case: &Case) -> Result<Loaded, Problems> {
     let texts: Vec<ConfigText> = case
         .files
         .iter()
         .enumerate()
         .map(|(layer, text)| ConfigText {
-            path: path_of(folder, number, layer),
+            path: path_of(directory, number, layer),
             text: text.clone(),
         })
         .collect();
@@ -94,16 +94,16 @@ fn ours(folder: &Path, number: usize, case: &Case) -> Result<Loaded, Problems> {
     )
 }
 
-/// oslo.config's value as ours is written, with what we make of it on purpose: empty items of lists are
-/// left out, paths start at their file, addresses have one spelling.
-fn as_ours(spec: &OptionSpec, value: &Json, folder: &Path) -> Vec<String> {
+/// Converts an oslo.config value to this project's canonical form, applying the intended differences: empty list items
+/// are dropped, relative paths resolved and addresses normalised.
+fn canonical(spec: &OptionSpec, value: &Json, directory: &Path) -> Vec<String> {
     let text = |value: &Json| match value {
         Json::String(text) => text.clone(),
         Json::Number(number) => number.as_f64().unwrap().to_string(),
         other => other.to_string(),
     };
     let text_value = text(value);
-    let in_folder = |path: &str| folder.join(path).to_string_lossy().into_owned();
+    let in_directory = |path: &str| directory.join(path).to_string_lossy().into_owned();
     match (spec.form, value) {
         (Form::Multi, Json::Array(items)) => items.iter().map(text).collect(),
         (_, Json::Array(items)) => {
@@ -120,10 +120,10 @@ fn as_ours(spec: &OptionSpec, value: &Json, folder: &Path) -> Vec<String> {
                 _ => joined,
             }]
         }
-        (Form::Path, _) if !text_value.is_empty() => vec![in_folder(&text_value)],
+        (Form::Path, _) if !text_value.is_empty() => vec![in_directory(&text_value)],
         _ if spec.name == "connection" => {
             let path = text_value.strip_prefix("sqlite:///").unwrap_or(&text_value);
-            vec![format!("sqlite:///{}", in_folder(path))]
+            vec![format!("sqlite:///{}", in_directory(path))]
         }
         _ => vec![
             text_value
@@ -134,8 +134,8 @@ fn as_ours(spec: &OptionSpec, value: &Json, folder: &Path) -> Vec<String> {
     }
 }
 
-fn compare(case: &Case, number: usize, folder: &Path, theirs: &Json) {
-    let loaded = match ours(folder, number, case) {
+fn compare(case: &Case, number: usize, directory: &Path, oslo_result: &Json) {
+    let loaded = match load_case(directory, number, case) {
         Ok(loaded) => loaded,
         Err(problems) => panic!("{problems}\n{case:#?}"),
     };
@@ -147,28 +147,33 @@ fn compare(case: &Case, number: usize, folder: &Path, theirs: &Json) {
     }
     for spec in OPTIONS {
         let name = format!("{}.{}", spec.group, spec.name);
-        let their = &theirs[&name];
-        assert!(their.get("error").is_none(), "{name}: {their} {case:#?}");
-        let their = their.get("value").map(|value| as_ours(spec, value, folder));
-        assert_eq!(set.get(&name), their.as_ref(), "{name}: {case:#?}");
+        let oslo_value = &oslo_result[&name];
+        assert!(
+            oslo_value.get("error").is_none(),
+            "{name}: {oslo_value} {case:#?}"
+        );
+        let oslo_value = oslo_value
+            .get("value")
+            .map(|value| canonical(spec, value, directory));
+        assert_eq!(set.get(&name), oslo_value.as_ref(), "{name}: {case:#?}");
     }
 }
 
-/// Compares all cases that both can read.
+/// Asserts that both parsers load every case with the same values.
 fn compare_all(cases: &[Case]) {
-    let folder = tempfile::tempdir().unwrap();
-    let answers = oslo(folder.path(), cases);
+    let directory = tempfile::tempdir().unwrap();
+    let answers = oslo(directory.path(), cases);
     assert_eq!(answers.len(), cases.len());
-    for (number, (case, theirs)) in cases.iter().zip(&answers).enumerate() {
-        compare(case, number, folder.path(), theirs);
+    for (number, (case, oslo_result)) in cases.iter().zip(&answers).enumerate() {
+        compare(case, number, directory.path(), oslo_result);
     }
 }
 
-fn fixtures(folder: &str) -> Vec<(String, String)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+fn fixtures(directory: &str) -> Vec<(String, String)> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/fixtures/config/oslo")
-        .join(folder);
-    let mut files: Vec<(String, String)> = fs::read_dir(&folder)
+        .join(directory);
+    let mut files: Vec<(String, String)> = fs::read_dir(&directory)
         .unwrap()
         .map(|entry| {
             let path = entry.unwrap().path();
@@ -180,10 +185,10 @@ fn fixtures(folder: &str) -> Vec<(String, String)> {
     files
 }
 
-// ------------------------------------------------------------------ odd files
+// ------------------------------------------------------------------ unusual files
 
 #[test]
-fn odd_files_have_the_same_values() {
+fn unusual_files_give_the_same_values_as_oslo_config() {
     let one = |(name, text): (String, String)| Case {
         name,
         files: vec![text],
@@ -191,7 +196,7 @@ fn odd_files_have_the_same_values() {
     };
     let mut cases: Vec<Case> = fixtures("same").into_iter().map(one).collect();
     assert!(cases.len() >= 5);
-    // All of them upon each other, in both orders.
+    // Also layer all files on top of each other, in both orders.
     let mut all: Vec<String> = cases.iter().map(|case| case.files[0].clone()).collect();
     for name in ["all", "all the other way round"] {
         cases.push(Case {
@@ -205,7 +210,7 @@ fn odd_files_have_the_same_values() {
 }
 
 #[test]
-fn what_oslo_config_refuses_is_an_error_here_too() {
+fn files_rejected_by_oslo_config_are_also_rejected() {
     let cases: Vec<Case> = fixtures("refused")
         .into_iter()
         .map(|(name, text)| Case {
@@ -214,23 +219,25 @@ fn what_oslo_config_refuses_is_an_error_here_too() {
             environment: Vec::new(),
         })
         .collect();
-    let folder = tempfile::tempdir().unwrap();
-    for (number, (case, theirs)) in cases.iter().zip(oslo(folder.path(), &cases)).enumerate() {
-        let refused = theirs.get("parse_error").is_some()
-            || theirs
+    let directory = tempfile::tempdir().unwrap();
+    for (number, (case, oslo_result)) in
+        cases.iter().zip(oslo(directory.path(), &cases)).enumerate()
+    {
+        let refused = oslo_result.get("parse_error").is_some()
+            || oslo_result
                 .as_object()
                 .unwrap()
                 .values()
                 .any(|value| value.get("error").is_some());
-        assert!(refused, "oslo.config reads {}: {theirs:#}", case.name);
-        let problems = ours(folder.path(), number, case).unwrap_err();
+        assert!(refused, "oslo.config reads {}: {oslo_result:#}", case.name);
+        let problems = load_case(directory.path(), number, case).unwrap_err();
         assert!(problems.errors().count() > 0, "{}", case.name);
     }
 }
 
-/// What differs on purpose, each with what oslo.config makes of it. docs/reference/configuration.md has the same list.
+/// Checks each intended difference against both parsers, and that `docs/reference/configuration.md` lists it.
 #[test]
-fn the_differences_are_those_that_are_documented() {
+fn differences_from_oslo_config_are_documented() {
     let cases: Vec<Case> = DIFFERENCES
         .iter()
         .map(|difference| Case {
@@ -243,21 +250,23 @@ fn the_differences_are_those_that_are_documented() {
                 .collect(),
         })
         .collect();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md");
     let document = fs::read_to_string(document).unwrap();
-    for (number, (case, theirs)) in cases.iter().zip(oslo(folder.path(), &cases)).enumerate() {
+    for (number, (case, oslo_result)) in
+        cases.iter().zip(oslo(directory.path(), &cases)).enumerate()
+    {
         let difference = &DIFFERENCES[number];
-        let of_option = theirs.get(difference.option).unwrap_or(&theirs);
+        let of_option = oslo_result.get(difference.option).unwrap_or(&oslo_result);
         assert_eq!(
             of_option
                 .to_string()
-                .replace(&folder.path().display().to_string(), ""),
-            difference.theirs,
+                .replace(&directory.path().display().to_string(), ""),
+            difference.oslo_result,
             "{}",
             case.name
         );
-        let our = match ours(folder.path(), number, case) {
+        let actual = match load_case(directory.path(), number, case) {
             Ok(loaded) => loaded
                 .options
                 .iter()
@@ -267,7 +276,7 @@ fn the_differences_are_those_that_are_documented() {
                     |set| {
                         set.value
                             .expose()
-                            .replace(&folder.path().display().to_string(), "")
+                            .replace(&directory.path().display().to_string(), "")
                     },
                 ),
             Err(problems) => problems
@@ -275,7 +284,7 @@ fn the_differences_are_those_that_are_documented() {
                 .map(|problem| problem.message.clone())
                 .collect(),
         };
-        assert_eq!(our, difference.ours, "{}", case.name);
+        assert_eq!(actual, difference.rust_result, "{}", case.name);
         assert!(
             document.contains(&format!("- {}", difference.what)),
             "docs/reference/configuration.md doesn't say: {}",
@@ -285,13 +294,13 @@ fn the_differences_are_those_that_are_documented() {
 }
 
 struct Difference {
-    /// The beginning of its line in docs/reference/configuration.md.
+    /// The start of the corresponding list item in `docs/reference/configuration.md`.
     what: &'static str,
     file: &'static str,
     environment: &'static [(&'static str, &'static str)],
     option: &'static str,
-    theirs: &'static str,
-    ours: &'static str,
+    oslo_result: &'static str,
+    rust_result: &'static str,
 }
 
 const DIFFERENCES: &[Difference] = &[
@@ -300,94 +309,94 @@ const DIFFERENCES: &[Difference] = &[
         file: "[DEAFULT]\nhost = a\n",
         environment: &[],
         option: "DEFAULT.host",
-        theirs: "{}",
-        ours: "a",
+        oslo_result: "{}",
+        rust_result: "a",
     },
     Difference {
         what: "A byte order mark",
         file: "\u{feff}[DEFAULT]\nhost = a\n",
         environment: &[],
         option: "DEFAULT.host",
-        theirs: "{\"parse_error\":\"Failed to parse /1.0.conf: at /1.0.conf:1, No ':' or '=' found in assignment: '\\\\ufeff[DEFAULT]'\"}",
-        ours: "a",
+        oslo_result: "{\"parse_error\":\"Failed to parse /1.0.conf: at /1.0.conf:1, No ':' or '=' found in assignment: '\\\\ufeff[DEFAULT]'\"}",
+        rust_result: "a",
     },
     Difference {
         what: "`$DEFAULT.option`",
         file: "[DEFAULT]\nhost = a\n[compute]\ncluster = $DEFAULT.host\n",
         environment: &[],
         option: "compute.cluster",
-        theirs: "{\"error\":\"NoSuchGroupError: no such group [DEFAULT]\"}",
-        ours: "a",
+        oslo_result: "{\"error\":\"NoSuchGroupError: no such group [DEFAULT]\"}",
+        rust_result: "a",
     },
     Difference {
         what: "Relative paths",
         file: "[DEFAULT]\nstate_path = x\n",
         environment: &[],
         option: "DEFAULT.state_path",
-        theirs: "{\"value\":\"x\"}",
-        ours: "/x",
+        oslo_result: "{\"value\":\"x\"}",
+        rust_result: "/x",
     },
     Difference {
         what: "Empty items",
         file: "[DEFAULT]\nreserved_metadata_keys = a,, b,\n",
         environment: &[],
         option: "DEFAULT.reserved_metadata_keys",
-        theirs: "{\"value\":[\"a\",\"\",\"b\"]}",
-        ours: "a, b",
+        oslo_result: "{\"value\":[\"a\",\"\",\"b\"]}",
+        rust_result: "a, b",
     },
     Difference {
         what: "A value of several lines",
         file: "[compute]\ncluster = a\n  # b\n",
         environment: &[],
         option: "compute.cluster",
-        theirs: "{\"value\":\"a\\n# b\"}",
-        ours: "found \"a\\n# b\", expected one line; indented lines continue the value",
+        oslo_result: "{\"value\":\"a\\n# b\"}",
+        rust_result: "found \"a\\n# b\", expected one line; indented lines continue the value",
     },
     Difference {
         what: "An empty number",
         file: "[compute]\nping_count =\n",
         environment: &[],
         option: "compute.ping_count",
-        theirs: "{\"value\":null}",
-        ours: "empty value, expected an integer from 1 to 100",
+        oslo_result: "{\"value\":null}",
+        rust_result: "empty value, expected an integer from 1 to 100",
     },
     Difference {
         what: "Numbers with `_`",
         file: "[collector]\nbatch_size = 1_0\n",
         environment: &[],
         option: "collector.batch_size",
-        theirs: "{\"value\":10}",
-        ours: "found \"1_0\", expected an integer from 1 to 10000",
+        oslo_result: "{\"value\":10}",
+        rust_result: "found \"1_0\", expected an integer from 1 to 10000",
     },
     Difference {
         what: "A reference to a list",
         file: "[DEFAULT]\nreserved_metadata_keys = a, b\nhost = $reserved_metadata_keys\n",
         environment: &[],
         option: "DEFAULT.host",
-        theirs: "{\"value\":\"['a', 'b']\"}",
-        ours: "a, b",
+        oslo_result: "{\"value\":\"['a', 'b']\"}",
+        rust_result: "a, b",
     },
     Difference {
         what: "A variable for an option with several values",
         file: "[DEFAULT]\nmeter_dispatchers = database\n",
         environment: &[("OS_DEFAULT__METER_DISPATCHERS", "database")],
         option: "DEFAULT.meter_dispatchers",
-        theirs: "{\"value\":[\"d\",\"a\",\"t\",\"a\",\"b\",\"a\",\"s\",\"e\"]}",
-        ours: "database",
+        oslo_result: "{\"value\":[\"d\",\"a\",\"t\",\"a\",\"b\",\"a\",\"s\",\"e\"]}",
+        rust_result: "database",
     },
     Difference {
         what: "A variable by an older name",
         file: "",
         environment: &[("OS_DEFAULT__COUNTER_SOURCE", "a")],
         option: "DEFAULT.sample_source",
-        theirs: "{}",
-        ours: "a",
+        oslo_result: "{}",
+        rust_result: "a",
     },
 ];
 
 // ------------------------------------------------------------------ generated files
 
-/// A value that this option takes, in one of the ways of writing it.
+/// Generates a valid value for the option, in any accepted notation.
 fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
     let word = "[a-z][a-z0-9_.#;=: /-]{0,12}[a-z0-9]";
     let one_of = |texts: &[&'static str]| {
@@ -395,9 +404,9 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
             .prop_map(str::to_owned)
             .boxed()
     };
-    let (least, most) = (*spec.range.start(), *spec.range.end());
+    let (minimum, maximum) = (*spec.range.start(), *spec.range.end());
     match (spec.name, spec.form) {
-        // What others refer to refers to nothing, or there would be circles; and a user needs a name.
+        // Options that others refer to contain no references, to avoid cycles. `user` must not be empty.
         ("host" | "sample_source" | "cluster" | "user", _) => word.boxed(),
         ("rabbit_host", _) => "[a-z]{1,6}".boxed(),
         ("syslog_log_facility", _) => one_of(&["LOG_USER", "local6", "Daemon"]),
@@ -418,7 +427,7 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
         ("storage_quorum", _) => one_of(&["any", "all"]),
         ("udp_address", _) => one_of(&["10.0.0.1"]),
         ("http_listen", _) => "127\\.0\\.0\\.1:[1-9][0-9]{3}".boxed(),
-        // One of the two without the other is an error.
+        // A key or certificate without its counterpart is an error.
         ("ssl_cert_file" | "ssl_key_file" | "key_file", _) => one_of(&[""]),
         (_, Form::List) if !spec.words.is_empty() => {
             prop::sample::subsequence(spec.words.to_vec(), 1..=spec.words.len())
@@ -441,9 +450,9 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
         (_, Form::Bool) => one_of(&[
             "true", "True", "1", "on", "YES", "false", "FALSE", "0", "off", "no",
         ]),
-        (_, Form::Int) => (least.max(-5.0)..=most.min(90_000.0), any::<bool>())
+        (_, Form::Int) => (minimum.max(-5.0)..=maximum.min(90_000.0), any::<bool>())
             .prop_map(|(number, plus)| {
-                // A negative zero would have a sign.
+                // Adding 0.0 turns a negative zero, which would print with a sign, into a positive one.
                 let number = number.round() + 0.0;
                 if plus && number >= 0.0 {
                     format!("+{number}")
@@ -452,10 +461,11 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
                 }
             })
             .boxed(),
-        (_, Form::Float) => (least..=most.min(50.0))
+        (_, Form::Float) => (minimum..=maximum.min(50.0))
             .prop_map(|number| format!("{number:.3}"))
             .prop_filter("in range", move |text| {
-                text.parse().is_ok_and(|n: f64| (least..=most).contains(&n))
+                text.parse()
+                    .is_ok_and(|n: f64| (minimum..=maximum).contains(&n))
             })
             .boxed(),
         (_, Form::List) => prop::collection::vec("[a-z.]{1,6}", 0..4)
@@ -467,11 +477,10 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
     }
 }
 
-/// A line or two that say it, under a name that the option has or had.
+/// Generates an assignment under an option's current or deprecated name, with its section.
 fn an_assignment() -> impl Strategy<Value = (String, String)> {
-    // A plug-in's name must be another each time, which repeated files would not keep to; proofs are not
-    // required without keys; proxies are addresses alone, which no type of oslo.config is a list of; and Gnocchi needs
-    // its URLs.
+    // Skip options that random values would make invalid: plug-in names must be unique across files, `require_proof`
+    // needs keys, oslo.config has no type for the address list in `proxies`, and Gnocchi needs its URLs.
     let settable: Vec<&'static OptionSpec> = OPTIONS
         .iter()
         .filter(|spec| {
@@ -522,7 +531,7 @@ fn a_file() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn generated_files_have_the_same_values() {
+fn generated_files_give_the_same_values_as_oslo_config() {
     let mut runner = TestRunner::deterministic();
     let variable = prop::sample::select(vec![
         ("OS_COMPUTE__PING_COUNT", "7"),
@@ -550,19 +559,19 @@ fn generated_files_have_the_same_values() {
     compare_all(&cases);
 }
 
-// ------------------------------------------------------------------ whole files of others
+// ------------------------------------------------------------------ complete Ceilometer files
 
-/// Every option that the installed Ceilometer and its libraries register, in one file.
+/// Every option that the installed Ceilometer and its libraries register must be known, as supported or foreign.
 #[test]
-fn a_whole_ceilometer_conf_earns_no_false_warning() {
+fn all_options_registered_by_ceilometer_are_known() {
     let answer = crate::ceilometer::run_script("configuration.py", &["registered"], "")
         .unwrap_or_else(|problem| panic!("{problem}"));
     let registered: Vec<(String, String)> = serde_json::from_value(answer).unwrap();
     assert!(registered.len() > 200, "{}", registered.len());
     let mut unknown = Vec::new();
     for (group, name) in &registered {
-        let is_ours = lookup::find_by_any_name(group, name).is_some();
-        if !is_ours && !foreign::is_option(group, name) {
+        let is_supported = lookup::find_by_any_name(group, name).is_some();
+        if !is_supported && !foreign::is_option(group, name) {
             unknown.push(format!("[{group}] {name}"));
         }
     }

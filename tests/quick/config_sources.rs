@@ -1,5 +1,5 @@
-//! Where values come from: secrets in files of their own, systemd's credentials, and what
-//! `--check-config` of every program says of them.
+//! Tests the sources of option values (layered files, secret files and systemd credentials), and each program's
+//! `--check-config` report.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -23,7 +23,8 @@ fn secret_text(path: &str, text: &[u8]) -> SecretText {
     }
 }
 
-/// Loads one file, with credentials, variables, and the secret that is in the files it names.
+/// Loads one file with credentials and variables. `secret` stands in for every secret file that the configuration
+/// names.
 fn load_with(
     text: &str,
     credentials: &[SecretText],
@@ -102,7 +103,7 @@ fn dots_and_subscripts_in_names_are_not_paths() {
 // ------------------------------------------------------------------ secrets in files
 
 #[test]
-fn a_file_holds_a_secret_as_it_stands() {
+fn secret_file_is_trimmed_and_otherwise_read_literally() {
     for (text, expected) in [
         ("hunter2hunter2hunter2", "hunter2hunter2hunter2"),
         ("\n  hunter2hunter2hunter2 \r\n", "hunter2hunter2hunter2"),
@@ -138,7 +139,7 @@ fn a_file_holds_a_secret_as_it_stands() {
 }
 
 #[test]
-fn a_database_in_a_file_starts_at_that_file() {
+fn sqlite_path_in_a_secret_file_is_relative_to_that_file() {
     let loaded = load_with(
         "[database]\nconnection_file = /run/secrets/db\n",
         &[],
@@ -153,7 +154,7 @@ fn a_database_in_a_file_starts_at_that_file() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_said_at_the_option_that_names_it() {
+fn secret_file_errors_are_reported_at_the_file_option() {
     let broken = |found| SecretText {
         path: PathBuf::new(),
         found,
@@ -188,7 +189,7 @@ fn what_is_wrong_with_a_file_is_said_at_the_option_that_names_it() {
         &broken(Ok(vec![b'x'; SECRET_BYTES_MAX])),
     );
     assert!(fits.is_ok());
-    // A text that is wrong itself is told at the file, and never shown.
+    // An invalid value is reported against the secret file, and is never displayed.
     let result = load_with(
         "[database]\nconnection_file = s\n",
         &[],
@@ -206,7 +207,7 @@ fn what_is_wrong_with_a_file_is_said_at_the_option_that_names_it() {
 }
 
 #[test]
-fn a_secret_that_is_set_twice_is_refused_wherever_it_is_set() {
+fn secret_file_conflicts_with_a_value_from_any_source() {
     let file = "[publisher]\ntelemetry_secret_file = s\n";
     let secret = || secret_text("", SECRET.as_bytes());
     let credential = [secret_text(
@@ -235,7 +236,7 @@ fn a_secret_that_is_set_twice_is_refused_wherever_it_is_set() {
             )]
         );
     }
-    // What is set to nothing isn't set, so a later file may take either back.
+    // An empty value counts as unset, so a later file can clear either option.
     for text in [
         "[publisher]\ntelemetry_secret_file = s\ntelemetry_secret =\n",
         "[publisher]\ntelemetry_secret_file =\ntelemetry_secret = hunter2hunter2hunter2\n",
@@ -248,7 +249,7 @@ fn a_secret_that_is_set_twice_is_refused_wherever_it_is_set() {
     }
 }
 
-/// What the file of a secret holds, by its name.
+/// Returns the simulated contents of a secret file.
 fn text_in(path: &Path) -> &'static [u8] {
     match path.to_str() {
         Some("/etc/ha/t") => b"rabbit://u:hunter2@h/v",
@@ -257,7 +258,7 @@ fn text_in(path: &Path) -> &'static [u8] {
 }
 
 #[test]
-fn a_program_that_has_no_use_for_a_secret_does_not_ask_for_it() {
+fn programs_read_only_the_secret_files_they_use() {
     let files = [ConfigText {
         path: PathBuf::from(FILE),
         text: "[DEFAULT]\ntransport_url_file = t\n[publisher]\ntelemetry_secret_file = s\n\
@@ -301,7 +302,7 @@ fn a_program_that_has_no_use_for_a_secret_does_not_ask_for_it() {
 // ------------------------------------------------------------------ credentials
 
 #[test]
-fn credentials_lie_above_files_and_below_variables() {
+fn credentials_override_files_and_variables_override_credentials() {
     let text = "[compute]\nping_count = 1\ncluster = file\nping_timeout = 1\n";
     let credentials = [
         secret_text("/run/credentials/compute.cluster", b"  $host \n"),
@@ -340,7 +341,7 @@ fn credentials_lie_above_files_and_below_variables() {
 }
 
 #[test]
-fn a_wrong_credential_is_told_by_its_name() {
+fn credential_errors_name_the_credential() {
     let credentials = [
         secret_text("/c/publisher.telemetry_secrt", SECRET.as_bytes()),
         secret_text("/c/tls-key", &[0xff]),
@@ -362,10 +363,10 @@ fn a_wrong_credential_is_told_by_its_name() {
     );
 }
 
-// ------------------------------------------------------------------ what is shown
+// ------------------------------------------------------------------ displayed values
 
 #[test]
-fn an_option_that_refers_to_a_secret_is_not_shown_either() {
+fn option_that_references_a_secret_is_redacted() {
     let loaded = load_with(
         "[DEFAULT]\nhost = x$publisher.telemetry_secret\n[compute]\ncluster = $DEFAULT.host\n\
          [publisher]\ntelemetry_secret = hunter2hunter2hunter2\n[ipmi]\ncommand = ipmitool -P hunter2\n\
@@ -394,7 +395,7 @@ fn an_option_that_refers_to_a_secret_is_not_shown_either() {
 }
 
 #[test]
-fn what_is_set_to_its_default_is_known_as_such() {
+fn options_set_to_their_default_are_flagged() {
     let loaded = load_with(
         "[DEFAULT]\nstate_path = /s\ndebug = no\npipeline_cfg_file = pipeline_ha.yaml\n\
          [compute]\nping_timeout = 0.50\nping_count = 5\ncluster = a\\tb\u{1b}[2J\n\
@@ -424,7 +425,7 @@ fn what_is_set_to_its_default_is_known_as_such() {
 }
 
 #[test]
-fn a_database_is_shown_without_its_password() {
+fn database_url_is_displayed_without_its_password() {
     let settings = |url: &str| {
         let text = "[database]\nconnection = sqlite:////x\n";
         let mut loaded = load_with(text, &[], &[], &secret_text("", b"")).unwrap();
@@ -450,15 +451,15 @@ fn a_database_is_shown_without_its_password() {
 
 // ------------------------------------------------------------------ the programs
 
-/// Files of a small installation in a folder of its own.
+/// The files of a small installation in a temporary directory.
 struct Site {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Site {
     fn new(configuration: &str) -> Self {
         let site = Site {
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
         };
         site.write("ha.conf", configuration);
         let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("pipeline_ha.yaml");
@@ -467,7 +468,7 @@ impl Site {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -477,7 +478,8 @@ impl Site {
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     }
 
-    /// What a program prints with `--check-config`, the folder called `~`.
+    /// Runs a program with `--check-config`. Returns its exit code, stdout and stderr, with the directory replaced by
+    /// `~`.
     fn check(&self, program: &str, more: &[&str]) -> (Option<i32>, String, String) {
         self.run(Command::new(program).args(more).env_clear())
     }
@@ -493,8 +495,8 @@ impl Site {
             .output()
             .unwrap();
         let text = |bytes| {
-            let folder = self.folder.path().to_str().unwrap();
-            String::from_utf8(bytes).unwrap().replace(folder, "~")
+            let directory = self.directory.path().to_str().unwrap();
+            String::from_utf8(bytes).unwrap().replace(directory, "~")
         };
         (status.code(), text(stdout), text(stderr))
     }
@@ -526,9 +528,9 @@ telemetry_secret_file = secret
 pollster = raid nagios /opt/check -p hunter2
 ";
 
-/// Every program's plan beside the configuration; `BLESS=1` writes them anew.
+/// Compares each program's `--check-config` report with its fixture. `BLESS=1` regenerates the fixtures.
 #[test]
-fn every_program_says_what_would_be_in_force() {
+fn check_config_prints_each_programs_effective_settings() {
     let site = Site::new(CONFIGURATION);
     site.write("secret", "hunter2hunter2hunter2\n");
     for (name, program, arguments) in [
@@ -538,45 +540,49 @@ fn every_program_says_what_would_be_in_force() {
         ("status", OPERATOR, &["status"]),
         ("standalone", STANDALONE, &[]),
     ] {
-        let (code, said, complaints) = site.check(program, arguments);
-        assert_eq!(code, Some(0), "{name}: {complaints}");
-        assert_eq!(complaints, "", "{name}");
-        assert!(!said.contains("hunter2"), "{name}: {said}");
+        let (code, stdout, stderr) = site.check(program, arguments);
+        assert_eq!(code, Some(0), "{name}: {stderr}");
+        assert_eq!(stderr, "", "{name}");
+        assert!(!stdout.contains("hunter2"), "{name}: {stdout}");
         let file = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/fixtures/config/plan")
             .join(format!("{name}.txt"));
-        // Which libvirt a standalone asks is for its machine to say.
-        let said = said.replace("test:///default", "qemu:///system");
+        // The standalone program's libvirt URI depends on whether this machine has libvirt.
+        let stdout = stdout.replace("test:///default", "qemu:///system");
         if std::env::var_os("BLESS").is_some() {
-            fs::write(&file, &said).unwrap();
+            fs::write(&file, &stdout).unwrap();
         }
-        assert_eq!(said, fs::read_to_string(file).unwrap_or_default(), "{name}");
+        assert_eq!(
+            stdout,
+            fs::read_to_string(file).unwrap_or_default(),
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn an_agent_needs_a_message_broker_only_where_it_publishes_to_one() {
+fn agent_needs_a_valid_broker_only_with_a_notifier_publisher() {
     let site = Site::new("[DEFAULT]\ntransport_url = kafka://u:hunter2@h\n");
-    let (code, _, said) = site.check(AGENT, &[]);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("driver kafka is not supported"), "{said}");
+    let (code, _, stderr) = site.check(AGENT, &[]);
+    assert_eq!(code, Some(0), "{stderr}");
+    assert!(stderr.contains("driver kafka is not supported"), "{stderr}");
     let pipeline = fs::read_to_string(site.path("pipeline_ha.yaml")).unwrap();
     site.write(
         "pipeline_ha.yaml",
         &pipeline.replace("udp://", "notifier://"),
     );
-    let (code, _, said) = site.check(AGENT, &[]);
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("notifier:// requires"), "{said}");
+    let (code, _, stderr) = site.check(AGENT, &[]);
+    assert_eq!(code, Some(2), "{stderr}");
+    assert!(stderr.contains("notifier:// requires"), "{stderr}");
 }
 
 #[test]
-fn without_any_option_the_plan_says_so() {
+fn check_config_reports_when_all_options_are_default() {
     let site = Site::new("");
-    let (code, said, _) = site.check(OPERATOR, &["status"]);
+    let (code, stdout, _) = site.check(OPERATOR, &["status"]);
     assert_eq!(code, Some(0));
     assert_eq!(
-        said,
+        stdout,
         "database sqlite:////var/lib/ceilometer-ha/ceilometer_ha.sqlite\nevery option has its \
          default\n"
     );
@@ -605,10 +611,9 @@ fn a_program_reads_directories_credentials_and_secrets() {
         .env("CREDENTIALS_DIRECTORY", site.path("credentials"))
         .arg("--config-dir")
         .arg(site.path("conf.d"));
-    let (code, said, complaints) =
-        site.run(command.arg("--config-file").arg(site.path("more.conf")));
-    assert_eq!(code, Some(0), "{complaints}");
-    let (_, options) = said
+    let (code, stdout, stderr) = site.run(command.arg("--config-file").arg(site.path("more.conf")));
+    assert_eq!(code, Some(0), "{stderr}");
+    let (_, options) = stdout
         .split_once("options that differ from their default\n")
         .unwrap();
     assert_eq!(
@@ -620,7 +625,7 @@ fn a_program_reads_directories_credentials_and_secrets() {
          [publisher] telemetry_secret_file = ~/secret\n    default unset, set in ~/more.conf:2\n"
     );
     assert_eq!(
-        complaints,
+        stderr,
         "warning: ~/more.conf:2: [publisher] telemetry_secret_file: ~/secret is world-readable; \
          restrict it with chmod 600\nwarning: credential compute.ping_intervl: unknown \
          credential, expected the name <group>.<option>; did you mean \
@@ -630,13 +635,13 @@ fn a_program_reads_directories_credentials_and_secrets() {
 }
 
 #[test]
-fn a_pipe_for_a_secret_is_refused_and_never_waited_for() {
+fn fifo_as_secret_file_is_rejected_without_blocking() {
     let site = Site::new("[publisher]\ntelemetry_secret_file = pipe\n");
     nix::unistd::mkfifo(&site.path("pipe"), nix::sys::stat::Mode::S_IRUSR).unwrap();
-    let (code, _, complaints) = site.check(AGENT, &[]);
+    let (code, _, stderr) = site.check(AGENT, &[]);
     assert_eq!(code, Some(2));
     assert!(
-        complaints.contains("failed to read ~/pipe: not a regular file"),
-        "{complaints}"
+        stderr.contains("failed to read ~/pipe: not a regular file"),
+        "{stderr}"
     );
 }

@@ -1,5 +1,5 @@
-//! Our reading of `transport_url` against oslo.messaging's: the same URLs, broker by broker. What is
-//! refused here and taken there is named.
+//! Differential tests of `transport_url` parsing against oslo.messaging, comparing every broker. URLs that only one
+//! parser accepts are listed explicitly.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value as Json, json};
 
-/// Generated URLs; oslo.messaging reads all of them in one process.
+/// Number of generated URLs. oslo.messaging parses all of them in one Python process.
 const GENERATED: usize = 200;
 
 const URLS: &[&str] = &[
@@ -40,7 +40,7 @@ const URLS: &[&str] = &[
     "rabbit://h/v?ssl=1&ssl_ca_file=%2Fetc%2Fca.pem&ssl_ca_file=",
     "rabbit://h/v?heartbeat_timeout_threshold=7",
     "rabbit://h/v#fragment",
-    // Refused by both.
+    // Rejected by both parsers.
     "h",
     "kafka://h",
     "rabbit://u:p@h:port/v",
@@ -53,11 +53,11 @@ const URLS: &[&str] = &[
     "rabbit://u:p,q@h:1/v",
 ];
 
-/// URLs that are taken there and refused here, because nothing that was meant can come of them.
-const REFUSED_HERE: &[&str] = &["rabbit://u:p@h:0/v", "rabbit://u:p@a b/v"];
+/// URLs that oslo.messaging accepts but this project rejects, because they can never reach a broker.
+const ACCEPTED_ONLY_BY_OSLO: &[&str] = &["rabbit://u:p@h:0/v", "rabbit://u:p@a b/v"];
 
-/// A URL that is right and leads nowhere there: the password's `/` isn't escaped again for RabbitMQ's client.
-const REFUSED_THERE: &str = "rabbit://u:p%2Fq@h/v";
+/// A valid URL that fails in oslo.messaging, which does not re-escape the password's `/` for its RabbitMQ client.
+const REJECTED_ONLY_BY_OSLO: &str = "rabbit://u:p%2Fq@h/v";
 
 fn read(url: &str, more: &str) -> Result<Loaded, Problems> {
     let file = ConfigText {
@@ -86,13 +86,13 @@ fn shown(settings: &BrokerSettings) -> Json {
 }
 
 fn oslo(urls: &[String]) -> Vec<Json> {
-    let asked = serde_json::to_string(urls).unwrap();
-    let answer = crate::ceilometer::run_script("transport.py", &[], &asked);
+    let request = serde_json::to_string(urls).unwrap();
+    let answer = crate::ceilometer::run_script("transport.py", &[], &request);
     serde_json::from_value(answer.unwrap_or_else(|problem| panic!("{problem}"))).unwrap()
 }
 
 #[test]
-fn urls_lead_where_oslo_messaging_goes() {
+fn urls_resolve_to_the_same_brokers_as_in_oslo_messaging() {
     let name = "[a-zA-Z0-9&=$_.+!*()%-]{1,6}";
     let host = "(h[a-z0-9]{0,3}|10\\.0\\.0\\.[1-9]|\\[fd00::[1-9]\\])(:[1-9][0-9]{0,3})?";
     let member = format!("({name}:{name}@)?{host}");
@@ -101,10 +101,10 @@ fn urls_lead_where_oslo_messaging_goes() {
     let mut runner = TestRunner::deterministic();
     let urls: Vec<String> = URLS
         .iter()
-        .chain(REFUSED_HERE)
-        .chain([&REFUSED_THERE])
+        .chain(ACCEPTED_ONLY_BY_OSLO)
+        .chain([&REJECTED_ONLY_BY_OSLO])
         .map(|url| (*url).to_owned())
-        // kombu decodes a virtual host once more than oslo.messaging encoded it.
+        // Remove `%`, because kombu decodes a virtual host once more than oslo.messaging encodes it.
         .chain((0..GENERATED).map(|_| {
             strategy
                 .new_tree(&mut runner)
@@ -113,39 +113,39 @@ fn urls_lead_where_oslo_messaging_goes() {
                 .replace('%', "")
         }))
         .collect();
-    for (url, theirs) in urls.iter().zip(oslo(&urls)) {
-        let ours = broker(url);
-        if REFUSED_HERE.contains(&url.as_str()) {
+    for (url, oslo_result) in urls.iter().zip(oslo(&urls)) {
+        let actual = broker(url);
+        if ACCEPTED_ONLY_BY_OSLO.contains(&url.as_str()) {
             assert!(
-                ours.is_none() && !theirs.is_null(),
-                "{url}: {ours:?} {theirs}"
+                actual.is_none() && !oslo_result.is_null(),
+                "{url}: {actual:?} {oslo_result}"
             );
             continue;
         }
-        let ours = ours.as_ref().map_or(Json::Null, shown);
-        if url == REFUSED_THERE {
+        let actual = actual.as_ref().map_or(Json::Null, shown);
+        if url == REJECTED_ONLY_BY_OSLO {
             assert!(
-                ours[0]["password"] == "p/q" && theirs.is_null(),
-                "{ours} {theirs}"
+                actual[0]["password"] == "p/q" && oslo_result.is_null(),
+                "{actual} {oslo_result}"
             );
             continue;
         }
         // Since the fix for CVE-2025-0938, Python refuses an IPv6 address in a list of hosts.
-        if theirs.is_null() && url.contains('[') && url.contains(',') {
-            assert!(ours.is_array(), "{url}");
+        if oslo_result.is_null() && url.contains('[') && url.contains(',') {
+            assert!(actual.is_array(), "{url}");
             continue;
         }
-        assert_eq!(ours, theirs["members"], "{url}");
+        assert_eq!(actual, oslo_result["members"], "{url}");
     }
 }
 
 #[test]
-fn options_behind_a_question_mark_win() {
+fn query_parameters_override_file_options() {
     let files = "[oslo_messaging_rabbit]\nssl = false\nssl_ca_file = /other\nssl_cert_file = c.pem\n\
                  ssl_key_file = k.pem\nheartbeat_timeout_threshold = 9\n";
     let url = "rabbit://h/v?ssl=yes&ssl_ca_file=ca.pem&heartbeat_timeout_threshold=0&rabbit_quorum_queue=True";
-    let theirs = &oslo(&[url.to_owned()])[0]["options"];
-    assert_eq!(theirs["ssl_ca_file"], "ca.pem");
+    let oslo_result = &oslo(&[url.to_owned()])[0]["options"];
+    assert_eq!(oslo_result["ssl_ca_file"], "ca.pem");
     let broker = read(url, files).unwrap().settings.broker;
     let tls = broker.tls.unwrap();
     assert_eq!(tls.ca.unwrap().to_str(), Some("/etc/ha/ca.pem"));
@@ -159,10 +159,10 @@ fn options_behind_a_question_mark_win() {
     );
 }
 
-/// What is said about a URL, and whether it can be used.
+/// Each case gives a URL, whether it is usable, and part of the expected message.
 #[test]
-fn what_is_odd_about_a_url_is_said_without_a_word_of_it() {
-    for (url, is_usable, words) in [
+fn url_problems_are_reported_without_revealing_secrets() {
+    for (url, is_usable, expected) in [
         ("rabbit://u:s3cret@a,b/v", true, "will use guest"),
         ("rabbit://u:s3cret@a/v#s3cret", true, "%23"),
         (
@@ -197,7 +197,7 @@ fn what_is_odd_about_a_url_is_said_without_a_word_of_it() {
         ),
         ("rabbit://u:s3cret@a:x/v", false, "invalid URL, expected"),
     ] {
-        let said = match read(url, "") {
+        let messages = match read(url, "") {
             Ok(loaded) => {
                 assert!(is_usable, "{url}");
                 let lines = loaded.warnings.iter().map(ToString::to_string);
@@ -208,14 +208,14 @@ fn what_is_odd_about_a_url_is_said_without_a_word_of_it() {
                 problems.to_string()
             }
         };
-        assert!(said.contains(words), "{url}: {said}");
-        assert!(!said.contains("s3cret"), "{url}: {said}");
+        assert!(messages.contains(expected), "{url}: {messages}");
+        assert!(!messages.contains("s3cret"), "{url}: {messages}");
     }
 }
 
-/// Brokers that options name; None where that is an error.
+/// Each case gives the expected brokers, or `None` for an error.
 #[test]
-fn options_name_brokers_as_well() {
+fn rabbit_host_options_apply_when_the_url_has_no_host() {
     let section = |lines: &str| format!("[oslo_messaging_rabbit]\nrabbit_port = 99\n{lines}");
     let many = |count: usize| format!("rabbit_hosts = {}", vec!["h"; count].join(","));
     for (url, lines, expected) in [

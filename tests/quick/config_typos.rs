@@ -1,5 +1,5 @@
-//! A deployer's typo anywhere in `ceilometer_ha.conf` is found with its line and the right word: tried
-//! over every option and section, and a sample of it through a real program.
+//! Tests that a typo in any option or section of `ceilometer_ha.conf` is reported with its line and the correct name. A
+//! sample of the typos also runs through a real program.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,12 @@ use ceilometer_ha::config::{ConfigText, Problem, Purpose, foreign, load};
 
 const FILE: &str = "/etc/ha/ha.conf";
 
-/// Every slip of one finger: a letter left out, two swapped, another letter in its place, one too many,
-/// one in the other case, and a hyphen for an underscore.
-fn slips(word: &str) -> BTreeSet<String> {
+/// Generates single-keystroke typos: an omitted, transposed, replaced, inserted or wrong-case letter, or a hyphen for
+/// an underscore.
+fn typos(word: &str) -> BTreeSet<String> {
     let letters: Vec<char> = word.chars().collect();
     let join = |letters: Vec<char>| letters.into_iter().collect::<String>();
-    let mut slips = BTreeSet::new();
+    let mut typos = BTreeSet::new();
     for at in 0..letters.len() {
         let with = |c: char| {
             let mut other = letters.clone();
@@ -25,36 +25,36 @@ fn slips(word: &str) -> BTreeSet<String> {
         };
         let mut shorter = letters.clone();
         shorter.remove(at);
-        slips.insert(join(shorter));
-        slips.insert(with(neighbour(letters[at])));
-        slips.insert(with(if letters[at].is_ascii_uppercase() {
+        typos.insert(join(shorter));
+        typos.insert(with(neighbour(letters[at])));
+        typos.insert(with(if letters[at].is_ascii_uppercase() {
             letters[at].to_ascii_lowercase()
         } else {
             letters[at].to_ascii_uppercase()
         }));
         if letters[at] == '_' {
-            slips.insert(with('-'));
+            typos.insert(with('-'));
         }
         for extra in [letters[at], 'x'] {
             let mut longer = letters.clone();
             longer.insert(at, extra);
-            slips.insert(join(longer));
+            typos.insert(join(longer));
         }
         if at > 0 {
             let mut swapped = letters.clone();
             swapped.swap(at - 1, at);
-            slips.insert(join(swapped));
+            typos.insert(join(swapped));
         }
     }
-    slips.insert(format!("{word}s"));
-    slips.insert(word.to_uppercase());
-    slips.insert(word.replace('_', "-"));
-    slips.remove(word);
-    slips.retain(|slip| !slip.is_empty());
-    slips
+    typos.insert(format!("{word}s"));
+    typos.insert(word.to_uppercase());
+    typos.insert(word.replace('_', "-"));
+    typos.remove(word);
+    typos.retain(|typo| !typo.is_empty());
+    typos
 }
 
-/// The key beside it.
+/// Returns the next key on a QWERTY keyboard.
 fn neighbour(letter: char) -> char {
     let row = "qwertyuiopasdfghjklzxcvbnm";
     let at = row.find(letter.to_ascii_lowercase());
@@ -62,7 +62,7 @@ fn neighbour(letter: char) -> char {
         .unwrap_or('o')
 }
 
-/// Every name under which an option may be set: section, name.
+/// Returns the section and name of every option, including deprecated names.
 fn names() -> Vec<(&'static str, &'static str)> {
     OPTIONS
         .iter()
@@ -99,13 +99,13 @@ fn problems(text: &str, environment: &[(String, String)]) -> Vec<Problem> {
     }
 }
 
-/// Whether a message names a word, as a word.
+/// Whether a problem's message contains `word` as a whole word.
 fn names_word(problem: &Problem, word: &str) -> bool {
-    let is_sign = |c: char| !c.is_alphanumeric() && c != '_';
-    problem.message.split(is_sign).any(|part| part == word)
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+    problem.message.split(is_separator).any(|part| part == word)
 }
 
-/// Asserts that a problem at this line of the file names the word.
+/// Asserts that a problem on this line of the file mentions `word`.
 fn assert_found(problems: &[Problem], line: usize, word: &str, typed: &str) {
     let here: Vec<&Problem> = problems
         .iter()
@@ -119,36 +119,36 @@ fn assert_found(problems: &[Problem], line: usize, word: &str, typed: &str) {
     );
 }
 
-/// A host's own key, in the place of a collector's keys: the message names it with its section.
-fn is_of_another_section(slip: &str) -> bool {
-    slip == "host_key_file"
+/// `host_key_file` is a typo of `host_keys_file`, but also a real option, so the message suggests its section instead.
+fn is_of_another_section(typo: &str) -> bool {
+    typo == "host_key_file"
 }
 
 #[test]
-fn a_slip_in_an_options_name_is_found_with_the_right_word() {
+fn option_name_typo_gets_the_correct_suggestion() {
     let mut tried = 0;
-    let mut excused = Vec::new();
+    let mut undetectable = Vec::new();
     for (group, name) in names() {
         let mut text = format!("[{group}]\n");
-        let (known, unknown): (Vec<String>, Vec<String>) = slips(name)
+        let (known, unknown): (Vec<String>, Vec<String>) = typos(name)
             .into_iter()
-            .partition(|slip| is_known(group, slip) || is_of_another_section(slip));
-        excused.extend(known);
-        for slip in &unknown {
-            text.push_str(&format!("{slip} = 1\n"));
+            .partition(|typo| is_known(group, typo) || is_of_another_section(typo));
+        undetectable.extend(known);
+        for typo in &unknown {
+            text.push_str(&format!("{typo} = 1\n"));
         }
         let problems = problems(&text, &[]);
-        for (index, slip) in unknown.iter().enumerate() {
-            assert_found(&problems, index + 2, name, slip);
+        for (index, typo) in unknown.iter().enumerate() {
+            assert_found(&problems, index + 2, name, typo);
             tried += 1;
         }
     }
     assert!(tried > 5000, "{tried}");
-    // What is itself a name can't be told from one.
-    excused.sort();
-    excused.dedup();
+    // Typos that are themselves valid names cannot be detected.
+    undetectable.sort();
+    undetectable.dedup();
     assert_eq!(
-        excused,
+        undetectable,
         [
             "host_key_file",
             "logdir",
@@ -161,18 +161,18 @@ fn a_slip_in_an_options_name_is_found_with_the_right_word() {
 }
 
 #[test]
-fn a_slip_in_a_variables_name_is_found_with_the_right_word() {
+fn variable_name_typo_gets_the_correct_suggestion() {
     for spec in OPTIONS {
-        let slips: Vec<String> = slips(spec.name)
+        let typos: Vec<String> = typos(spec.name)
             .into_iter()
-            .map(|slip| slip.to_lowercase().replace('-', "_"))
-            .filter(|slip| !is_known(spec.group, slip) && *slip != spec.name)
-            .filter(|slip| !is_of_another_section(slip))
+            .map(|typo| typo.to_lowercase().replace('-', "_"))
+            .filter(|typo| !is_known(spec.group, typo) && *typo != spec.name)
+            .filter(|typo| !is_of_another_section(typo))
             .collect();
-        let variables: Vec<(String, String)> = slips
+        let variables: Vec<(String, String)> = typos
             .iter()
-            .map(|slip| {
-                let name = format!("OS_{}__{slip}", spec.group).to_uppercase();
+            .map(|typo| {
+                let name = format!("OS_{}__{typo}", spec.group).to_uppercase();
                 (name, "1".to_owned())
             })
             .collect();
@@ -187,17 +187,17 @@ fn a_slip_in_a_variables_name_is_found_with_the_right_word() {
 }
 
 #[test]
-fn a_slip_in_a_sections_name_is_found_with_the_right_word() {
+fn section_name_typo_gets_the_correct_suggestion() {
     let mut tried = 0;
     for section in sections() {
-        let slips: Vec<String> = slips(section)
+        let typos: Vec<String> = typos(section)
             .into_iter()
-            .filter(|slip| !is_known_section(slip))
+            .filter(|typo| !is_known_section(typo))
             .collect();
-        let text: String = slips.iter().map(|slip| format!("[{slip}]\n")).collect();
+        let text: String = typos.iter().map(|typo| format!("[{typo}]\n")).collect();
         let problems = problems(&text, &[]);
-        for (index, slip) in slips.iter().enumerate() {
-            assert_found(&problems, index + 1, section, slip);
+        for (index, typo) in typos.iter().enumerate() {
+            assert_found(&problems, index + 1, section, typo);
             tried += 1;
         }
     }
@@ -205,7 +205,7 @@ fn a_slip_in_a_sections_name_is_found_with_the_right_word() {
 }
 
 #[test]
-fn a_broken_header_is_found_with_the_right_word() {
+fn malformed_header_gets_the_correct_suggestion() {
     for section in sections() {
         let broken = [
             format!("[{section}"),
@@ -228,7 +228,7 @@ fn a_broken_header_is_found_with_the_right_word() {
 }
 
 #[test]
-fn options_below_a_broken_header_are_not_taken_for_those_of_the_section_above() {
+fn options_after_a_malformed_header_do_not_join_the_previous_section() {
     for header in ["[database", "database]"] {
         let text = format!("[publisher]\n{header}\ntelemetry_secret = 1\n");
         let file = ConfigText {
@@ -241,18 +241,18 @@ fn options_below_a_broken_header_are_not_taken_for_those_of_the_section_above() 
 }
 
 #[test]
-fn an_option_in_the_wrong_section_is_found_with_the_right_one() {
+fn misplaced_option_is_reported_with_its_correct_section() {
     for group in sections() {
-        let strangers: Vec<_> = OPTIONS
+        let misplaced: Vec<_> = OPTIONS
             .iter()
             .filter(|spec| !is_known(group, spec.name))
             .collect();
         let mut text = format!("[{group}]\n");
-        for spec in &strangers {
+        for spec in &misplaced {
             text.push_str(&format!("{} = 1\n", spec.name));
         }
         let problems = problems(&text, &[]);
-        for (index, spec) in strangers.iter().enumerate() {
+        for (index, spec) in misplaced.iter().enumerate() {
             let found = problems.iter().any(|problem| {
                 problem.line == Some(index + 2) && problem.message.contains(&spec.title())
             });
@@ -262,7 +262,7 @@ fn an_option_in_the_wrong_section_is_found_with_the_right_one() {
 }
 
 #[test]
-fn a_line_without_its_sign_is_found_with_the_right_word() {
+fn line_without_a_separator_gets_the_correct_suggestion() {
     for (group, name) in names() {
         let text = format!("[{group}]\n{name} 1\n");
         assert_found(&problems(&text, &[]), 2, name, name);
@@ -270,21 +270,21 @@ fn a_line_without_its_sign_is_found_with_the_right_word() {
 }
 
 #[test]
-fn a_program_tells_typos_by_file_line_and_right_word() {
-    let folder = tempfile::tempdir().unwrap();
-    let pipeline = folder.path().join("pipeline_ha.yaml");
+fn check_config_reports_typos_with_file_line_and_suggestion() {
+    let directory = tempfile::tempdir().unwrap();
+    let pipeline = directory.path().join("pipeline_ha.yaml");
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("pipeline_ha.yaml");
     std::fs::copy(sample, pipeline).unwrap();
-    let file = folder.path().join("ha.conf");
+    let file = directory.path().join("ha.conf");
     let mut text = String::new();
     let mut expected = Vec::new();
     for (number, spec) in OPTIONS.iter().enumerate() {
-        let slips: Vec<String> = slips(spec.name)
+        let typos: Vec<String> = typos(spec.name)
             .into_iter()
-            .filter(|slip| !is_known(spec.group, slip))
+            .filter(|typo| !is_known(spec.group, typo))
             .collect();
         text.push_str(&format!("[{}]\n", spec.group));
-        text.push_str(&format!("{} = 1\n", slips[number % slips.len()]));
+        text.push_str(&format!("{} = 1\n", typos[number % typos.len()]));
         expected.push((2 * number + 2, spec.name));
     }
     std::fs::write(&file, text).unwrap();
@@ -296,15 +296,15 @@ fn a_program_tells_typos_by_file_line_and_right_word() {
             .env_clear()
             .output()
             .unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(code), "{said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{stderr}");
         for (line, name) in &expected {
             let place = format!("{}:{line}: ", file.display());
-            let found = said.lines().any(|said| {
-                let words = said.split(|c: char| !c.is_alphanumeric() && c != '_');
-                said.contains(&place) && words.into_iter().any(|word| word == *name)
+            let found = stderr.lines().any(|message| {
+                let words = message.split(|c: char| !c.is_alphanumeric() && c != '_');
+                message.contains(&place) && words.into_iter().any(|word| word == *name)
             });
-            assert!(found, "{place}{name}: {said}");
+            assert!(found, "{place}{name}: {stderr}");
         }
     }
 }

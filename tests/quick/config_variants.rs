@@ -1,4 +1,5 @@
-//! Configuration as people type and copy it: comments, letter case, byte order marks, example secrets.
+//! Tests common variations in typed or pasted configuration: comments, letter case, byte order marks and example
+//! secrets.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -31,19 +32,19 @@ fn only_warning(text: &str, strict: bool) -> String {
 }
 
 fn run(program: &str, args: &[&str], text: &str, pipeline: &str) -> Output {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("ha.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("ha.conf");
     fs::write(
         &file,
         format!("[DEFAULT]\nhost = n\nstate_path = .\n{text}"),
     )
     .unwrap();
-    fs::write(folder.path().join("pipeline_ha.yaml"), pipeline).unwrap();
+    fs::write(directory.path().join("pipeline_ha.yaml"), pipeline).unwrap();
     let mut command = Command::new(program);
     command.args(args).arg("--config-file").arg(file);
     command
         .env_clear()
-        .env("PATH", folder.path())
+        .env("PATH", directory.path())
         .output()
         .unwrap()
 }

@@ -1,4 +1,4 @@
-//! `compute-ha migrate-from-original`: what it writes from the files of the original deployment means what they did.
+//! Tests that `compute-ha migrate-from-original` writes files equivalent to those of the original deployment.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,16 +7,16 @@ use std::process::{Command, Output};
 
 use ceilometer_ha::config::{ConfigText, Loaded, Purpose, load};
 
-/// A secret that was published nowhere.
+/// A secret that is not on the list of published ones.
 const SECRET: &str = "b6f2a87f5e9c41d6ac0b3d27";
 const PUBLISHED: &str = "nmWpu7Pu8DDWhQ3oPaBpVQjn";
 
 fn fixture(name: &str) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/config");
-    fs::read_to_string(folder.join(name)).unwrap()
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/config");
+    fs::read_to_string(directory.join(name)).unwrap()
 }
 
-/// The original's files in a folder of their own, and an upstart job that names them.
+/// The original deployment's files in a temporary directory, with an upstart job that refers to them.
 struct Original(tempfile::TempDir);
 
 impl Original {
@@ -41,7 +41,7 @@ impl Original {
         self.0.path().join(name)
     }
 
-    /// Exit code and what was said, in which no secret may be.
+    /// Runs the migration and returns its exit code and output. Asserts that the output contains no secret.
     fn migrate(&self, more: &[&str]) -> (Option<i32>, String) {
         let Output {
             status,
@@ -53,11 +53,11 @@ impl Original {
             .current_dir(self.0.path())
             .output()
             .unwrap();
-        let said = String::from_utf8([stdout, stderr].concat()).unwrap();
+        let output = String::from_utf8([stdout, stderr].concat()).unwrap();
         for secret in [SECRET, PUBLISHED, "ceilometer123"] {
-            assert!(!said.contains(secret), "{said}");
+            assert!(!output.contains(secret), "{output}");
         }
-        (status.code(), said)
+        (status.code(), output)
     }
 
     fn load(&self, name: &str, more: (&str, &str), strict: bool) -> Loaded {
@@ -76,19 +76,19 @@ impl Original {
 }
 
 #[test]
-fn a_nodes_new_files_mean_the_same() {
+fn migrated_agent_files_give_the_same_settings() {
     let configuration = fixture("original_agent.conf").replace(PUBLISHED, SECRET);
     let original = Original::new(&configuration.replace("ratio = 0.5", "ratio = 0.8"));
-    let (code, said) = original.migrate(&[]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = original.migrate(&[]);
+    assert_eq!(code, Some(0), "{output}");
     assert_eq!(
         fs::read_dir(original.0.path()).unwrap().count(),
         3,
-        "{said}"
+        "{output}"
     );
 
-    let (code, said) = original.migrate(&["--output", "new"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = original.migrate(&["--output", "new"]);
+    assert_eq!(code, Some(0), "{output}");
     let mut old = original.load(
         "old.conf",
         ("OS_COMPUTE__PING_RATIO_MEANING", "success"),
@@ -108,20 +108,20 @@ fn a_nodes_new_files_mean_the_same() {
     assert_eq!(mode & 0o777, 0o600);
 }
 
-/// With the secret that everybody knows, as long as the nodes have it.
+/// The migrated file keeps the published secret, because the compute nodes still use it.
 #[test]
-fn a_controllers_new_file_means_the_same() {
+fn migrated_collector_file_gives_the_same_settings() {
     let configuration = fixture("original_collector.conf").replace("192.168.0.2/", "127.0.0.1:1/");
     let original = Original::new(&configuration.replace("ceilometer123", "ceilometer123$$x"));
-    let (code, said) = original.migrate(&["--output", "new"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = original.migrate(&["--output", "new"]);
+    assert_eq!(code, Some(0), "{output}");
     assert!(
-        said.contains("mysql://ceilometer@127.0.0.1:1/ceilometer: failed to connect to"),
-        "{said}"
+        output.contains("mysql://ceilometer@127.0.0.1:1/ceilometer: failed to connect to"),
+        "{output}"
     );
     assert!(
-        said.contains("ceilometer-collector-ha dbsync --widen"),
-        "{said}"
+        output.contains("ceilometer-collector-ha dbsync --widen"),
+        "{output}"
     );
     let mut old = original.load(
         "old.conf",
@@ -138,12 +138,12 @@ fn a_controllers_new_file_means_the_same() {
 }
 
 #[test]
-fn files_that_are_there_are_left_alone() {
+fn migration_does_not_overwrite_existing_files() {
     let original = Original::new(&fixture("original_agent.conf"));
     let before = fs::read_dir(original.0.path()).unwrap().count();
-    let (code, said) = original.migrate(&["--output", "."]);
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("pipeline_ha.yaml failed"), "{said}");
+    let (code, output) = original.migrate(&["--output", "."]);
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("pipeline_ha.yaml failed"), "{output}");
     assert_eq!(fs::read_dir(original.0.path()).unwrap().count(), before);
     let pipeline = fs::read_to_string(original.path("pipeline_ha.yaml")).unwrap();
     assert_eq!(pipeline, fixture("original_pipeline.yaml"));

@@ -1,4 +1,4 @@
-//! Configurations and upstart jobs as deployments write them, given to the real programs.
+//! Runs the real programs on configurations and upstart jobs that are typical of deployments.
 
 use std::fs;
 use std::process::Command;
@@ -10,19 +10,19 @@ const PIPELINE: &str = include_str!("../fixtures/config/original_pipeline.yaml")
 const AGENT: &str = env!("CARGO_BIN_EXE_ceilometer-polling-ha");
 const COLLECTOR: &str = env!("CARGO_BIN_EXE_ceilometer-collector-ha");
 
-/// Runs a program among these files. Returns its output, its exit code and any migrated configuration.
+/// Runs a program in a directory with these files. Returns its output, its exit code and any migrated configuration.
 fn run(program: &str, arguments: &str, files: &[(&str, &str)]) -> String {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, text) in [("pipeline_ha.yaml", PIPELINE)].iter().chain(files) {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
     let mut command = Command::new(program);
-    command.args(arguments.split(' ')).current_dir(&folder);
+    command.args(arguments.split(' ')).current_dir(&directory);
     let output = command.output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    let new = fs::read_to_string(folder.path().join("new/ceilometer_ha.conf"));
+    let new = fs::read_to_string(directory.path().join("new/ceilometer_ha.conf"));
     let (code, new) = (output.status.code().unwrap(), new.unwrap_or_default());
     format!("{text}exit {code}\n{new}")
 }

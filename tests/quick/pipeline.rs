@@ -1,5 +1,5 @@
-//! The pipeline file as a deployer mistypes it: every key, every meter, every sink and every URL's
-//! scheme, one slip of the finger at a time. Each is found with its file, its line and the right word.
+//! Tests single typos in every key, meter, sink and URL scheme of the pipeline file. Each must be reported with its
+//! file, its line and the correct name.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,8 +10,8 @@ use ceilometer_ha::config::{Problem, Severity};
 use ceilometer_ha::pipeline::{self, Against};
 use ceilometer_ha::pollsters::{TABLE, known_meters};
 
-/// Every key that the file has, each in a line of its own; so are meters, sinks and publishers.
-const WHOLE: &str = "\
+/// A pipeline that uses every key, with each key, meter, sink and publisher on a line of its own.
+const FULL_PIPELINE: &str = "\
 ---
 sources:
     - name: fast_source
@@ -49,7 +49,7 @@ fn against(strict: bool) -> Against {
     }
 }
 
-/// All that is said about a file, and whether it is taken.
+/// Returns all problems in a file, and whether the file is accepted.
 fn problems(text: &str, strict: bool) -> (Vec<Problem>, bool) {
     match pipeline::parse(Path::new("p.yaml"), text, &against(strict)) {
         Ok((_, warnings)) => (warnings, true),
@@ -57,13 +57,12 @@ fn problems(text: &str, strict: bool) -> (Vec<Problem>, bool) {
     }
 }
 
-/// Each way to leave one letter out and to swap two neighbours, and some to put one in or to hit a wrong
-/// one.
-fn slips(word: &str) -> BTreeSet<String> {
+/// Generates every omission and transposition of a letter, and some insertions and substitutions.
+fn typos(word: &str) -> BTreeSet<String> {
     let letters: Vec<char> = word.chars().collect();
-    let mut slips = BTreeSet::new();
+    let mut typos = BTreeSet::new();
     let mut keep = |letters: Vec<char>| {
-        slips.insert(letters.into_iter().collect::<String>());
+        typos.insert(letters.into_iter().collect::<String>());
     };
     for at in 0..letters.len() {
         let mut left_out = letters.clone();
@@ -84,12 +83,12 @@ fn slips(word: &str) -> BTreeSet<String> {
             keep(hit);
         }
     }
-    slips.remove(word);
-    slips
+    typos.remove(word);
+    typos
 }
 
-/// Whether one letter put in, left out, replaced or swapped with its neighbour makes one of the other.
-fn is_one_slip(a: &str, b: &str) -> bool {
+/// Whether two words differ by at most one insertion, omission, substitution or transposition.
+fn is_one_edit_apart(a: &str, b: &str) -> bool {
     let (mut a, mut b) = (a.as_bytes(), b.as_bytes());
     while let ([first, rest @ ..], [other, others @ ..]) = (a, b)
         && first == other
@@ -107,42 +106,46 @@ fn is_one_slip(a: &str, b: &str) -> bool {
     }
 }
 
-/// The file with each place where `word` stands behind `before` written differently, and its line.
-fn with_slip(text: &str, before: &str, word: &str, slip: &str) -> Vec<(String, usize)> {
+/// For each occurrence of `word` after `before`, returns the file with that occurrence replaced by `typo`, and its line
+/// number.
+fn with_typo(text: &str, before: &str, word: &str, typo: &str) -> Vec<(String, usize)> {
     let mut found = Vec::new();
     for (at, _) in text.match_indices(&format!("{before}{word}")) {
         let from = at + before.len();
         let until = from + word.len();
         let line = text[..from].matches('\n').count() + 1;
-        found.push((format!("{}{slip}{}", &text[..from], &text[until..]), line));
+        found.push((format!("{}{typo}{}", &text[..from], &text[until..]), line));
     }
     found
 }
 
-/// A slip is told with its line and the right word, and a strict reader refuses the file.
-fn check_slip(text: &str, line: usize, slip: &str, meant: &str) {
-    let (told, is_taken) = problems(text, true);
+/// Asserts that a typo is reported with its line and the expected suggestion, and that strict mode rejects the file.
+fn check_typo(text: &str, line: usize, typo: &str, suggestion: &str) {
+    let (reported, is_accepted) = problems(text, true);
     let names = |problem: &&Problem| {
         problem.line == Some(line)
             && problem.file.as_deref() == Some(Path::new("p.yaml"))
-            && problem.message.contains(meant)
-            && (problem.message.ends_with(meant) || !meant.contains("did you mean"))
+            && problem.message.contains(suggestion)
+            && (problem.message.ends_with(suggestion) || !suggestion.contains("did you mean"))
     };
-    let all: Vec<String> = told.iter().map(ToString::to_string).collect();
+    let all: Vec<String> = reported.iter().map(ToString::to_string).collect();
     assert!(
-        told.iter().any(|problem| names(&problem)),
-        "{slip} in line {line}: {all:#?}"
+        reported.iter().any(|problem| names(&problem)),
+        "{typo} in line {line}: {all:#?}"
     );
-    assert!(!is_taken, "{slip} in line {line} is taken even when strict");
+    assert!(
+        !is_accepted,
+        "{typo} in line {line} is accepted in strict mode"
+    );
 }
 
 #[test]
-fn the_file_without_slips_is_taken_without_a_word() {
-    assert_eq!(problems(WHOLE, true), (vec![], true));
+fn valid_pipeline_loads_without_warnings() {
+    assert_eq!(problems(FULL_PIPELINE, true), (vec![], true));
 }
 
 #[test]
-fn every_misspelt_key_is_found_with_its_line_and_the_right_word() {
+fn misspelt_key_is_reported_with_line_and_suggestion() {
     let mut checked = 0;
     for (before, key) in [
         ("\n", "sinks"),
@@ -155,11 +158,16 @@ fn every_misspelt_key_is_found_with_its_line_and_the_right_word() {
         ("  ", "transformers"),
         ("  ", "publishers"),
     ] {
-        for slip in slips(key).iter().filter(|slip| !slip.is_empty()) {
-            let all = with_slip(WHOLE, before, &format!("{key}:"), &format!("{slip}:"));
+        for typo in typos(key).iter().filter(|typo| !typo.is_empty()) {
+            let all = with_typo(
+                FULL_PIPELINE,
+                before,
+                &format!("{key}:"),
+                &format!("{typo}:"),
+            );
             assert!(!all.is_empty(), "{key}");
             for (text, line) in all {
-                check_slip(&text, line, slip, &format!("did you mean {key}"));
+                check_typo(&text, line, typo, &format!("did you mean {key}"));
                 checked += 1;
             }
         }
@@ -167,9 +175,9 @@ fn every_misspelt_key_is_found_with_its_line_and_the_right_word() {
     assert!(checked > 150, "{checked}");
 }
 
-/// Meters of the file, of every namespace, and one of each built-in pollster's.
+/// Covers the meters of every built-in pollster in all namespaces, and two wildcards.
 #[test]
-fn every_misspelt_meter_is_found_with_its_line_and_the_right_word() {
+fn misspelt_meter_is_reported_with_line_and_suggestion() {
     let known: BTreeSet<&str> = TABLE
         .iter()
         .flat_map(|entry| entry.meters)
@@ -181,17 +189,18 @@ fn every_misspelt_meter_is_found_with_its_line_and_the_right_word() {
         .copied()
         .chain(["storage_gateway.*", "host_network.*"])
     {
-        for slip in slips(name) {
-            // What is as near to another meter may have been meant for that, or is that.
+        for typo in typos(name) {
+            // Skip typos that match another meter or are equally close to one.
             let is_another = |other: &&str| {
-                *other != name && (pipeline::matches(&slip, other) || is_one_slip(&slip, other))
+                *other != name
+                    && (pipeline::matches(&typo, other) || is_one_edit_apart(&typo, other))
             };
-            let is_other_wildcard = name.contains('*') && !slip.ends_with(".*");
+            let is_other_wildcard = name.contains('*') && !typo.ends_with(".*");
             if known.iter().any(is_another) || is_other_wildcard {
                 continue;
             }
-            let text = WHOLE.replace("storage_connectivity", &slip);
-            check_slip(&text, 6, &slip, &format!("did you mean {name}"));
+            let text = FULL_PIPELINE.replace("storage_connectivity", &typo);
+            check_typo(&text, 6, &typo, &format!("did you mean {name}"));
             checked += 1;
         }
     }
@@ -199,38 +208,38 @@ fn every_misspelt_meter_is_found_with_its_line_and_the_right_word() {
 }
 
 #[test]
-fn every_misspelt_sink_is_found_with_its_line_and_the_right_word() {
+fn misspelt_sink_is_reported_with_line_and_suggestion() {
     for name in ["main_sink", "second_sink"] {
-        for slip in slips(name) {
-            for (text, line) in with_slip(WHOLE, "          - ", name, &slip) {
-                check_slip(&text, line, &slip, &format!("did you mean {name}"));
+        for typo in typos(name) {
+            for (text, line) in with_typo(FULL_PIPELINE, "          - ", name, &typo) {
+                check_typo(&text, line, &typo, &format!("did you mean {name}"));
             }
         }
     }
 }
 
 #[test]
-fn every_misspelt_scheme_is_found_with_its_line_and_the_right_word() {
-    for slip in slips("udp") {
-        for (text, line) in with_slip(WHOLE, "- ", "udp://", &format!("{slip}://")) {
-            check_slip(
+fn misspelt_scheme_is_reported_with_line_and_valid_schemes() {
+    for typo in typos("udp") {
+        for (text, line) in with_typo(FULL_PIPELINE, "- ", "udp://", &format!("{typo}://")) {
+            check_typo(
                 &text,
                 line,
-                &slip,
+                &typo,
                 "expected udp://host:port or notifier://",
             );
         }
     }
-    for slip in slips("://").iter().filter(|slip| !slip.contains("://")) {
-        for (text, line) in with_slip(WHOLE, "- udp", "://", slip) {
-            check_slip(&text, line, slip, "expected udp://host:port or notifier://");
+    for typo in typos("://").iter().filter(|typo| !typo.contains("://")) {
+        for (text, line) in with_typo(FULL_PIPELINE, "- udp", "://", typo) {
+            check_typo(&text, line, typo, "expected udp://host:port or notifier://");
         }
     }
 }
 
-/// The shipped file, with each of its own words misspelt once.
+/// Misspells each meter and sink name in the shipped file once.
 #[test]
-fn slips_in_the_shipped_file_are_found() {
+fn typos_in_the_sample_pipeline_are_reported() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let shipped = fs::read_to_string(root.join("pipeline_ha.yaml")).unwrap();
     let quoted = |line: &str| {
@@ -244,12 +253,12 @@ fn slips_in_the_shipped_file_are_found() {
     let meters: Vec<String> = shipped.lines().filter_map(quoted).collect();
     assert!(meters.len() >= 8, "{meters:?}");
     for meter in &meters {
-        let slip = meter.replacen('e', "ee", 1);
-        for (text, line) in with_slip(
+        let typo = meter.replacen('e', "ee", 1);
+        for (text, line) in with_typo(
             &shipped,
             "- \"",
             &format!("{meter}\""),
-            &format!("{slip}\""),
+            &format!("{typo}\""),
         ) {
             if !shipped
                 .lines()
@@ -258,11 +267,11 @@ fn slips_in_the_shipped_file_are_found() {
                 .trim()
                 .starts_with('#')
             {
-                check_slip(&text, line, &slip, &format!("did you mean {meter}"));
+                check_typo(&text, line, &typo, &format!("did you mean {meter}"));
             }
         }
     }
-    for (text, line) in with_slip(&shipped, "          - ", "ha_sink", "ha_snik") {
+    for (text, line) in with_typo(&shipped, "          - ", "ha_sink", "ha_snik") {
         if !shipped
             .lines()
             .nth(line - 1)
@@ -270,23 +279,23 @@ fn slips_in_the_shipped_file_are_found() {
             .trim()
             .starts_with('#')
         {
-            check_slip(&text, line, "ha_snik", "did you mean ha_sink");
+            check_typo(&text, line, "ha_snik", "did you mean ha_sink");
         }
     }
 }
 
-/// One of each kind through the program that a deployer runs.
+/// Runs one typo of each kind through the agent binary.
 #[test]
-fn the_agent_tells_a_slip_by_check_config() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("ha.conf");
+fn agent_check_config_reports_pipeline_typos() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("ha.conf");
     fs::write(
         &config,
-        format!("[DEFAULT]\nstate_path = {}\n", folder.path().display()),
+        format!("[DEFAULT]\nstate_path = {}\n", directory.path().display()),
     )
     .unwrap();
-    let pipeline = folder.path().join("pipeline_ha.yaml");
-    for (right, wrong, line, status, told) in [
+    let pipeline = directory.path().join("pipeline_ha.yaml");
+    for (right, wrong, line, status, message) in [
         (
             "interval: 30",
             "intervall: 30",
@@ -339,7 +348,7 @@ fn the_agent_tells_a_slip_by_check_config() {
             "notifier:// replaces rpc://",
         ),
     ] {
-        fs::write(&pipeline, WHOLE.replacen(right, wrong, 1)).unwrap();
+        fs::write(&pipeline, FULL_PIPELINE.replacen(right, wrong, 1)).unwrap();
         for strict in [false, true] {
             let mut command = Command::new(env!("CARGO_BIN_EXE_ceilometer-polling-ha"));
             command
@@ -349,54 +358,55 @@ fn the_agent_tells_a_slip_by_check_config() {
                 command.arg("--strict");
             }
             let output = command.output().unwrap();
-            let said = String::from_utf8_lossy(&output.stderr);
+            let stderr = String::from_utf8_lossy(&output.stderr);
             let place = format!("{}:{line}: ", pipeline.display());
-            let is_told = |text: &str| text.contains(&place) && text.contains(told);
-            assert!(said.lines().any(is_told), "{wrong}: {said}");
+            let is_reported = |text: &str| text.contains(&place) && text.contains(message);
+            assert!(stderr.lines().any(is_reported), "{wrong}: {stderr}");
             let expected = if strict { 2 } else { status };
-            assert_eq!(output.status.code(), Some(expected), "{wrong}: {said}");
+            assert_eq!(output.status.code(), Some(expected), "{wrong}: {stderr}");
         }
     }
 }
 
 #[test]
-fn what_is_only_odd_is_no_error_even_when_strict() {
-    let odd = WHOLE.replace("interval: 1\n", "interval: 0.1\n");
-    let (told, is_taken) = problems(&odd, true);
-    assert!(is_taken, "{told:?}");
-    assert_eq!(told[0].severity, Severity::Warning);
+fn short_interval_is_only_a_warning_in_strict_mode() {
+    let short_interval = FULL_PIPELINE.replace("interval: 1\n", "interval: 0.1\n");
+    let (reported, is_accepted) = problems(&short_interval, true);
+    assert!(is_accepted, "{reported:?}");
+    assert_eq!(reported[0].severity, Severity::Warning);
 }
 
-/// A file with many slips says so in bounded space, and an error among those that are not told counts.
+/// The number of messages is bounded, and an error among the omitted ones still rejects the file.
 #[test]
-fn a_file_with_a_thousand_slips_is_refused_in_a_hundred_lines() {
+fn problems_beyond_the_first_hundred_are_summarised() {
     let meters: String = (0..1_000).map(|number| format!("'no{number}', ")).collect();
-    let text = WHOLE
+    let text = FULL_PIPELINE
         .replace("          - storage_connectivity\n", "")
         .replace(
             "meters:\n          - storage_gateway.*",
             &format!("meters: [{meters}]"),
         )
         .replace("interval: 30", "interval: 0");
-    let (told, is_taken) = problems(&text, false);
-    assert_eq!((told.len(), is_taken), (101, false));
-    let last = told.last().unwrap();
+    let (reported, is_accepted) = problems(&text, false);
+    assert_eq!((reported.len(), is_accepted), (101, false));
+    let last = reported.last().unwrap();
     assert_eq!(last.message, "901 more problems omitted");
     assert_eq!(last.severity, Severity::Error);
 }
 
 #[test]
-fn more_than_64_sources_sinks_or_publishers_are_refused() {
+fn sink_with_more_than_64_publishers_is_rejected() {
     let publishers = |count| -> String {
         let url = |number| format!("          - udp://127.0.0.2:{number}\n");
         (1..=count).map(url).collect()
     };
-    let with = |count| WHOLE.replace("          - udp://127.0.0.2:4953\n", &publishers(count));
+    let with =
+        |count| FULL_PIPELINE.replace("          - udp://127.0.0.2:4953\n", &publishers(count));
     assert!(problems(&with(64), true).1);
-    let (told, is_taken) = problems(&with(65), false);
-    assert!(!is_taken);
+    let (reported, is_accepted) = problems(&with(65), false);
+    assert!(!is_accepted);
     assert_eq!(
-        told[0].to_string(),
+        reported[0].to_string(),
         "p.yaml:25: sink second_sink: publishers: found 65 publishers, expected at most 64"
     );
 }

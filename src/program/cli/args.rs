@@ -55,7 +55,8 @@ impl ConfigArgs {
     }
 }
 
-/// Parsed values don't show whether they were given or defaulted, so this parses the command line again.
+/// Whether `--config-file` was given. Parses the command line again, because parsed values do not show whether they are
+/// defaults.
 fn names_a_file<Program: CommandFactory>() -> bool {
     let matches = Program::command().try_get_matches();
     matches

@@ -9,10 +9,10 @@ use crate::program::DaemonError;
 use crate::status::TableOptions;
 use crate::status::text::json;
 
-/// Columns where the terminal doesn't say.
+/// The table width, in columns, if the terminal's width is unknown.
 const WIDTH_DEFAULT: usize = 100;
 
-/// How to show it.
+/// The output format of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
     /// Human-readable text.
@@ -21,7 +21,7 @@ pub enum Format {
     Json,
 }
 
-/// Shows a value on stdout.
+/// Prints a command's result to stdout in the chosen format.
 pub(crate) fn answer(
     format: Format,
     value: &impl Serialize,
@@ -30,7 +30,7 @@ pub(crate) fn answer(
     output::write(&text(format, value, table)?)
 }
 
-/// A value as a document that people can read too, or as a table that is drawn for stdout.
+/// Renders a value as human-readable JSON, or as a table sized for stdout.
 pub(crate) fn text(
     format: Format,
     value: &impl Serialize,
@@ -42,7 +42,7 @@ pub(crate) fn text(
     }
 }
 
-/// How a table is drawn on stdout.
+/// Returns the width and colour setting for tables on stdout.
 pub(crate) fn table_options() -> TableOptions {
     TableOptions {
         width: width(),

@@ -15,15 +15,14 @@ use crate::config::spec::OptionSpec;
 #[cfg(feature = "agent")]
 use crate::pollsters::storage::io_probe;
 
-/// What makes a program write its manual pages and completions into the directory that follows, and end.
-/// No help shows it: it is for whoever makes packages.
+/// A hidden flag for packagers. It writes the manual pages and completions to the directory given after it, and exits.
 const GENERATE: &str = "--generate";
 
 /// The shells whose completions are written.
 const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
 
-/// Reads the arguments of this program; ends it where they are wrong, or ask for help. A program that was started
-/// as the agent's I/O probe process does that work here, and never returns.
+/// Parses the program's arguments, and exits on a usage error or a request for help. If the process was started as the
+/// agent's I/O probe helper, runs the helper and never returns.
 pub fn arguments<Arguments: Parser>() -> Arguments {
     let words: Vec<_> = std::env::args_os().skip(1).collect();
     #[cfg(feature = "agent")]
@@ -58,7 +57,7 @@ fn generate(program: Command, directory: &Path) -> io::Result<()> {
     pages(&program, directory)
 }
 
-/// A page for the program and one for each of its subcommands, however deep.
+/// Writes a manual page for the command and, recursively, for each subcommand.
 fn pages(command: &Command, directory: &Path) -> io::Result<()> {
     let page = Man::new(command.clone())
         .section("8")
@@ -70,7 +69,7 @@ fn pages(command: &Command, directory: &Path) -> io::Result<()> {
     subcommands.try_for_each(|subcommand| pages(subcommand, directory))
 }
 
-/// Every option of the configuration file.
+/// Renders the manual page of the configuration file, which lists every option.
 fn options_page() -> String {
     let mut page = Roff::new();
     let version = concat!("ceilometer-ha ", env!("CARGO_PKG_VERSION"));

@@ -8,12 +8,11 @@ use std::time::Duration;
 use crate::program::DaemonError;
 use crate::program::workers::within;
 
-/// How long a complaint waits for whoever reads stderr, unless that is a terminal; then no further
-/// one is tried.
+/// Timeout for a write to stderr, unless stderr is a terminal. After one timeout, all further writes are skipped.
 const STDERR_LIMIT: Duration = Duration::from_secs(1);
 
-/// Nobody reads stderr.
-static IS_UNREAD: AtomicBool = AtomicBool::new(false);
+/// Set once a write to stderr has timed out.
+static IS_STALLED: AtomicBool = AtomicBool::new(false);
 
 /// Writes text to stdout.
 pub(crate) fn write(text: &str) -> Result<(), DaemonError> {
@@ -24,7 +23,7 @@ pub(crate) fn write(text: &str) -> Result<(), DaemonError> {
     }
 }
 
-/// Writes a line to stdout. `println!` would panic where nobody reads.
+/// Writes a line to stdout. Unlike `println!`, it does not panic on a closed pipe.
 macro_rules! say {
     ($($text:tt)+) => {
         $crate::program::output::write(&(format!($($text)+) + "\n"))
@@ -32,29 +31,30 @@ macro_rules! say {
 }
 pub(crate) use say;
 
-/// On a terminal, how far a long piece of work is: a line that the next one replaces. An empty one takes it away.
+/// Shows a progress line on stderr if that is a terminal. Each call replaces the previous line, and an empty text
+/// clears it.
 pub(crate) fn progress(text: &str) {
     if io::stderr().is_terminal() {
-        // Whoever closed the terminal doesn't miss it.
+        // Ignore errors: progress is irrelevant once the terminal is closed.
         let _ = write!(io::stderr(), "\r\x1b[K{text}");
     }
 }
 
-/// Writes a line to stderr. When that fails there is no better place to say so, and when nobody reads
-/// it, a node must be watched all the same.
+/// Writes a line to stderr. Errors are ignored because there is nowhere to report them, and the write has a timeout so
+/// that a stalled reader cannot stop monitoring.
 pub(crate) fn complain(text: fmt::Arguments<'_>) {
     let line = format!("{text}\n");
     if io::stderr().is_terminal() {
         let _ = io::stderr().write_all(line.as_bytes());
         return;
     }
-    if IS_UNREAD.load(Ordering::Relaxed) {
+    if IS_STALLED.load(Ordering::Relaxed) {
         return;
     }
     let written = within("stderr", STDERR_LIMIT, move || {
         let _ = io::stderr().write_all(line.as_bytes());
     });
     if written.is_err() {
-        IS_UNREAD.store(true, Ordering::Relaxed);
+        IS_STALLED.store(true, Ordering::Relaxed);
     }
 }

@@ -18,15 +18,15 @@ use crate::publisher::queue::{Batch, Queue};
 use crate::publisher::udp::{Outcome, UdpPublisher};
 use crate::wire::{Datagram, Signing};
 
-/// How many rounds may wait for the broker before whoever makes more waits too. Nothing is lost here: a
-/// tool waits, other than an agent.
+/// Maximum number of polls queued for the broker. Unlike the agent, a command blocks when the queue is full, so nothing
+/// is lost.
 const WAITING_MAX: usize = 256;
-/// How often it is looked whether there is room again.
-const LOOK: Duration = Duration::from_millis(5);
-/// What a broker is given for what still waits at the end.
+/// Interval between checks for free space in a full queue.
+const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Timeout for delivering the remaining queued polls to a broker at exit.
 const FINISH_LIMIT: Duration = Duration::from_secs(10);
 
-/// Publishers at work. Each gets every reading.
+/// A set of running publishers, each of which receives every reading.
 pub(crate) struct Sending {
     path: String,
     signing: Shared<Signing>,
@@ -39,23 +39,23 @@ enum Transport {
     Notifier(Arc<Queue>, Workers),
 }
 
-/// What became of readings, each of which counts once for every publisher.
+/// Delivery statistics. Each reading counts once per publisher.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sent {
-    /// Readings that were to be sent.
+    /// The number of readings submitted for sending.
     pub(crate) given: usize,
-    /// Readings that left or, with a broker, that it has confirmed.
+    /// The number of readings sent over UDP or confirmed by a broker.
     pub(crate) sent: usize,
-    /// Datagrams, or messages to the broker.
+    /// The number of datagrams and broker messages.
     pub(crate) messages: u64,
-    /// Their bytes.
+    /// The total size of the datagrams and messages, in bytes.
     pub(crate) bytes: u64,
-    /// What went wrong last.
+    /// The most recent error, if any.
     pub(crate) trouble: Option<String>,
 }
 
 impl Sending {
-    /// Begins; for each broker a thread is started that connects.
+    /// Starts the publishers. Each broker publisher connects in a thread of its own.
     pub(crate) fn start(
         publishers: &[Publisher],
         settings: &Settings,
@@ -66,14 +66,14 @@ impl Sending {
             Publisher::Udp(to) => Ok(Transport::Udp(UdpPublisher::to(to, &signing))),
             Publisher::Notifier(target) => {
                 let (queue, mut workers) = (Arc::<Queue>::default(), Workers::default());
-                let told = Arc::clone(&sent);
+                let statistics = Arc::clone(&sent);
                 let publisher = NotifierPublisher::new(
                     target,
                     &settings.host,
                     (&files::usable_broker(settings)?, &signing),
                     notifier::in_memory(target.policy),
                     Arc::clone(&queue),
-                    Box::new(move |delivery: &Delivery<'_>| told.lock().note(delivery)),
+                    Box::new(move |delivery: &Delivery<'_>| statistics.lock().note(delivery)),
                 );
                 workers.spawn(format!("publish {}", target.path), move || publisher.run())?;
                 Ok(Transport::Notifier(queue, workers))
@@ -90,12 +90,13 @@ impl Sending {
         })
     }
 
-    /// What readings call this transport.
+    /// Returns the publishers' delivery paths, joined with "and".
     pub(crate) fn path(&self) -> &str {
         &self.path
     }
 
-    /// Sends as somebody else from now on, who has this address where a collector on this machine takes it.
+    /// Simulates another host from here on: signs with `signing`, and sends datagrams for loopback destinations from
+    /// `source`.
     pub(crate) fn pretend(&mut self, signing: &Signing, source: Ipv4Addr) {
         self.signing.set(signing.clone());
         for transport in &mut self.transports {
@@ -105,7 +106,7 @@ impl Sending {
         }
     }
 
-    /// Sends a round. Waits for room, unless it is time to end.
+    /// Sends one poll. Blocks while a broker's queue is full, unless shutdown is requested.
     pub(crate) fn send(&mut self, batch: &Batch, stop: &Stop) {
         self.send_together(std::slice::from_ref(batch), stop);
     }
@@ -120,7 +121,10 @@ impl Sending {
                     self.sent.lock().add(outcome);
                 }
                 Transport::Notifier(queue, _) => {
-                    while queue.len() >= WAITING_MAX && !stop.wait_until(clock::now() + LOOK) {}
+                    while queue.len() >= WAITING_MAX
+                        && !stop.wait_until(clock::now() + QUEUE_POLL_INTERVAL)
+                    {
+                    }
                     for poll in polls {
                         queue.push(poll.clone());
                     }
@@ -129,7 +133,7 @@ impl Sending {
         }
     }
 
-    /// The compact frame of these polls, if they take exactly one and there is only one publisher.
+    /// Returns the compact frame for these polls, if they fit in exactly one and the only publisher is UDP.
     pub(crate) fn single_frame(&self, polls: &[Batch]) -> Option<Datagram> {
         match self.transports.as_slice() {
             [Transport::Udp(publisher)] => publisher.single_frame(polls),
@@ -146,7 +150,7 @@ impl Sending {
         }
     }
 
-    /// Ends: what waits for a broker is sent, for as long as that may take.
+    /// Flushes the broker queues, for at most `FINISH_LIMIT` each, and returns the statistics.
     pub(crate) fn finish(self) -> Sent {
         for transport in self.transports {
             if let Transport::Notifier(queue, workers) = transport {
@@ -194,7 +198,7 @@ impl Sent {
         }
     }
 
-    /// Readings that didn't leave, or that nobody has confirmed.
+    /// Returns the number of readings that were not sent or not confirmed.
     pub(crate) fn failed(&self) -> usize {
         self.given.saturating_sub(self.sent)
     }

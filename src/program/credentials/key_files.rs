@@ -9,11 +9,11 @@ use super::key_format::{check_version, with_version};
 use crate::program::files::decode_text;
 use crate::wire::keys::{HostKey, KeyRing};
 
-/// The mode of a file that holds a key.
-const OWNER_ALONE: u32 = 0o600;
+/// The file mode of a key file.
+const OWNER_ONLY: u32 = 0o600;
 
-/// Adds a line to a keys file: to a copy, which takes the file's place once it is on the disk, with the
-/// same mode and owner. A file that isn't there is made.
+/// Appends a line to a keys file, creating the file if necessary. Writes and syncs a copy with the same mode and owner,
+/// and then renames it over the original.
 pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
     let (mut text, mode, owner) = match fs::metadata(path) {
         Ok(found) => (
@@ -21,7 +21,7 @@ pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
             found.permissions().mode() & 0o7777,
             Some((found.uid(), found.gid())),
         ),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), OWNER_ALONE, None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), OWNER_ONLY, None),
         Err(error) => return Err(error),
     };
     if !text.is_empty() && !text.ends_with('\n') {
@@ -29,22 +29,23 @@ pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
     }
     text.push_str(line);
     let text = with_version(&text);
-    // Never replace the file with one that collectors would refuse.
+    // Never replace the file with one that collectors would reject.
     check_version(&text)
         .and_then(|()| KeyRing::parse(&text))
         .map_err(io::Error::other)?;
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
-    let draft = path.with_file_name(name);
-    let written = write_new(&draft, &text, mode, owner).and_then(|()| fs::rename(&draft, path));
+    let temporary = path.with_file_name(name);
+    let written =
+        write_new(&temporary, &text, mode, owner).and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
-        let _ = fs::remove_file(&draft);
+        let _ = fs::remove_file(&temporary);
     }
     written?;
-    let folder = path
+    let directory = path
         .parent()
-        .filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+        .filter(|directory| !directory.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Writes a host's key to a new file.
@@ -52,16 +53,16 @@ pub(crate) fn write_host_key(path: &Path, key: &HostKey) -> io::Result<()> {
     write_own(path, &with_version(&key.issued()))
 }
 
-/// Writes a file that must not be there yet, for its owner alone.
+/// Creates a file that only its owner can access. Fails if the file exists.
 pub(crate) fn write_own(path: &Path, text: &str) -> io::Result<()> {
-    write_new(path, text, OWNER_ALONE, None)
+    write_new(path, text, OWNER_ONLY, None)
 }
 
 fn write_new(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
-        .mode(OWNER_ALONE)
+        .mode(OWNER_ONLY)
         .open(path)?;
     if let Some((user, group)) = owner {
         std::os::unix::fs::fchown(&file, Some(user), Some(group))?;

@@ -9,7 +9,7 @@ use crate::wire::keys::KeysError;
 const HEADER: &str = "# ceilometer-ha key file, format";
 const VERSION: u32 = 1;
 
-/// Refuses a format that this release does not know.
+/// Rejects a format version that this release does not support.
 pub(super) fn check_version(text: &str) -> Result<(), KeysError> {
     for (line, version) in versions(text) {
         let message = match version.parse::<u32>() {
@@ -32,7 +32,8 @@ pub(super) fn with_version(text: &str) -> String {
     }
 }
 
-/// The declared versions with their line numbers. Configuration management may add its own comments above ours.
+/// Returns the declared versions with their line numbers. All lines are searched, because configuration management may
+/// add comments above the header.
 fn versions(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(text.lines());
     lines.filter_map(|(number, line)| Some((number, line.trim().strip_prefix(HEADER)?.trim())))

@@ -12,23 +12,24 @@ use crate::program::DaemonError;
 use crate::program::files::{decode_text, read_bounded};
 use crate::wire::keys::{HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError};
 
-/// The mode's bits for all but the owner.
-const FOR_OTHERS: u32 = 0o077;
+/// The group and other permission bits of a file mode.
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
-const OF_HOST: &str = "[publisher] host_key_file";
-const OF_COLLECTOR: &str = "[collector] host_keys_file";
+const HOST_KEY_OPTION: &str = "[publisher] host_key_file";
+const KEY_RING_OPTION: &str = "[collector] host_keys_file";
 
-/// The keys that a daemon has.
+/// The host keys that a daemon has loaded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Keys {
-    /// An agent's own.
+    /// The agent's own host key.
     pub(crate) own: Option<HostKey>,
-    /// A collector's.
+    /// The keys with which a collector verifies hosts.
     pub(crate) ring: KeyRing,
 }
 
 impl Keys {
-    /// Reads what the settings name and the program uses. Whoever observes needs a name that no other host has.
+    /// Loads the configured keys that this program uses. For an agent, also checks that the host name is valid and not
+    /// generic.
     pub(crate) fn load(settings: &Settings, purpose: Purpose) -> Result<Self, DaemonError> {
         let mut keys = Keys::default();
         let observes = matches!(purpose, Purpose::Agent | Purpose::Everything);
@@ -38,14 +39,14 @@ impl Keys {
                  set it to this host's name in Nova",
                 settings.host
             );
-            return Err(told(
+            return Err(config_error(
                 Problem::new(Severity::Error, message).about("[DEFAULT] host"),
             ));
         }
         if let Some(path) = &settings.publisher.host_key_file
             && observes
         {
-            keys.own = Some(own(path, &settings.host)?);
+            keys.own = Some(load_host_key(path, &settings.host)?);
         }
         if let Some(path) = &settings.collector.trust.host_keys_file
             && matches!(purpose, Purpose::Collector | Purpose::Everything)
@@ -56,67 +57,67 @@ impl Keys {
     }
 }
 
-/// The key of this very host.
-fn own(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
-    let text = read(path, OF_HOST, HOST_KEY_BYTES_MAX)?;
-    let key = HostKey::parse(&text).map_err(|error| in_line(path, OF_HOST, error))?;
+/// Loads a host key and checks that it was issued for `host`.
+fn load_host_key(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
+    let text = read(path, HOST_KEY_OPTION, HOST_KEY_BYTES_MAX)?;
+    let key = HostKey::parse(&text).map_err(|error| line_error(path, HOST_KEY_OPTION, error))?;
     if key.host() != host {
         let message = format!(
             "the key was issued for {:?}, but [DEFAULT] host is {host:?}",
             key.host()
         );
-        return Err(wrong(path, OF_HOST, message));
+        return Err(file_error(path, HOST_KEY_OPTION, message));
     }
     Ok(key)
 }
 
-/// All keys of a collector.
+/// Loads a collector's key ring.
 pub(crate) fn ring(path: &Path) -> Result<KeyRing, DaemonError> {
-    let text = read(path, OF_COLLECTOR, KEYS_BYTES_MAX)?;
-    KeyRing::parse(&text).map_err(|error| in_line(path, OF_COLLECTOR, error))
+    let text = read(path, KEY_RING_OPTION, KEYS_BYTES_MAX)?;
+    KeyRing::parse(&text).map_err(|error| line_error(path, KEY_RING_OPTION, error))
 }
 
-fn read(path: &Path, option: &str, most: usize) -> Result<String, DaemonError> {
+fn read(path: &Path, option: &str, bytes_max: usize) -> Result<String, DaemonError> {
     let failed = |error: io::Error| {
-        wrong(
+        file_error(
             path,
             option,
             format!("failed to read the key file: {error}"),
         )
     };
     let found = fs::metadata(path).map_err(failed)?;
-    // A pipe might never answer.
+    // Reading a FIFO could block forever.
     if !found.is_file() {
-        return Err(wrong(path, option, "not a regular file"));
+        return Err(file_error(path, option, "not a regular file"));
     }
     let mode = found.permissions().mode() & 0o7777;
-    if mode & FOR_OTHERS != 0 {
+    if mode & GROUP_AND_OTHER_BITS != 0 {
         let message =
             format!("mode {mode:o} gives other users access to the key file; run chmod 600");
-        return Err(wrong(path, option, message));
+        return Err(file_error(path, option, message));
     }
-    let bytes = read_bounded(path, most).map_err(failed)?;
-    if bytes.len() > most {
-        let message = format!("the key file is too large: more than {most} bytes");
-        return Err(wrong(path, option, message));
+    let bytes = read_bounded(path, bytes_max).map_err(failed)?;
+    if bytes.len() > bytes_max {
+        let message = format!("the key file is too large: more than {bytes_max} bytes");
+        return Err(file_error(path, option, message));
     }
     // Concatenated files have a byte order mark at the start of each part.
     let text = decode_text(bytes).replace("\n\u{feff}", "\n");
-    check_version(&text).map_err(|error| in_line(path, option, error))?;
+    check_version(&text).map_err(|error| line_error(path, option, error))?;
     Ok(text)
 }
 
-fn in_line(path: &Path, option: &str, error: KeysError) -> DaemonError {
+fn line_error(path: &Path, option: &str, error: KeysError) -> DaemonError {
     let problem = Problem::new(Severity::Error, error.message);
-    told(problem.in_file(path, Some(error.line)).about(option))
+    config_error(problem.in_file(path, Some(error.line)).about(option))
 }
 
-fn wrong(path: &Path, option: &str, message: impl Into<String>) -> DaemonError {
+fn file_error(path: &Path, option: &str, message: impl Into<String>) -> DaemonError {
     let problem = Problem::new(Severity::Error, message);
-    told(problem.in_file(path, None).about(option))
+    config_error(problem.in_file(path, None).about(option))
 }
 
-fn told(problem: Problem) -> DaemonError {
+fn config_error(problem: Problem) -> DaemonError {
     DaemonError::Config(Problems::new(vec![problem]))
 }
 
@@ -127,9 +128,9 @@ mod tests {
     use crate::wire::keys::{master_line, retired_line};
 
     #[test]
-    fn a_line_is_added_whole_and_the_mode_stays() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("keys");
+    fn append_adds_a_whole_line_and_keeps_the_file_mode() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys");
         append(&path, &master_line(1, &[1; 32])).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
         assert_eq!(mode(&path), 0o600);
@@ -144,16 +145,16 @@ mod tests {
             .collect();
         assert_eq!(numbers, [1, 2]);
         assert_eq!(
-            fs::read_dir(folder.path()).unwrap().count(),
+            fs::read_dir(directory.path()).unwrap().count(),
             1,
-            "no draft is left"
+            "no temporary file remains"
         );
     }
 
     #[test]
-    fn a_file_that_others_may_read_holds_no_keys() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("keys");
+    fn insecure_irregular_or_oversized_key_files_are_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys");
         append(&path, &master_line(1, &[1; 32])).unwrap();
         for mode in [0o640, 0o604, 0o620, 0o601] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
@@ -162,25 +163,25 @@ mod tests {
         }
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         ring(&path).unwrap();
-        assert!(ring(folder.path()).is_err(), "a directory");
+        assert!(ring(directory.path()).is_err(), "a directory");
         fs::write(&path, vec![b'#'; KEYS_BYTES_MAX + 1]).unwrap();
         assert!(ring(&path).unwrap_err().to_string().contains("more than"));
     }
 
     #[test]
-    fn a_node_has_its_own_key_and_no_other() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("key");
+    fn host_key_issued_for_another_host_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("key");
         write_own(&path, &HostKey::new("node-1", 3, [5; 32]).issued()).unwrap();
-        assert_eq!(own(&path, "node-1").unwrap().number(), 3);
-        let error = own(&path, "node-2").unwrap_err().to_string();
+        assert_eq!(load_host_key(&path, "node-1").unwrap().number(), 3);
+        let error = load_host_key(&path, "node-2").unwrap_err().to_string();
         assert!(
             error.contains("node-1") && error.contains("node-2"),
             "{error}"
         );
         assert!(
             write_own(&path, "").is_err(),
-            "what is there is not written over"
+            "an existing file is not overwritten"
         );
     }
 
@@ -203,7 +204,7 @@ mod tests {
                 released(commit, "host_keys"),
                 released(commit, "node-1.key"),
             );
-            let key = own(private_file(&key_text).path(), "node-1").unwrap();
+            let key = load_host_key(private_file(&key_text).path(), "node-1").unwrap();
             let file = private_file(&ring_text);
             let added = [master_line(3, &[3; 32]), retired_line(3, None)];
             for line in &added {
@@ -217,10 +218,10 @@ mod tests {
                 format!("{header}{ring_text}{}", added.concat())
             );
 
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("key");
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("key");
             write_host_key(&path, &key).unwrap();
-            assert_eq!(own(&path, "node-1").unwrap(), key);
+            assert_eq!(load_host_key(&path, "node-1").unwrap(), key);
             assert_eq!(
                 fs::read_to_string(path).unwrap(),
                 format!("{header}{key_text}")
@@ -234,7 +235,9 @@ mod tests {
         let file = private_file(text);
         for error in [
             ring(file.path()).unwrap_err().to_string(),
-            own(file.path(), "node-1").unwrap_err().to_string(),
+            load_host_key(file.path(), "node-1")
+                .unwrap_err()
+                .to_string(),
             append(file.path(), &master_line(1, &[1; 32]))
                 .unwrap_err()
                 .to_string(),
@@ -269,7 +272,7 @@ mod tests {
         ];
         for save in editors {
             assert_eq!(
-                own(private_file(save(&key.issued())).path(), "node-1").unwrap(),
+                load_host_key(private_file(save(&key.issued())).path(), "node-1").unwrap(),
                 key
             );
             let file = private_file(save(&format!("key {}", key.issued())));

@@ -13,17 +13,17 @@ use crate::model::Secret;
 use crate::program::DaemonError;
 use crate::program::files::decode_text;
 
-/// The file in `state_path` with this host's own secret.
+/// The name of the file in `state_path` that holds the generated secret.
 const FILE: &str = "telemetry_secret";
 
 const RANDOM_BYTES: usize = 24;
 
-/// The configured secret, or this host's own, which is made if it has none yet.
+/// Returns the configured secret, or else the locally generated one, creating it if necessary.
 pub(crate) fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     if settings.publisher.telemetry_secret.is_none() {
         let path = settings.state_path.join(FILE);
         let file = path.display();
-        make(&path).map_err(|error| {
+        create_if_missing(&path).map_err(|error| {
             DaemonError::failed(format!("generating a secret in {file}"), error)
         })?;
         tracing::warn!(
@@ -34,7 +34,7 @@ pub(crate) fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonErro
     known_secret(settings)
 }
 
-/// The configured secret, or this host's own if it has one already: a tool makes none.
+/// Returns the configured secret, or else an existing locally generated one. For commands, which must not create one.
 pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     if let Some(secret) = &settings.publisher.telemetry_secret {
         return Ok(secret.clone());
@@ -54,7 +54,7 @@ pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     }
 }
 
-/// A new telemetry secret, in hexadecimal.
+/// Generates a new telemetry secret, in hexadecimal.
 pub(crate) fn generate() -> io::Result<String> {
     Ok(base16ct::lower::encode_string(&random::<RANDOM_BYTES>()?))
 }
@@ -66,27 +66,27 @@ pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     Ok(random)
 }
 
-/// Makes the file unless it is there. It is written under another name and linked into place, so
-/// that an agent and a collector that start together end up with the same one, whole.
-fn make(path: &Path) -> io::Result<()> {
+/// Creates the secret file unless it exists. It is written under a temporary name and hard-linked into place, so that
+/// an agent and a collector that start together both read the same complete secret.
+fn create_if_missing(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
     }
     let text = generate()?;
-    let draft = path.with_extension(format!("{}.new", std::process::id()));
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o600)
-        .open(&draft)?;
+        .open(&temporary)?;
     writeln!(file, "{text}")?;
     file.sync_all()?;
-    let linked = fs::hard_link(&draft, path);
-    fs::remove_file(&draft)?;
+    let linked = fs::hard_link(&temporary, path);
+    fs::remove_file(&temporary)?;
     match linked {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
@@ -99,22 +99,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn made_once_and_for_the_owner_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
-        make(&path).unwrap();
+    fn secret_is_generated_once_with_owner_only_permissions() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
+        create_if_missing(&path).unwrap();
         let first = fs::read_to_string(&path).unwrap();
         assert_eq!(first.trim().len(), RANDOM_BYTES * 2);
         assert_eq!(
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o600
         );
-        make(&path).unwrap();
+        create_if_missing(&path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), first);
         assert_eq!(
-            fs::read_dir(folder.path()).unwrap().count(),
+            fs::read_dir(directory.path()).unwrap().count(),
             1,
-            "no draft is left behind"
+            "no temporary file remains"
         );
     }
 }

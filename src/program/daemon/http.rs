@@ -18,17 +18,17 @@ use tokio::task::JoinHandle;
 
 use crate::web::{self, Health};
 
-/// Connections at once: some scrapers, some monitors and an operator, many times over. One more cuts
-/// the oldest off, which has had its time or sleeps.
+/// Maximum number of concurrent connections, far more than scrapers, monitors and operators need. At the limit, a new
+/// connection closes the oldest, which is probably idle.
 const CONNECTIONS_MAX: usize = 32;
-/// How long a connection may last: an answer takes milliseconds and ends it. Whoever is slower, in
-/// asking or in reading, is cut off.
+/// Maximum lifetime of a connection. A response takes milliseconds and closes it, so this disconnects only clients that
+/// send or read too slowly.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
-/// The pause after a connection that the kernel couldn't hand over, as for want of descriptors.
+/// Delay after a failed `accept`, for example when out of file descriptors.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Serves until the runtime ends. A port that is taken costs the HTTP face and nothing else: a
-/// node is watched whether or not anybody can look at its metrics.
+/// Serves until the runtime shuts down. A failure to bind is only logged, because monitoring must continue without the
+/// HTTP endpoints.
 pub(crate) async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
     let Some(address) = address else { return };
     let listener = match TcpListener::bind(address).await {
@@ -45,7 +45,7 @@ pub(crate) async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) 
 }
 
 async fn accept(listener: &TcpListener, health: &Arc<dyn Health>) -> Infallible {
-    // The oldest first.
+    // Open connections, oldest first.
     let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -57,14 +57,14 @@ async fn accept(listener: &TcpListener, health: &Arc<dyn Health>) -> Infallible 
             && let Some(oldest) = open.pop_front()
         {
             oldest.abort();
-            // Its descriptor is free only then.
+            // Wait for the aborted task, so that its file descriptor is closed.
             let _ = oldest.await;
         }
         open.push_back(tokio::spawn(answer(stream, Arc::clone(health))));
     }
 }
 
-/// One connection is for one answer: whoever asks every fifteen seconds needs none in between.
+/// Serves one request and closes the connection. Clients that scrape every 15 seconds do not need keep-alive.
 async fn answer(stream: TcpStream, health: Arc<dyn Health>) {
     let service = service_fn(move |request: Request<Incoming>| {
         let response = web::answer(health.as_ref(), request.uri().path());
@@ -74,7 +74,7 @@ async fn answer(stream: TcpStream, health: Arc<dyn Health>) {
     let serving = server
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    // Whoever is cut off or goes away hears so, and nobody else need know.
+    // Timeouts and disconnects affect only the client, so they are not logged.
     let _ = tokio::time::timeout(CONNECTION_LIMIT, serving).await;
 }
 
@@ -85,9 +85,9 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream as Blocking;
 
-    struct Well;
+    struct Healthy;
 
-    impl Health for Well {
+    impl Health for Healthy {
         fn stuck(&self) -> Vec<String> {
             Vec::new()
         }
@@ -95,12 +95,12 @@ mod tests {
             vec!["nothing".to_owned()]
         }
         fn metrics(&self, _is_ready: bool) -> String {
-            // Far more than a socket's buffers take.
+            // Much larger than the socket buffers.
             "m 1\n".repeat(2 << 20)
         }
     }
 
-    fn ask(address: SocketAddr, path: &str) -> Blocking {
+    fn send_request(address: SocketAddr, path: &str) -> Blocking {
         let mut stream = Blocking::connect(address).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
         stream
@@ -108,17 +108,17 @@ mod tests {
 
     fn answer(mut stream: &Blocking) -> String {
         let mut text = String::new();
-        // Whoever is cut off may hear of it by a reset.
+        // A connection closed by the server may end with a reset.
         let _ = stream.read_to_string(&mut text);
         text
     }
 
-    /// Idle ones, ones that stop in the middle of asking, and ones that never read their answer.
+    /// Covers idle clients, clients that stall mid-request, and clients that never read the response.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn stuck_clients_keep_nobody_out_and_are_cut_off() {
+    async fn stalled_clients_are_evicted_and_do_not_block_new_ones() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let health: Arc<dyn Health> = Arc::new(Well);
+        let health: Arc<dyn Health> = Arc::new(Healthy);
         tokio::spawn(async move { accept(&listener, &health).await });
         let clients = move || {
             let idle = |n: usize| match n % 3 {
@@ -128,41 +128,41 @@ mod tests {
                     stream.write_all(b"GET /metr").unwrap();
                     stream
                 }
-                _ => ask(address, "/metrics"),
+                _ => send_request(address, "/metrics"),
             };
             let stuck: Vec<Blocking> = (0..120).map(idle).collect();
-            let asked = clock::now();
-            let health = answer(&ask(address, "/healthz"));
-            let took = clock::now() - asked;
+            let started = clock::now();
+            let health = answer(&send_request(address, "/healthz"));
+            let took = clock::now() - started;
             assert!(
                 took < CONNECTION_LIMIT,
-                "nobody's time had to end first: {took:?}"
+                "the request must not wait for another connection's timeout: {took:?}"
             );
             assert!(health.starts_with("HTTP/1.1 200 OK"), "{health}");
-            // All but the newest were cut off: they hear so, and nobody waits for them.
+            // The server closed all but the newest connections, so reading them ends promptly.
             for stream in &stuck[..stuck.len() - CONNECTIONS_MAX] {
                 stream
                     .set_read_timeout(Some(Duration::from_secs(30)))
                     .unwrap();
-                let mut nothing = [0; 1 << 16];
+                let mut buffer = [0; 1 << 16];
                 let mut stream = stream;
-                while matches!(stream.read(&mut nothing), Ok(read) if read > 0) {}
+                while matches!(stream.read(&mut buffer), Ok(read) if read > 0) {}
             }
-            let ready = answer(&ask(address, "/readyz"));
+            let ready = answer(&send_request(address, "/readyz"));
             assert!(ready.starts_with("HTTP/1.1 503"), "{ready}");
         };
         tokio::task::spawn_blocking(clients).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_ends_when_its_time_is_over() {
+    async fn idle_connection_is_closed_after_the_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let health: Arc<dyn Health> = Arc::new(Well);
+        let health: Arc<dyn Health> = Arc::new(Healthy);
         tokio::spawn(async move { accept(&listener, &health).await });
         let mut client = TcpStream::connect(address).await.unwrap();
-        let mut nothing = [0; 8];
-        let read = tokio::io::AsyncReadExt::read(&mut client, &mut nothing);
+        let mut buffer = [0; 8];
+        let read = tokio::io::AsyncReadExt::read(&mut client, &mut buffer);
         let read = tokio::time::timeout(CONNECTION_LIMIT * 2, read).await;
         assert_eq!(read.unwrap().unwrap(), 0);
     }

@@ -1,6 +1,6 @@
 //! Allows only one agent and one collector per `state_path`, so that they cannot corrupt each other's state.
 //!
-//! It uses `flock`, which the kernel releases when the process exits. The PID in the file is informational.
+//! The lock is an `flock`, which the kernel releases when the process exits. The PID in the file is informational.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -16,14 +16,14 @@ use crate::model::closed_list;
 use crate::program::workers::within;
 use crate::program::{DaemonError, Stop};
 
-/// How long a start waits for the disk; then it goes on without knowing.
+/// Timeout for taking the lock. If the disk is slower, startup continues without it.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
-/// How long it waits for one that is about to end, as when somebody restarts it in a hurry.
+/// How long to wait for an exiting predecessor to release the lock, as during a quick restart.
 const PREDECESSOR_LIMIT: Duration = Duration::from_secs(1);
-const PREDECESSOR_LOOK: Duration = Duration::from_millis(50);
+const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 closed_list! {
-    /// What there can be one of.
+    /// A kind of daemon, of which only one may run per `state_path`.
     pub(crate) Role {
         /// An agent.
         Agent = "agent";
@@ -32,23 +32,23 @@ closed_list! {
     }
 }
 
-/// Why the place could not be had.
+/// Why the lock could not be acquired.
 #[derive(Debug)]
-enum Taken {
-    /// Somebody else has it.
-    By(String),
-    /// Nobody knows.
+enum LockError {
+    /// The process with this PID holds the lock.
+    HeldBy(String),
+    /// An I/O error occurred, so it is unknown whether the lock is held.
     Unknown(io::Error),
 }
 
-/// Takes the place of this role until the process ends. A disk that hangs, is full or may not be
-/// written is no reason to leave a node unwatched: then it is said that nobody knows.
+/// Acquires the lock for this role until the process exits. If the disk is hung, full or read-only, logs a warning and
+/// succeeds, because monitoring must continue.
 pub(crate) fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
     let path = state_path.join(format!("{role}.lock"));
     let (file, deadline) = (path.clone(), clock::now() + PREDECESSOR_LIMIT);
     let claimed = within("instance", DISK_LIMIT, move || {
-        // The lock stays for as long as the process does.
-        std::mem::forget(take_by(&file, deadline)?);
+        // Leak the guard, so that the lock is held until the process exits.
+        std::mem::forget(lock_until(&file, deadline)?);
         if let Err(error) = fs::write(&file, format!("{}\n", std::process::id())) {
             tracing::debug!(file = %file.display(), %error, "failed to write the PID to the lock file");
         }
@@ -56,10 +56,10 @@ pub(crate) fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
     });
     let unknown = match claimed {
         Ok(Ok(())) => return Ok(()),
-        Ok(Err(Taken::By(pid))) if is_ending(&pid) => io::Error::other(format!(
+        Ok(Err(LockError::HeldBy(pid))) if is_exiting(&pid) => io::Error::other(format!(
             "process {pid} is exiting but blocked in the kernel, possibly on an unresponsive disk"
         )),
-        Ok(Err(Taken::By(pid))) => {
+        Ok(Err(LockError::HeldBy(pid))) => {
             let what = format!(
                 "starting the {role} with state_path {}",
                 state_path.display()
@@ -67,14 +67,14 @@ pub(crate) fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
             let why = format!("already running as process {pid}");
             return Err(DaemonError::failed(what, why));
         }
-        Ok(Err(Taken::Unknown(error))) | Err(error) => error,
+        Ok(Err(LockError::Unknown(error))) | Err(error) => error,
     };
     tracing::warn!(file = %path.display(), error = %unknown, "cannot determine whether another {role} is using this state_path");
     Ok(())
 }
 
-/// The process that has the place of this role; None if nobody has. It takes no lock itself, which would be
-/// in the way of who starts just now.
+/// Returns the PID of the process that holds this role's lock, if any. Does not take the lock, which could make a
+/// starting daemon fail.
 pub(crate) fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
     use std::os::unix::fs::MetadataExt;
     let path = state_path.join(format!("{role}.lock"));
@@ -82,14 +82,14 @@ pub(crate) fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => found?.ino(),
     };
-    let said = fs::read_to_string(&path).unwrap_or_default();
+    let recorded_pid = fs::read_to_string(&path).unwrap_or_default();
     let locks = fs::read_to_string("/proc/locks")?;
-    Ok(holder_in(&locks, inode, &said))
+    Ok(holder_in(&locks, inode, &recorded_pid))
 }
 
-/// The holder of the lock on an inode in the text of `/proc/locks`. Some file systems number their files
-/// otherwise there; then the file's own word counts, as long as that process has such a lock.
-fn holder_in(locks: &str, inode: u64, said: &str) -> Option<u32> {
+/// Finds the holder of an inode's lock in the text of `/proc/locks`. Some file systems report different inode numbers
+/// there, so it falls back to the PID in the lock file if that process holds any `flock`.
+fn holder_in(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
     let held: Vec<(u32, u64)> = locks
         .lines()
         .filter_map(|line| {
@@ -99,54 +99,53 @@ fn holder_in(locks: &str, inode: u64, said: &str) -> Option<u32> {
             (kind == "FLOCK").then_some((pid, inode))
         })
         .collect();
-    let said: Option<u32> = said.trim().parse().ok();
+    let recorded_pid: Option<u32> = recorded_pid.trim().parse().ok();
     let by_inode = held.iter().find(|(_, other)| *other == inode);
-    let by_word = || held.iter().find(|(pid, _)| Some(*pid) == said);
-    by_inode.or_else(by_word).map(|(pid, _)| *pid)
+    let by_recorded_pid = || held.iter().find(|(pid, _)| Some(*pid) == recorded_pid);
+    by_inode.or_else(by_recorded_pid).map(|(pid, _)| *pid)
 }
 
-/// Takes the lock, and tries again until then while somebody has it.
-fn take_by(path: &Path, deadline: Instant) -> Result<Flock<File>, Taken> {
+/// Acquires the lock, retrying until `deadline` while another process holds it.
+fn lock_until(path: &Path, deadline: Instant) -> Result<Flock<File>, LockError> {
     let pause = Stop::default();
     loop {
-        match take(path) {
-            Err(Taken::By(_)) if clock::now() < deadline => {
-                pause.wait_until(clock::now() + PREDECESSOR_LOOK);
+        match try_lock(path) {
+            Err(LockError::HeldBy(_)) if clock::now() < deadline => {
+                pause.wait_until(clock::now() + PREDECESSOR_POLL_INTERVAL);
             }
             other => return other,
         }
     }
 }
 
-fn take(path: &Path) -> Result<Flock<File>, Taken> {
-    let file = open(path).map_err(Taken::Unknown)?;
+fn try_lock(path: &Path) -> Result<Flock<File>, LockError> {
+    let file = open(path).map_err(LockError::Unknown)?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(lock),
         Err((_, Errno::EWOULDBLOCK)) => {
             let holder = fs::read_to_string(path).unwrap_or_default();
-            Err(Taken::By(holder.trim().to_owned()))
+            Err(LockError::HeldBy(holder.trim().to_owned()))
         }
-        Err((_, error)) => Err(Taken::Unknown(error.into())),
+        Err((_, error)) => Err(LockError::Unknown(error.into())),
     }
 }
 
-/// Opens it for reading where it is there already: that works on a disk that takes no writes, and is
-/// enough for a lock.
+/// Opens the lock file, read-only if it exists. That suffices for `flock` and works on a read-only disk.
 fn open(path: &Path) -> io::Result<File> {
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         other => return other,
     }
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
     }
     let mut options = OpenOptions::new();
     let new = options.write(true).create(true).truncate(false);
     new.mode(0o640).open(path)
 }
 
-/// Whether a process is over but for threads that hang in the kernel, which nobody can end.
-fn is_ending(pid: &str) -> bool {
+/// Whether a process has exited except for threads that are blocked in the kernel and cannot be killed.
+fn is_exiting(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let after_name = stat.rsplit_once(") ");
     after_name.is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']))
@@ -157,26 +156,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_one_has_it_until_it_ends() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state/agent.lock");
-        let first = take(&path).unwrap();
+    fn lock_is_exclusive_until_released() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state/agent.lock");
+        let first = try_lock(&path).unwrap();
         fs::write(&path, "17\n").unwrap();
-        let Err(Taken::By(pid)) = take_by(&path, clock::now()) else {
-            panic!("a second one");
+        let Err(LockError::HeldBy(pid)) = lock_until(&path, clock::now()) else {
+            panic!("the lock was acquired twice");
         };
         assert_eq!(pid, "17");
         drop(first);
-        take(&path).unwrap();
+        try_lock(&path).unwrap();
     }
 
     #[test]
-    fn who_has_it_is_known_without_taking_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("agent.lock");
-        let holder = || holder(folder.path(), Role::Agent).unwrap();
+    fn holder_is_found_without_taking_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("agent.lock");
+        let holder = || holder(directory.path(), Role::Agent).unwrap();
         assert_eq!(holder(), None);
-        let held = take(&path).unwrap();
+        let held = try_lock(&path).unwrap();
         assert_eq!(holder(), Some(std::process::id()));
         drop(held);
         assert_eq!(holder(), None);
@@ -189,29 +188,32 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_about_to_end_is_waited_for() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("agent.lock");
-        let first = take(&path).unwrap();
+    fn lock_waits_for_an_exiting_predecessor() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("agent.lock");
+        let first = try_lock(&path).unwrap();
         let second = path.clone();
         let waiting = std::thread::spawn(move || {
-            take_by(&second, clock::now() + Duration::from_secs(60)).is_ok()
+            lock_until(&second, clock::now() + Duration::from_secs(60)).is_ok()
         });
         drop(first);
         assert!(waiting.join().unwrap());
     }
 
     #[test]
-    fn a_process_that_runs_is_not_ending() {
-        assert!(!is_ending(&std::process::id().to_string()));
-        assert!(!is_ending("") && !is_ending("no number"));
+    fn running_process_is_not_reported_as_exiting() {
+        assert!(!is_exiting(&std::process::id().to_string()));
+        assert!(!is_exiting("") && !is_exiting("no number"));
     }
 
     #[test]
-    fn where_nothing_can_be_written_nobody_knows() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("file");
+    fn uncreatable_lock_file_gives_an_unknown_result() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
         fs::write(&file, "").unwrap();
-        assert!(matches!(take(&file.join("x.lock")), Err(Taken::Unknown(_))));
+        assert!(matches!(
+            try_lock(&file.join("x.lock")),
+            Err(LockError::Unknown(_))
+        ));
     }
 }

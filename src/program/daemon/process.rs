@@ -15,11 +15,11 @@ use crate::config::Settings;
 use crate::program::logging::{self, LogGuard};
 use crate::program::{DaemonError, output};
 
-/// CAP_IPC_LOCK in a set of capabilities.
+/// The bit of `CAP_IPC_LOCK` in a capability set.
 const IPC_LOCK: u64 = 1 << 14;
 
-/// Begins a daemon: its log, and that nobody else is what it is going to be. `instead_of_stderr` is
-/// where the log goes that a terminal has no room for.
+/// Sets up the process, starts logging and acquires the instance lock of each role. `instead_of_stderr` is a log file
+/// to use when the terminal is needed for other output.
 pub(crate) fn begin(
     settings: &Settings,
     instead_of_stderr: Option<&Path>,
@@ -38,13 +38,13 @@ pub(crate) fn begin(
     Ok(log)
 }
 
-/// Whatever is made from now on is for the user, and readable by the group.
+/// Sets the umask to 027, so that new files are readable by the group and inaccessible to others.
 pub(crate) fn keep_files_private() {
     umask(Mode::S_IWGRP | Mode::S_IRWXO);
 }
 
-/// Memory holds secrets, so it is not written into a core, and no other process of the same user may
-/// look into it. Where that can't be had, it is no reason to leave a node unwatched.
+/// Unless allowed, disables core dumps and inspection by other processes of the same user, because memory holds
+/// secrets. A failure is only a warning, so that monitoring continues.
 fn allow_dumps(is_allowed: bool) {
     let limited = if is_allowed {
         Ok(())
@@ -58,9 +58,8 @@ fn allow_dumps(is_allowed: bool) {
     }
 }
 
-/// Locks what is in memory and what comes into it, when it comes: without `ONFAULT` the stack of each
-/// thread and every reserved arena would be made real at once. With a finite limit a later allocation
-/// could fail, so it is not tried.
+/// Locks current and future pages as they are faulted in. Without `MCL_ONFAULT`, every thread stack and reserved arena
+/// would be committed at once. Skipped under a finite limit, which could make later allocations fail.
 fn lock_memory() {
     if !may_lock() {
         tracing::info!(
@@ -72,7 +71,7 @@ fn lock_memory() {
     let flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault;
     match mlockall(flags) {
         Ok(()) => tracing::debug!("memory is locked"),
-        // In a user namespace the capability is there and counts for nothing.
+        // In a user namespace, the capability is reported but has no effect.
         Err(Errno::EPERM | Errno::ENOMEM) => {
             tracing::info!("memory is not locked: mlockall is not permitted");
         }
@@ -88,7 +87,7 @@ fn may_lock() -> bool {
             .is_ok_and(|status| effective_capabilities(&status) & IPC_LOCK != 0)
 }
 
-/// The effective capabilities in the text of `/proc/PID/status`; none if there is no such line.
+/// Parses the effective capabilities from the text of `/proc/PID/status`. Returns 0 if the line is missing.
 pub(crate) fn effective_capabilities(status: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     line.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
@@ -100,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capabilities_are_read_as_the_kernel_writes_them() {
+    fn effective_capabilities_are_parsed_from_proc_status() {
         let status = "Name:\tx\nCapPrm:\tffff\nCapEff:\t0000000000004000\nCapBnd:\t0\n";
         assert_eq!(effective_capabilities(status), IPC_LOCK);
         assert_eq!(effective_capabilities("Name:\tx\n"), 0);

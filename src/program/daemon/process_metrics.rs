@@ -12,7 +12,7 @@ use crate::clock;
 use crate::metrics::metrics;
 
 metrics! {
-    /// What both daemons have.
+    /// Process metrics common to all daemons.
     METRICS:
     BUILD = Gauge::new("ceilometer_ha_build_info", &["version"],
         "Always 1; the label holds the running version");
@@ -32,18 +32,18 @@ metrics! {
         "Maximum number of open file descriptors");
 }
 
-/// A daemon starts.
+/// Sets the version and start time metrics at daemon startup.
 pub(crate) fn begin() {
     BUILD.set(&[env!("CARGO_PKG_VERSION")], true);
     STARTED.set(&[], clock::wall());
 }
 
-/// Shows what is used now. What the kernel doesn't tell is absent.
+/// Updates the readiness and resource usage metrics. Values that the kernel does not report are omitted.
 pub(crate) fn measure(is_ready: bool) {
     READY.set(&[], is_ready);
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let used = seconds(usage.user_time()) + seconds(usage.system_time());
-        // A counter only grows: what it lacks is added.
+        // A counter cannot be set, so add the increase since the last scrape.
         let grown = used.as_secs_f64() - CPU.one(&[]).get();
         CPU.add(&[], grown.max(0.0));
     }
@@ -51,14 +51,14 @@ pub(crate) fn measure(is_ready: bool) {
     let resident = number(&status, "VmRSS:");
     RESIDENT.show(&[], resident.map(|kilobytes| kilobytes * 1024));
     THREADS.show(&[], number(&status, "Threads:"));
-    // Counting them opens one more.
+    // Exclude the descriptor that `read_dir` itself opens.
     let open_fds = fs::read_dir("/proc/self/fd").map(|all| all.count().saturating_sub(1));
     OPEN_FDS.show(&[], open_fds.ok());
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, _)| soft);
     MAX_FDS.show(&[], limit.ok());
 }
 
-/// A number of `/proc/self/status`.
+/// Parses a numeric field of `/proc/self/status`.
 fn number(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_words_become_numbers() {
+    fn numeric_fields_are_parsed_from_proc_status() {
         let status = "Name:\tx\nVmRSS:\t   18432 kB\nThreads:\t11\n";
         assert_eq!(number(status, "VmRSS:"), Some(18432));
         assert_eq!(number(status, "Threads:"), Some(11));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn our_own_process_has_threads_memory_and_descriptors() {
+    fn measure_reports_threads_memory_and_descriptors() {
         let shown = || {
             measure(true);
             let cpu = CPU.one(&[]).get();

@@ -25,31 +25,31 @@ use crate::metrics::metrics;
 use crate::model::Secret;
 use crate::program::DaemonError;
 pub(crate) use crate::program::configuration::Reader;
-use crate::program::configuration::{Configuration, Seen, look};
+use crate::program::configuration::{Configuration, PipelineDigest, pipeline_digest};
 use crate::program::logging::LogGuard;
 use crate::program::signals::Hangups;
 use crate::program::workers::{Workers, within};
 use crate::web::Health;
 
-/// How long files are waited for. A healthy disk takes milliseconds; later it is worth saying that the
-/// configuration can't be read. It is loaded when it can, at last.
+/// Timeout for reading the files; a healthy disk takes milliseconds. On timeout the reload is reported as failed, and
+/// is retried once the read completes.
 const LOAD_LIMIT: Duration = Duration::from_secs(10);
 
-/// The most threads that hang in reading files. Beyond it a reload is refused without a further one.
+/// Maximum number of threads blocked reading files. At the limit, a reload fails without starting another thread.
 const LOADERS_MAX: usize = 4;
 
-/// What takes a new configuration while it runs.
+/// A component that accepts a new configuration while running.
 pub(crate) trait Part: Send + Sync + 'static {
-    /// Makes it hold. Where that fails, what runs goes on.
+    /// Applies the configuration. On failure, the component keeps running with the previous one.
     fn reload(&self, configuration: &Configuration, secret: &Secret) -> Result<(), DaemonError>;
 }
 
-/// Lines that one refused configuration may put into the log. It may have a problem in each of its
-/// thousands of lines; the rest shows `--check-config`.
-const PROBLEMS_TOLD_MAX: usize = 100;
+/// Maximum number of problems logged for one rejected configuration, which could have thousands. `--check-config` shows
+/// the rest.
+const PROBLEMS_LOGGED_MAX: usize = 100;
 
 metrics! {
-    /// What reloads have. Options are named in the log; their values, of which some are secrets, are not.
+    /// Reload metrics. The log names changed options but omits their values, which may be secrets.
     METRICS:
     RELOADS = Counter::new("ceilometer_ha_config_reloads_total", &["result"],
         "Configuration reloads by result: applied, unchanged (no reloadable setting changed) or refused")
@@ -62,30 +62,30 @@ metrics! {
         "Number of changed settings that need a restart to take effect");
 }
 
-/// The way to the thread that reloads.
+/// A handle to the reload thread.
 pub(crate) struct Reloads {
     requests: SyncSender<Request>,
-    refusal: Arc<Mutex<Option<Refusal>>>,
+    failure: Arc<Mutex<Option<FailedReload>>>,
 }
 
-/// Why to reload.
+/// The trigger of a reload.
 #[derive(Debug, Clone, Copy)]
 enum Request {
-    /// Somebody asked.
+    /// The process received SIGHUP.
     Hangup,
-    /// Files that had been given up were read after all.
+    /// A file read that had timed out has completed.
     Late,
 }
 
-/// A configuration that was refused and not followed by a good one.
-struct Refusal {
+/// The most recent reload failure, kept until a reload succeeds.
+struct FailedReload {
     since: Instant,
     problems: usize,
     first: String,
 }
 
 impl Reloads {
-    /// Starts the thread. Nobody waits for its end.
+    /// Starts the reload thread, which is never joined.
     pub(crate) fn start(
         reader: Reader,
         configuration: Configuration,
@@ -93,63 +93,63 @@ impl Reloads {
         parts: Vec<Arc<dyn Part>>,
     ) -> Result<Self, DaemonError> {
         accepted(0);
-        let refusal = Arc::default();
-        // One place: what comes while a reload runs asks for one more, however often it comes.
+        let failure = Arc::default();
+        // A capacity of one coalesces all requests made during a reload into one further reload.
         let (requests, queue) = sync_channel(1);
         let reloader = Reloader {
             requests: requests.clone(),
             alive: Arc::default(),
             queue,
-            seen: configuration.seen,
+            digest: configuration.digest,
             reader,
             configuration,
             log: Arc::downgrade(log),
             service: Arc::clone(service),
             parts,
-            refusal: Arc::clone(&refusal),
+            failure: Arc::clone(&failure),
         };
         Workers::default().spawn("reload".into(), move || reloader.run())?;
-        Ok(Reloads { requests, refusal })
+        Ok(Reloads { requests, failure })
     }
 
-    /// Reloads whenever SIGHUP comes.
+    /// Returns a future that requests a reload on each SIGHUP.
     pub(crate) fn at(&self, mut hangups: Hangups) -> impl Future<Output = ()> + Send + use<> {
         let requests = self.requests.clone();
         async move {
             while hangups.next().await {
-                // A full place means that a reload is to come anyway.
+                // A full channel means that a reload is already pending.
                 let _ = requests.try_send(Request::Hangup);
             }
         }
     }
 
-    /// A daemon's health together with that of its configuration.
+    /// Wraps a daemon's health so that a failed reload also makes it not ready.
     pub(crate) fn watch(&self, daemon: Arc<dyn Health>) -> Arc<dyn Health> {
-        Arc::new(Watched {
+        Arc::new(HealthWithReloads {
             daemon,
-            refusal: Arc::clone(&self.refusal),
+            failure: Arc::clone(&self.failure),
         })
     }
 }
 
-/// The thread's own part.
+/// The state of the reload thread.
 struct Reloader {
     queue: Receiver<Request>,
     requests: SyncSender<Request>,
-    /// One count for each thread that reads files, and one for the reloader.
+    /// A token whose reference count is the number of file-reading threads, plus one for the reloader.
     alive: Arc<()>,
     reader: Reader,
     configuration: Configuration,
-    /// The pipeline's file as it was when it was last looked at.
-    seen: Seen,
-    /// Weak, because what is left in the log is written when the daemon drops it at its end.
+    /// The digest of the pipeline file at the last load.
+    digest: PipelineDigest,
+    /// A weak reference, because the log is flushed when the daemon drops the last strong one at exit.
     log: Weak<LogGuard>,
     service: Arc<Service>,
     parts: Vec<Arc<dyn Part>>,
-    refusal: Arc<Mutex<Option<Refusal>>>,
+    failure: Arc<Mutex<Option<FailedReload>>>,
 }
 
-/// What was read.
+/// The result of reading the configuration files for a reload.
 type Loaded = (Configuration, Change, Secret);
 
 impl Reloader {
@@ -157,12 +157,12 @@ impl Reloader {
         while let Some(because) = self.next() {
             self.begin(because);
             let loaded = self.load();
-            let outcome = loaded.and_then(|loaded| self.put_in_force(loaded));
+            let outcome = loaded.and_then(|loaded| self.apply(loaded));
             self.end(outcome);
         }
     }
 
-    /// Waits for a reason to reload.
+    /// Blocks until a reload is needed, and returns the reason.
     fn next(&self) -> Option<&'static str> {
         loop {
             let request = match self.configuration.settings.pipeline_refresh() {
@@ -189,51 +189,52 @@ impl Reloader {
     fn end(&self, outcome: Result<Change, DaemonError>) {
         match outcome {
             Ok(Change { live, pending }) => {
-                *self.refusal.lock() = None;
+                *self.failure.lock() = None;
                 self.service.reloaded("running");
-                tell(&live, &pending);
+                report_success(&live, &pending);
             }
             Err(error) => {
                 let problems = problems_of(&error);
                 IS_SUCCESSFUL.set(&[], false);
-                let refusal = Refusal {
+                let failure = FailedReload {
                     since: clock::now(),
                     problems: problems.len(),
                     first: problems.first().cloned().unwrap_or_default(),
                 };
-                let words = refusal.words();
-                // Before anybody is told: who waits for the end of a reload then asks /readyz how it ended.
-                *self.refusal.lock() = Some(refusal);
+                let message = failure.message();
+                // Record the failure before announcing it, because a client that waits for the reload then queries
+                // /readyz for the outcome.
+                *self.failure.lock() = Some(failure);
                 RELOADS.inc(&["refused"]);
-                for problem in problems.iter().take(PROBLEMS_TOLD_MAX) {
+                for problem in problems.iter().take(PROBLEMS_LOGGED_MAX) {
                     tracing::error!("configuration rejected: {problem}");
                 }
                 tracing::error!(
                     problems = problems.len(),
                     "reload failed; keeping the previous configuration"
                 );
-                self.service.reloaded(&words);
+                self.service.reloaded(&message);
             }
         }
     }
 
     fn load(&mut self) -> Result<Loaded, DaemonError> {
         let (reader, running) = (self.reader.clone(), self.configuration.clone());
-        self.seen = None;
-        let (seen, loaded) = self.within_limit(move || {
-            // First, so that the next look finds what changes after it.
-            let seen = look(&running.settings);
+        self.digest = None;
+        let (digest, loaded) = self.within_limit(move || {
+            // Take the digest before reading, so that the next check detects any later change.
+            let digest = pipeline_digest(&running.settings);
             let loaded = reader.read_again(&running).and_then(|(new, change)| {
                 let secret = reader.secret(&new.settings)?;
                 Ok((new, change, secret))
             });
-            (seen, loaded)
+            (digest, loaded)
         })?;
-        self.seen = loaded.as_ref().map_or(seen, |(new, _, _)| new.seen);
+        self.digest = loaded.as_ref().map_or(digest, |(new, _, _)| new.digest);
         loaded
     }
 
-    fn put_in_force(&mut self, loaded: Loaded) -> Result<Change, DaemonError> {
+    fn apply(&mut self, loaded: Loaded) -> Result<Change, DaemonError> {
         let (configuration, change, secret) = loaded;
         for part in &self.parts {
             part.reload(&configuration, &secret)?;
@@ -241,25 +242,24 @@ impl Reloader {
         if let Some(log) = self.log.upgrade() {
             log.set_level(&configuration.settings.log);
         }
-        let told = &self.configuration.warnings;
-        let is_news = |problem: &&Problem| !told.contains(problem);
-        for problem in configuration.warnings.iter().filter(is_news) {
+        let previous_warnings = &self.configuration.warnings;
+        let is_new = |problem: &&Problem| !previous_warnings.contains(problem);
+        for problem in configuration.warnings.iter().filter(is_new) {
             tracing::warn!("configuration: {problem}");
         }
         self.configuration = configuration;
         Ok(change)
     }
 
-    /// Whether the pipeline's file holds something else than when it was last looked at. One that can't
-    /// be read, or not in time, holds nothing; when it can be at last, a reload is asked for.
+    /// Whether the pipeline file's digest differs from that of the last load. A failed or timed-out read yields no
+    /// digest, and a read that completes late requests a reload.
     fn pipeline_changed(&self) -> bool {
         let running = self.configuration.clone();
-        let seen = self.within_limit(move || look(&running.settings));
-        seen.ok().flatten() != self.seen
+        let digest = self.within_limit(move || pipeline_digest(&running.settings));
+        digest.ok().flatten() != self.digest
     }
 
-    /// Does the work in a thread and waits for it, but no longer than the limit. Work that is over later
-    /// asks for a reload.
+    /// Runs `work` in a thread and waits at most `LOAD_LIMIT`. Work that finishes later requests a reload.
     fn within_limit<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -273,8 +273,8 @@ impl Reloader {
         let begun = clock::now();
         let answer = within("config-load", LOAD_LIMIT, move || {
             let done = work();
-            // Before anybody learns of it: a thread that is through hangs no more, however long it
-            // takes to end.
+            // Release the count before returning the result, so that a finished thread does not count as blocked while
+            // it exits.
             drop(alive);
             if clock::now() - begun >= LOAD_LIMIT {
                 let _ = requests.try_send(Request::Late);
@@ -285,9 +285,9 @@ impl Reloader {
     }
 }
 
-/// A configuration was accepted: these options and parts of the pipeline changed, these options wait for a
-/// restart.
-fn tell(changes: &[String], pending: &[String]) {
+/// Logs and counts a successful reload. `changes` lists the applied changes to options and the pipeline, and `pending`
+/// the options that need a restart.
+fn report_success(changes: &[String], pending: &[String]) {
     let is_unchanged = changes.is_empty();
     RELOADS.inc(&[if is_unchanged { "unchanged" } else { "applied" }]);
     accepted(pending.len());
@@ -321,20 +321,20 @@ fn problems_of(error: &DaemonError) -> Vec<String> {
     }
 }
 
-/// A daemon's health and its configuration's.
-struct Watched {
+/// A daemon's health combined with the outcome of the last reload.
+struct HealthWithReloads {
     daemon: Arc<dyn Health>,
-    refusal: Arc<Mutex<Option<Refusal>>>,
+    failure: Arc<Mutex<Option<FailedReload>>>,
 }
 
-impl Health for Watched {
+impl Health for HealthWithReloads {
     fn stuck(&self) -> Vec<String> {
         self.daemon.stuck()
     }
 
     fn not_ready(&self) -> Vec<String> {
         let mut all = self.daemon.not_ready();
-        all.extend(self.refusal.lock().as_ref().map(Refusal::words));
+        all.extend(self.failure.lock().as_ref().map(FailedReload::message));
         all
     }
 
@@ -343,9 +343,9 @@ impl Health for Watched {
     }
 }
 
-impl Refusal {
-    fn words(&self) -> String {
-        let Refusal {
+impl FailedReload {
+    fn message(&self) -> String {
+        let FailedReload {
             since,
             problems,
             first,

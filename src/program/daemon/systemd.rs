@@ -18,33 +18,33 @@ use crate::program::Stop;
 use crate::program::workers::Workers;
 use crate::web::Health;
 
-/// How long a message waits for systemd; then it is lost.
+/// Timeout for sending a notification to systemd, after which it is dropped.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
-/// However short systemd's patience is said to be.
-const BEAT_MIN: Duration = Duration::from_millis(10);
-/// How often what is stuck is looked for where systemd has no watchdog for us.
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
+/// Minimum interval between watchdog pings, however short the watchdog timeout is.
+const PING_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// Interval between health checks if the systemd watchdog is disabled.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A service that has told systemd that it is ready.
+/// A service that has reported readiness to systemd.
 pub(crate) struct Service {
     notifier: Arc<Option<Notifier>>,
     stop: Stop,
 }
 
 impl Service {
-    /// Says that it is ready, and from now on that it makes progress, as long as nothing is stuck.
-    /// A plain timer would only say that a timer runs.
+    /// Reports readiness, and starts a thread that pings the watchdog only while no component is stuck. An
+    /// unconditional timer would not detect a hang.
     pub(crate) fn ready(health: Vec<Arc<dyn Health>>) -> Self {
         let service = Service {
             notifier: Arc::new(Notifier::from_environment()),
             stop: Stop::default(),
         };
-        service.tell("READY=1\nSTATUS=running");
+        service.notify("READY=1\nSTATUS=running");
         if service.notifier.is_some() {
             let (notifier, stop) = (Arc::clone(&service.notifier), service.stop.clone());
             let spawned = Workers::default().spawn("watchdog".into(), move || {
                 if let Some(notifier) = notifier.as_ref() {
-                    watch(notifier, &health, beat(), &stop);
+                    watch(notifier, &health, watchdog_interval(), &stop);
                 }
             });
             if let Err(error) = spawned {
@@ -54,55 +54,56 @@ impl Service {
         service
     }
 
-    /// Its configuration is being loaded anew.
+    /// Notifies systemd that a reload has started.
     pub(super) fn reloading(&self) {
         let now = clock::monotonic().as_micros();
-        self.tell(&format!("RELOADING=1\nMONOTONIC_USEC={now}"));
+        self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={now}"));
     }
 
-    /// It has been, or was refused; this says which, in a line.
+    /// Notifies systemd that the reload has finished, with its outcome as the status line.
     pub(super) fn reloaded(&self, status: &str) {
-        self.tell(&format!("READY=1\nSTATUS={}", one_line(status)));
+        self.notify(&format!("READY=1\nSTATUS={}", one_line(status)));
     }
 
-    /// It ends.
+    /// Notifies systemd of shutdown and stops the watchdog thread.
     pub(crate) fn stopping(&self) {
         self.stop.stop();
-        self.tell("STOPPING=1\nSTATUS=draining");
+        self.notify("STOPPING=1\nSTATUS=draining");
     }
 
-    fn tell(&self, message: &str) {
+    fn notify(&self, message: &str) {
         if let Some(notifier) = self.notifier.as_ref() {
-            notifier.tell(message);
+            notifier.notify(message);
         }
     }
 }
 
-/// Gives systemd a socket to keep, in the place of the one it has from before. A process that comes after this one gets it
-/// back, with what arrived meanwhile, and nobody else can bind its port between; where the service is stopped, it goes.
+/// Puts a socket in systemd's file descriptor store, replacing the previous one. After a restart the next process gets
+/// it back with the datagrams that arrived meanwhile, and no other process can bind the port in between. Stopping the
+/// service closes it.
 pub(crate) fn keep(socket: &UdpSocket) {
     if let Some(notifier) = Notifier::from_environment() {
-        notifier.tell("FDSTOREREMOVE=1\nFDNAME=udp");
-        let kept = notifier.hand_over("FDSTORE=1\nFDNAME=udp\nFDPOLL=0", socket.as_raw_fd());
+        notifier.notify("FDSTOREREMOVE=1\nFDNAME=udp");
+        let kept = notifier.send_with_fd("FDSTORE=1\nFDNAME=udp\nFDPOLL=0", socket.as_raw_fd());
         if let Err(error) = kept {
             tracing::warn!(%error, "failed to store the UDP socket with systemd; datagrams sent during a restart will be lost");
         }
     }
 }
 
-/// Beats as often as systemd wants it, while nothing is stuck.
-fn watch(notifier: &Notifier, health: &[Arc<dyn Health>], beat: Option<Duration>, stop: &Stop) {
+/// Pings the watchdog at the given interval while no component is stuck, and updates the status line.
+fn watch(notifier: &Notifier, health: &[Arc<dyn Health>], interval: Option<Duration>, stop: &Stop) {
     let mut was_stuck = Vec::new();
     loop {
         let stuck: Vec<String> = health.iter().flat_map(|part| part.stuck()).collect();
-        if stuck.is_empty() && beat.is_some() {
-            notifier.tell("WATCHDOG=1");
+        if stuck.is_empty() && interval.is_some() {
+            notifier.notify("WATCHDOG=1");
         }
         if stuck.is_empty() != was_stuck.is_empty() {
-            notifier.tell(&format!("STATUS={}", status(&stuck)));
+            notifier.notify(&format!("STATUS={}", status(&stuck)));
         }
         was_stuck = stuck;
-        if stop.wait_until(clock::now() + beat.unwrap_or(LOOK_PERIOD)) {
+        if stop.wait_until(clock::now() + interval.unwrap_or(HEALTH_CHECK_INTERVAL)) {
             return;
         }
     }
@@ -116,22 +117,23 @@ fn status(stuck: &[String]) -> String {
     }
 }
 
-/// Half of systemd's patience, if it has any with this process.
-fn beat() -> Option<Duration> {
+/// Returns half of systemd's watchdog timeout, or `None` if the watchdog is not enabled for this process.
+fn watchdog_interval() -> Option<Duration> {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    let is_ours = match std::env::var_os("WATCHDOG_PID") {
+    let is_for_this_process = match std::env::var_os("WATCHDOG_PID") {
         None => true,
         Some(_) => number("WATCHDOG_PID") == Some(std::process::id().into()),
     };
-    let patience = number("WATCHDOG_USEC").filter(|patience| is_ours && *patience > 0)?;
-    Some(Duration::from_micros(patience / 2).max(BEAT_MIN))
+    let timeout = number("WATCHDOG_USEC").filter(|timeout| is_for_this_process && *timeout > 0)?;
+    Some(Duration::from_micros(timeout / 2).max(PING_INTERVAL_MIN))
 }
 
 fn one_line(text: &str) -> String {
     text.lines().collect::<Vec<_>>().join("; ")
 }
 
-/// The way to systemd. Plug-ins and other children never learn of it: they get no environment of ours.
+/// The socket for sd_notify messages. Plug-ins and other child processes cannot find it, because they do not inherit
+/// the environment.
 struct Notifier {
     socket: UnixDatagram,
     address: SocketAddr,
@@ -148,7 +150,7 @@ impl Notifier {
         made.ok()
     }
 
-    /// A path, or a name of the abstract kind with an `@` before it.
+    /// Creates a notifier for a socket path, or for an abstract socket name prefixed with `@`.
     fn new(name: &[u8]) -> io::Result<Self> {
         let address = match name.split_first() {
             Some((b'@', name)) => SocketAddr::from_abstract_name(name)?,
@@ -163,7 +165,7 @@ impl Notifier {
         })
     }
 
-    fn hand_over(&self, words: &str, fd: RawFd) -> io::Result<()> {
+    fn send_with_fd(&self, words: &str, fd: RawFd) -> io::Result<()> {
         let socket = UnixDatagram::unbound()?;
         socket.set_write_timeout(Some(SEND_LIMIT))?;
         socket.connect_addr(&self.address)?;
@@ -173,8 +175,8 @@ impl Notifier {
         Ok(())
     }
 
-    /// Says so where it fails, once until it works again: a beat may fail for hours.
-    fn tell(&self, words: &str) {
+    /// Sends a notification. Logs only the first of consecutive failures, because watchdog pings may fail for hours.
+    fn notify(&self, words: &str) {
         let sent = self.socket.send_to_addr(words.as_bytes(), &self.address);
         let was_failing = self.is_failing.swap(sent.is_err(), Ordering::Relaxed);
         if let (Err(error), false) = (sent, was_failing) {
@@ -188,9 +190,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_of_addresses_are_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+    fn notifies_path_and_abstract_socket_addresses() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
         let name = format!("ceilometer-ha-test-{}", std::process::id());
         let mut abstract_name = b"@".to_vec();
         abstract_name.extend(name.as_bytes());
@@ -202,14 +204,14 @@ mod tests {
             ),
             (UnixDatagram::bind_addr(&address).unwrap(), &abstract_name),
         ] {
-            Notifier::new(name).unwrap().tell("READY=1");
-            let mut heard = [0; 64];
-            let length = systemd.recv(&mut heard).unwrap();
-            assert_eq!(&heard[..length], b"READY=1");
+            Notifier::new(name).unwrap().notify("READY=1");
+            let mut buffer = [0; 64];
+            let length = systemd.recv(&mut buffer).unwrap();
+            assert_eq!(&buffer[..length], b"READY=1");
         }
     }
 
-    /// A daemon that is stuck for as long as a test wants it.
+    /// A fake daemon whose stuck state the test controls.
     #[derive(Default)]
     struct Daemon {
         is_stuck: AtomicBool,
@@ -231,30 +233,33 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_is_stuck_feeds_the_watchdog() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+    fn watchdog_is_not_pinged_while_a_component_is_stuck() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
         let systemd = UnixDatagram::bind(&path).unwrap();
-        let hear = || {
-            let mut heard = [0; 64];
-            let length = systemd.recv(&mut heard).unwrap();
-            String::from_utf8_lossy(&heard[..length]).into_owned()
+        let receive = || {
+            let mut buffer = [0; 64];
+            let length = systemd.recv(&mut buffer).unwrap();
+            String::from_utf8_lossy(&buffer[..length]).into_owned()
         };
         let notifier = Notifier::new(path.as_os_str().as_bytes()).unwrap();
         let daemon = Arc::new(Daemon::default());
         let (health, stop) = (Arc::clone(&daemon) as Arc<dyn Health>, Stop::default());
         let stopping = stop.clone();
-        let watching =
-            std::thread::spawn(move || watch(&notifier, &[health], Some(BEAT_MIN), &stopping));
-        assert_eq!(hear(), "WATCHDOG=1");
+        let watching = std::thread::spawn(move || {
+            watch(&notifier, &[health], Some(PING_INTERVAL_MIN), &stopping)
+        });
+        assert_eq!(receive(), "WATCHDOG=1");
         daemon.is_stuck.store(true, Ordering::SeqCst);
-        while hear() != "STATUS=stuck: a round" {}
-        systemd.set_read_timeout(Some(BEAT_MIN * 20)).unwrap();
+        while receive() != "STATUS=stuck: a round" {}
+        systemd
+            .set_read_timeout(Some(PING_INTERVAL_MIN * 20))
+            .unwrap();
         assert!(systemd.recv(&mut [0; 64]).is_err(), "fed while stuck");
         systemd.set_read_timeout(None).unwrap();
         daemon.is_stuck.store(false, Ordering::SeqCst);
-        assert_eq!(hear(), "WATCHDOG=1");
-        assert_eq!(hear(), "STATUS=running");
+        assert_eq!(receive(), "WATCHDOG=1");
+        assert_eq!(receive(), "STATUS=running");
         stop.stop();
         watching.join().unwrap();
     }

@@ -8,7 +8,8 @@ use crate::config::{LogSettings, Settings};
 use crate::program::ConfigArgs;
 use crate::program::{DaemonError, output};
 
-/// Reads the configuration of a command that works on the database; None if it was only to be checked, and is shown.
+/// Loads the configuration of a command that uses the database. With `--check-config`, prints the report and returns
+/// `None`.
 pub(crate) fn load(args: &ConfigArgs, purpose: Purpose) -> Result<Option<Loaded>, DaemonError> {
     let loaded = files::load_settings(args, purpose)?;
     if args.check_config {
@@ -19,19 +20,19 @@ pub(crate) fn load(args: &ConfigArgs, purpose: Purpose) -> Result<Option<Loaded>
     Ok(Some(loaded))
 }
 
-/// What every daemon has: its secret, its log, and its options.
+/// Prints the sections common to all daemons: secret, logging and options.
 pub(crate) fn print_daemon(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {
     print_secret(settings)?;
     print_log(&settings.log)?;
     print_options(options)
 }
 
-/// Where the samples are.
+/// Prints the database URL, without the password.
 pub(crate) fn print_connection(settings: &DatabaseSettings) -> Result<(), DaemonError> {
     output::say!("database {}", settings.shown())
 }
 
-/// Whose secret signs and verifies.
+/// Prints the source of the telemetry secret.
 fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
     let path = settings.state_path.display();
     match settings.publisher.telemetry_secret {
@@ -42,7 +43,7 @@ fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
     }
 }
 
-/// How much is logged, and where to.
+/// Prints the log level and destinations.
 pub(crate) fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
     let level = match (settings.debug, settings.verbose) {
         (true, _) => "debug",
@@ -50,24 +51,24 @@ pub(crate) fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
         (false, false) => "warning",
     };
     let form = if settings.use_json { " as JSON" } else { "" };
-    let mut places: Vec<String> = Vec::new();
+    let mut destinations: Vec<String> = Vec::new();
     if settings.use_journal {
-        places.push("the journal".to_owned());
+        destinations.push("the journal".to_owned());
     }
     if let Some(facility) = &settings.syslog_facility {
-        places.push(format!("syslog as {facility}"));
+        destinations.push(format!("syslog as {facility}"));
     }
     if let Some(file) = &settings.file {
-        places.push(format!("{}{form}", file.display()));
+        destinations.push(format!("{}{form}", file.display()));
     }
-    // A log that goes nowhere would help nobody.
-    if settings.use_stderr || places.is_empty() {
-        places.push(format!("standard error{form}"));
+    // Logging falls back to stderr if no other destination is configured.
+    if settings.use_stderr || destinations.is_empty() {
+        destinations.push(format!("standard error{form}"));
     }
-    output::say!("log at level {level} to {}", places.join(", "))
+    output::say!("log at level {level} to {}", destinations.join(", "))
 }
 
-/// The options that differ from their default.
+/// Prints the options that differ from their default.
 pub(crate) fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
     let mut changed = options
         .iter()

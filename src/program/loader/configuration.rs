@@ -19,7 +19,7 @@ use crate::pipeline::{self, Pipeline};
 use crate::program::keys::Keys;
 use crate::program::{ConfigArgs, DaemonError, secret};
 
-/// Reads the files of one program, the same ones each time.
+/// Loads one program's configuration, from the same files at startup and on each reload.
 #[derive(Clone)]
 pub(crate) struct Reader {
     args: ConfigArgs,
@@ -29,32 +29,32 @@ pub(crate) struct Reader {
     adjust: fn(&mut Settings),
 }
 
-/// What is in force.
+/// The complete configuration in effect.
 #[derive(Clone)]
 pub(crate) struct Configuration {
     pub(crate) settings: Arc<Settings>,
-    /// Without sources where no agent runs.
+    /// The pipeline. It has no sources if the process runs no agent.
     #[cfg(feature = "agent")]
     pub(crate) pipeline: Pipeline,
     #[cfg(feature = "agent")]
     pub(crate) storage_probes: StorageProbeSettings,
-    /// The options that something sets, and where.
+    /// The explicitly set options and their origins.
     pub(crate) options: Vec<SetOption>,
-    /// What was read of them.
+    /// The merged raw option values.
     pub(crate) texts: Draft,
-    /// The keys of hosts.
+    /// The host keys.
     pub(crate) keys: Keys,
-    /// Empty where no decider runs.
+    /// The decider's files. Empty if the process runs no decider.
     #[cfg(feature = "decider")]
     pub(crate) decider: DeciderFiles,
-    /// What is odd about it.
+    /// The warnings and notes from loading.
     pub(in crate::program) warnings: Vec<Problem>,
-    /// The pipeline's file, as it was just before it was read.
-    pub(in crate::program) seen: Seen,
+    /// The digest of the pipeline file, taken just before it was read.
+    pub(in crate::program) digest: PipelineDigest,
 }
 
-/// What a file held at a look, shortened; None if it couldn't be read, or isn't looked at.
-pub(in crate::program) type Seen = Option<[u8; 32]>;
+/// The SHA-256 digest of the pipeline file. `None` if the file is unreadable or `refresh_pipeline_cfg` is off.
+pub(in crate::program) type PipelineDigest = Option<[u8; 32]>;
 
 impl Reader {
     pub(crate) fn new(args: &ConfigArgs, purpose: Purpose) -> Self {
@@ -102,23 +102,23 @@ impl Reader {
         }
     }
 
-    /// The same, with a last word on every settings that are read.
+    /// Sets a function that adjusts the settings after every load.
     pub(crate) fn adjusting(self, adjust: fn(&mut Settings)) -> Self {
         Reader { adjust, ..self }
     }
 
-    /// Reads everything, for a start, and says on stderr what is odd about it: there is no log yet.
+    /// Loads the configuration at startup. Prints warnings to stderr, because logging has not started yet.
     pub(crate) fn read(&self) -> Result<Configuration, DaemonError> {
         let loaded = files::load(&self.args, self.purpose, self.scope, self.environment)?;
         files::print(&loaded.warnings);
-        let told = loaded.warnings.len();
+        let printed = loaded.warnings.len();
         let configuration = self.complete(loaded)?;
-        files::print(configuration.warnings.iter().skip(told));
+        files::print(configuration.warnings.iter().skip(printed));
         Ok(configuration)
     }
 
-    /// Reads everything again, for a reload. What needs a start keeps its value. Parts of the pipeline are among what
-    /// changes.
+    /// Loads the configuration for a reload. Options that need a restart keep their running values. The returned
+    /// changes include those to the pipeline.
     pub(in crate::program) fn read_again(
         &self,
         running: &Configuration,
@@ -140,7 +140,7 @@ impl Reader {
         Ok((new, change))
     }
 
-    /// Adds what other files say.
+    /// Loads the files that the settings refer to: keys, pipeline and the decider's files.
     fn complete(&self, loaded: Loaded) -> Result<Configuration, DaemonError> {
         let Loaded {
             mut settings,
@@ -151,10 +151,10 @@ impl Reader {
         (self.adjust)(&mut settings);
         let keys = Keys::load(&settings, self.purpose)?;
         let has_agent = matches!(self.purpose, Purpose::Agent | Purpose::Everything);
-        // Nobody else has a pipeline that could change.
+        // Only an agent has a pipeline file to watch.
         settings.refresh_pipeline_cfg &= has_agent;
-        // First, so that the next look finds what changes after it.
-        let seen = look(&settings);
+        // Take the digest before reading, so that the next check detects any later change.
+        let digest = pipeline_digest(&settings);
         #[cfg(feature = "agent")]
         let storage_probes = StorageProbeSettings::from_draft(&texts);
         #[cfg(feature = "agent")]
@@ -178,13 +178,13 @@ impl Reader {
             texts,
             keys,
             warnings,
-            seen,
+            digest,
         })
     }
 }
 
-/// The pipeline's file as it is now, if it is to be looked at.
-pub(in crate::program) fn look(settings: &Settings) -> Seen {
+/// Returns the current digest of the pipeline file, if it is watched for changes.
+pub(in crate::program) fn pipeline_digest(settings: &Settings) -> PipelineDigest {
     settings.pipeline_refresh()?;
     let text = std::fs::read(&settings.pipeline_cfg_file).ok()?;
     Some(Sha256::digest(text).into())

@@ -17,7 +17,7 @@ use crate::notify::Channel;
 use crate::openstack::Nova;
 use crate::program::DaemonError;
 
-/// The most warnings about single devices; `doctor` lists all.
+/// Maximum number of warnings about individual devices. `doctor` lists them all.
 const WARNINGS_MAX: usize = 20;
 
 /// The contents of `clouds_file` and `fence_devices_file`; None if one is not configured.
@@ -41,7 +41,7 @@ impl DeciderFiles {
             return Ok(DeciderFiles::default());
         }
         let settings = DeciderSettings::from_draft(draft);
-        let (of_clouds, of_devices) = (
+        let (clouds_option, devices_option) = (
             &DeciderSettings::clouds_file,
             &DeciderSettings::fence_devices_file,
         );
@@ -49,8 +49,8 @@ impl DeciderFiles {
             let path = path.clone()?;
             (draft.is_set(option) || exists(option, &path, warnings)).then_some(path)
         };
-        let clouds = find(of_clouds, &settings.clouds_file);
-        let devices = find(of_devices, &settings.fence_devices_file);
+        let clouds = find(clouds_option, &settings.clouds_file);
+        let devices = find(devices_option, &settings.fence_devices_file);
         let mut errors = Vec::new();
         let mut fail = |option: &OptionSpec, message: String| {
             errors.push(Problem::new(Severity::Error, message).about(option.title()));
@@ -58,17 +58,17 @@ impl DeciderFiles {
         if let (None, Some(path), true) = (&clouds, &settings.clouds_file, settings.may_act()) {
             let path = path.display();
             let message = format!("approve and auto modes require OpenStack credentials in {path}");
-            fail(of_clouds, message);
+            fail(clouds_option, message);
         }
         let (cloud, timeout) = (settings.cloud.as_deref(), settings.api_timeout);
         let nova = clouds.as_deref().and_then(|path| {
             let nova = Nova::from_clouds_yaml(path, cloud, timeout).map(Arc::new);
-            nova.map_err(|it| fail(of_clouds, Chain(&it).to_string()))
+            nova.map_err(|it| fail(clouds_option, Chain(&it).to_string()))
                 .ok()
         });
         let file = devices.as_deref().and_then(|path| {
             let file = DevicesFile::load(path);
-            file.map_err(|it| fail(of_devices, Chain(&it).to_string()))
+            file.map_err(|it| fail(devices_option, Chain(&it).to_string()))
                 .ok()
         });
         let notifications = NotifySettings::from_draft(draft);
@@ -85,7 +85,7 @@ impl DeciderFiles {
             warnings.push(Problem::new(Severity::Warning, message).about(option.title()));
         };
         for message in nova.iter().flat_map(|it| it.warnings()) {
-            warn(of_clouds, message.clone());
+            warn(clouds_option, message.clone());
         }
         if let Some(file) = &file {
             let defects = file
@@ -95,12 +95,12 @@ impl DeciderFiles {
             let messages = defects
                 .map(|it| it.to_string())
                 .chain(file.unknown_agents());
-            messages.for_each(|it| warn(of_devices, it));
+            messages.for_each(|it| warn(devices_option, it));
         }
         if file.is_none() && settings.may_act() {
             let message =
                 "no fence devices are configured, so every fence needs `compute-ha confirm-off`";
-            warn(of_devices, message.to_owned());
+            warn(devices_option, message.to_owned());
         }
         Ok(DeciderFiles {
             nova,
@@ -110,7 +110,7 @@ impl DeciderFiles {
         })
     }
 
-    /// What a reload changed.
+    /// Returns the names of the files whose contents differ from `old`.
     pub(super) fn changes_since(&self, old: &DeciderFiles) -> Vec<String> {
         let names = [
             "OpenStack credentials",

@@ -14,9 +14,9 @@ use crate::config::{
 use crate::program::cli::args::SYSTEM_CONFIG;
 use crate::program::{ConfigArgs, DaemonError, output};
 
-/// The variable by which systemd says where a unit's credentials are.
+/// The environment variable in which systemd passes the unit's credentials directory.
 const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
-/// The mode's bit that lets every user read.
+/// The world-readable bit of a file mode.
 const READ_BY_OTHERS: u32 = 0o004;
 
 /// Whether `OS_*` variables and systemd's credentials override the files.
@@ -26,16 +26,15 @@ pub(super) enum Environment {
     Ignored,
 }
 
-/// The usual way of [`load`]: says what is odd on stderr.
+/// Loads the configuration from files, credentials and the environment, and prints its warnings to stderr.
 pub fn load_settings(args: &ConfigArgs, purpose: Purpose) -> Result<Loaded, DaemonError> {
     let loaded = load(args, purpose, |draft| draft, Environment::Read)?;
     print(&loaded.warnings);
     Ok(loaded)
 }
 
-/// Reads and checks the configuration: files in the order given, then the files of directories, then
-/// systemd's credentials, then the environment. It says nothing.
-/// `scope` can change which sections the program uses.
+/// Loads and validates the configuration without printing anything. In increasing precedence: files in the order given,
+/// files in directories, systemd credentials, and the environment. `scope` can change which sections the program uses.
 pub(super) fn load(
     args: &ConfigArgs,
     purpose: Purpose,
@@ -49,7 +48,7 @@ pub(super) fn load(
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
     let credentials = match std::env::var_os(CREDENTIALS).filter(|_| is_read) {
-        Some(folder) => sorted(Path::new(&folder))?
+        Some(directory) => sorted(Path::new(&directory))?
             .iter()
             .map(|path| secret(path))
             .collect(),
@@ -72,16 +71,17 @@ pub(super) fn load(
         .map_err(DaemonError::Config)
 }
 
-/// Reads the configuration's files, each above the one before it.
+/// Reads the configuration files, in increasing order of precedence.
 pub(crate) fn texts(args: &ConfigArgs) -> Result<Vec<ConfigText>, DaemonError> {
     let mut paths = args.config_file.clone();
-    for folder in &args.config_dir {
-        paths.extend(files_in(folder)?);
+    for directory in &args.config_dir {
+        paths.extend(files_in(directory)?);
     }
     paths.iter().map(|path| read(path)).collect()
 }
 
-/// The message broker, for whoever needs it. What is wrong with it was told as a warning before anybody knew.
+/// Returns the broker settings, or an error if they are invalid. Their problems were only warnings at load time, before
+/// it was known that the broker is needed.
 pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, DaemonError> {
     if settings.broker.is_usable {
         return Ok(Arc::new(settings.broker.clone()));
@@ -92,8 +92,8 @@ pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, 
     Err(DaemonError::Config(Problems::new(vec![problem])))
 }
 
-/// Makes `state_path`, where the embedded database is unless an option says otherwise. Where that
-/// fails, whoever needs it will say so with more reason; here it is only a hint.
+/// Creates `state_path`, the default location of the SQLite database. A failure is only a warning, because code that
+/// needs the directory reports a more specific error.
 pub(crate) fn make_state_path(settings: &Settings) {
     if let Err(error) = fs::create_dir_all(&settings.state_path) {
         let path = settings.state_path.display();
@@ -101,7 +101,7 @@ pub(crate) fn make_state_path(settings: &Settings) {
     }
 }
 
-/// A file that can't be read.
+/// Returns the error for an unreadable file, with a hint if the default configuration file is missing.
 pub fn read_error(path: &Path, mut source: io::Error) -> DaemonError {
     if path == Path::new(SYSTEM_CONFIG) && source.kind() == io::ErrorKind::NotFound {
         let hint = "create it with `compute-ha init` or pass --config-file; \
@@ -122,15 +122,17 @@ pub(crate) fn read(path: &Path) -> Result<ConfigText, DaemonError> {
         return Ok(ConfigText { path, text });
     }
     let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| read_error(path, error))?;
-    // A stray byte in a comment must not keep a node unwatched; in a value it is told.
+    // Decode lossily: an invalid byte in a comment must not prevent monitoring. One in a value is reported later.
     let text = decode_text(bytes);
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     Ok(ConfigText { path, text })
 }
 
-/// What is in a file, and at most one byte more than is accepted, which is enough to refuse it.
-pub(crate) fn read_bounded(path: &Path, most: usize) -> io::Result<Vec<u8>> {
-    let limit = u64::try_from(most).unwrap_or(u64::MAX).saturating_add(1);
+/// Reads at most `bytes_max` + 1 bytes of a file, so that the caller can detect an oversized one.
+pub(crate) fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let limit = u64::try_from(bytes_max)
+        .unwrap_or(u64::MAX)
+        .saturating_add(1);
     let mut bytes = Vec::new();
     File::open(path)?.take(limit).read_to_end(&mut bytes)?;
     Ok(bytes)
@@ -143,7 +145,7 @@ pub(crate) fn decode_text(bytes: Vec<u8>) -> String {
         .replace('\r', "\n")
 }
 
-/// UTF-8 without a byte order mark, of a file that may have been saved on Windows.
+/// Converts UTF-16 to UTF-8 and strips a byte order mark, for files saved on Windows.
 pub(in crate::program) fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
     let unit: fn([u8; 2]) -> u16 = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
@@ -163,14 +165,14 @@ pub(in crate::program) fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
     String::from_utf16_lossy(&units).into_bytes()
 }
 
-/// A file that holds the value of one option.
+/// Reads a file that holds the value of one option.
 fn secret(path: &Path) -> SecretText {
     let metadata = fs::metadata(path);
     let is_public = metadata
         .as_ref()
         .is_ok_and(|found| found.permissions().mode() & READ_BY_OTHERS != 0);
     let found = metadata.and_then(|metadata| {
-        // A pipe might never answer.
+        // Reading a FIFO could block forever.
         if metadata.is_file() {
             read_bounded(path, SECRET_BYTES_MAX)
         } else {
@@ -184,16 +186,16 @@ fn secret(path: &Path) -> SecretText {
     }
 }
 
-/// Says on stderr what is odd about a file that can be used.
+/// Prints configuration warnings and notes to stderr.
 pub(super) fn print<'p>(problems: impl IntoIterator<Item = &'p Problem>) {
     for problem in problems {
         output::complain(format_args!("{}: {problem}", problem.severity));
     }
 }
 
-/// The configuration files of a directory, in the order of their names; hidden ones are an editor's.
-fn files_in(folder: &Path) -> Result<Vec<PathBuf>, DaemonError> {
-    let mut paths = sorted(folder)?;
+/// Lists a directory's `*.conf` files in name order. Hidden files, such as editor backups, are skipped.
+fn files_in(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
+    let mut paths = sorted(directory)?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name.ends_with(".conf") && !name.starts_with('.')
@@ -201,12 +203,12 @@ fn files_in(folder: &Path) -> Result<Vec<PathBuf>, DaemonError> {
     Ok(paths)
 }
 
-fn sorted(folder: &Path) -> Result<Vec<PathBuf>, DaemonError> {
-    let entries = fs::read_dir(folder).map_err(|error| read_error(folder, error))?;
+fn sorted(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
+    let entries = fs::read_dir(directory).map_err(|error| read_error(directory, error))?;
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| read_error(folder, error))?;
+        .map_err(|error| read_error(directory, error))?;
     paths.sort();
     Ok(paths)
 }
@@ -223,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_windows_are_read_as_what_they_say() {
+    fn utf16_and_byte_order_marks_are_converted_to_plain_utf8() {
         for bytes in [
             &b"a\xc3\xb3"[..],
             b"\xef\xbb\xbfa\xc3\xb3",

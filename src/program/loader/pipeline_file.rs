@@ -10,7 +10,7 @@ use crate::pollsters::ping::round::PROBES_MAX;
 use crate::pollsters::{known_meters, pollsters_of};
 use crate::program::{DaemonError, output};
 
-/// Reads the pipeline, and adds what is odd about it to the warnings.
+/// Loads the pipeline, and appends its non-fatal problems to `warnings`.
 pub(super) fn load(
     settings: &Settings,
     probes: &StorageProbeSettings,
@@ -44,8 +44,8 @@ pub(super) fn load(
         problems.push(Problem::new(Severity::Warning, message).about(option));
     }
     problems.extend(too_many_probes(settings, gateways, of, option));
-    let (pipeline, odd) = settle(pipeline, problems).map_err(DaemonError::Config)?;
-    warnings.extend(odd);
+    let (pipeline, non_fatal) = settle(pipeline, problems).map_err(DaemonError::Config)?;
+    warnings.extend(non_fatal);
     let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
     if publishers.any(|publisher| matches!(publisher, Publisher::Notifier(_))) {
         files::usable_broker(settings)?;
@@ -53,20 +53,20 @@ pub(super) fn load(
     Ok(pipeline)
 }
 
-/// Gives every source that looks at hosts those of the file as further resources.
+/// Adds the hosts in `hosts_file` to the resources of every source that runs external probes.
 fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem>, DaemonError> {
-    let (mut of_file, mut problems) = (List::default(), Vec::new());
+    let (mut file_hosts, mut problems) = (List::default(), Vec::new());
     if let Some(path) = &settings.central.hosts_file {
         let file = files::read(path)?;
-        problems = of_file.read_file(&file.path, &file.text);
+        problems = file_hosts.read_file(&file.path, &file.text);
     }
     let mut is_used = false;
     for source in &mut pipeline.sources {
-        if !looks_at_hosts(source, settings) {
+        if !probes_hosts(source, settings) {
             continue;
         }
         is_used = true;
-        let mut list = of_file.clone();
+        let mut list = file_hosts.clone();
         problems.extend(list.read_resources(
             &settings.pipeline_cfg_file,
             &source.name,
@@ -90,9 +90,9 @@ fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem
     Ok(problems)
 }
 
-/// Prints whom a source looks at, for `--check-config`.
+/// Prints the targets of a source's external probes, for `--check-config`.
 pub(crate) fn print_hosts(source: &Source, settings: &Settings) -> Result<(), DaemonError> {
-    if !looks_at_hosts(source, settings) {
+    if !probes_hosts(source, settings) {
         return Ok(());
     }
     let targets = source
@@ -110,11 +110,11 @@ pub(crate) fn print_hosts(source: &Source, settings: &Settings) -> Result<(), Da
     Ok(())
 }
 
-fn looks_at_hosts(source: &Source, settings: &Settings) -> bool {
+fn probes_hosts(source: &Source, settings: &Settings) -> bool {
     pollsters_of(source, settings).any(|entry| entry.name() == NAME)
 }
 
-/// A problem with the option if a round to so many addresses has more probes than it can.
+/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`.
 fn too_many_probes(
     settings: &Settings,
     addresses: usize,

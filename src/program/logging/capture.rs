@@ -11,24 +11,24 @@ use tracing_subscriber::registry::Registry;
 use super::record::Record;
 use crate::clock;
 
-/// The most lines of one piece of work; the others are left out.
+/// Maximum number of lines captured for one operation. Later lines are dropped.
 const LINES_MAX: usize = 100;
 
-/// Does the work in this thread, and gives back what it had to say beside its result.
+/// Runs `work` on this thread, and returns its result and the lines that it logged.
 pub(crate) fn listen<T>(work: impl FnOnce() -> T) -> (T, Vec<String>) {
-    let heard = Heard::default();
+    let captured = CapturedLines::default();
     let subscriber = Registry::default()
         .with(LevelFilter::DEBUG)
-        .with(heard.clone());
+        .with(captured.clone());
     let result = tracing::subscriber::with_default(subscriber, work);
-    let lines = std::mem::take(&mut *heard.0.lock());
+    let lines = std::mem::take(&mut *captured.0.lock());
     (result, lines)
 }
 
 #[derive(Default, Clone)]
-struct Heard(Arc<Mutex<Vec<String>>>);
+struct CapturedLines(Arc<Mutex<Vec<String>>>);
 
-impl<S: Subscriber> Layer<S> for Heard {
+impl<S: Subscriber> Layer<S> for CapturedLines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut lines = self.0.lock();
         if lines.len() < LINES_MAX {

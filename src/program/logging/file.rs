@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use super::record::{Form, Record};
 use super::stream::Stream;
 
-/// For the owner, and for a group that may read logs.
+/// The log file's mode: writable by the owner and readable by the group.
 const MODE: u32 = 0o640;
 
-/// The file at a path.
+/// A log file, identified by its path.
 pub(super) struct LogFile {
     path: PathBuf,
     form: Form,
@@ -19,7 +19,6 @@ pub(super) struct LogFile {
 }
 
 impl LogFile {
-    /// That at this path.
     pub(super) fn new(path: &Path, form: Form) -> Self {
         LogFile {
             path: path.to_owned(),
@@ -34,10 +33,10 @@ impl LogFile {
     }
 }
 
-/// What is at a path, or a new file. Lines go to its end.
+/// Opens a file for appending, creating it and its directory if necessary.
 pub(super) fn open(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
     }
     let mut options = OpenOptions::new();
     let appending = options.create(true).append(true);
@@ -54,9 +53,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_moved_deleted_or_cut_is_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, moved) = (folder.path().join("a/log"), folder.path().join("log.1"));
+    fn logging_continues_after_rename_truncation_or_deletion() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, moved) = (
+            directory.path().join("a/log"),
+            directory.path().join("log.1"),
+        );
         let mut log = LogFile::new(&path, Form::Text);
         let record = Record::lost(1, UtcTime::from_unix_micros(0));
         log.write(&record).unwrap();
@@ -67,7 +69,7 @@ mod tests {
         log.write(&record).unwrap();
         assert!(
             !fs::read(&path).unwrap().contains(&0),
-            "at the end of what is left"
+            "the line is appended at the truncated end"
         );
         fs::remove_dir_all(path.parent().unwrap()).unwrap();
         log.write(&record).unwrap();

@@ -8,21 +8,21 @@ use nix::errno::Errno;
 use super::record::{Record, cut};
 use super::socket::{self, program};
 
-/// Where the journal listens.
+/// The path of journald's native socket.
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
-/// The longest text in words; fields are beside it. The tail of a longer one is lost.
+/// Maximum size of the `MESSAGE` field, excluding other fields. Longer messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 8192;
-/// What a socket takes that takes no more than the least.
+/// The fallback message size, which fits even a minimal socket buffer.
 const SHORT_BYTES: usize = 1024;
-/// Fields with a meaning of the journal's own, which an event may not set.
+/// Journal fields that the writer sets itself and that an event may not override.
 const RESERVED: &[&str] = &["MESSAGE", "PRIORITY", "SYSLOG_IDENTIFIER", "SYSLOG_PID"];
 
-/// Whether there is a journal.
-pub(super) fn is_there() -> bool {
+/// Whether journald's socket exists.
+pub(super) fn is_available() -> bool {
     Path::new(SOCKET).exists()
 }
 
-/// Tells the journal of an event. What is too long for the socket goes without its fields, and shortened.
+/// Sends a record to the journal. If it is too large for the socket, sends a truncated message without fields.
 pub(super) fn write(record: &Record) -> io::Result<()> {
     let program = program();
     let whole = entry(record, &program, MESSAGE_BYTES_MAX, true);
@@ -48,7 +48,8 @@ fn entry(record: &Record, program: &str, bytes: usize, has_fields: bool) -> Vec<
     entry
 }
 
-/// Upper case letters, digits and underscores; the journal refuses others.
+/// Converts a field name to upper-case letters, digits and underscores, as the journal requires. Returns `None` for an
+/// invalid or reserved name.
 fn field_name(name: &str) -> Option<String> {
     let name: String = name
         .chars()
@@ -81,7 +82,7 @@ mod tests {
     use crate::model::UtcTime;
 
     #[test]
-    fn fields_are_told_apart_whatever_is_in_them() {
+    fn event_fields_cannot_inject_or_override_journal_fields() {
         let mut record = Record::lost(3, UtcTime::from_unix_micros(0));
         record.message = "m".into();
         record.fields = vec![

@@ -37,41 +37,41 @@ use super::{DaemonError, output};
 use crate::clock;
 use crate::config::LogSettings;
 
-/// How long a start waits for the disk to open the log file; then it goes on, and the file is
-/// opened whenever the disk answers.
+/// Timeout for opening the log file at startup. After it, startup continues and the file is opened once the disk
+/// responds.
 const OPEN_LIMIT: Duration = Duration::from_secs(1);
-/// What the end of a process leaves all destinations together to write what waits.
+/// Total time allowed at exit for all destinations to write their queued lines.
 const DRAIN_LIMIT: Duration = Duration::from_secs(1);
 
-/// Keeps the log going; what still waits is written when it is dropped, for a second at most.
-// A command's log ends before anything in it could change; a daemon's doesn't.
+/// A handle to the running log. Dropping it flushes queued lines, for at most a second.
+// A one-shot command never changes its log level, but a daemon does on reload.
 pub(crate) struct LogGuard {
     queues: Vec<Arc<Queue>>,
     level: reload::Handle<LevelFilter, Registry>,
 }
 
-/// Starts logging as configured. `instead_of_stderr` takes what would go to a terminal that is
-/// needed for something else.
+/// Starts logging as configured. `instead_of_stderr` is a file that replaces stderr when the terminal is needed for
+/// other output.
 pub(super) fn start(
     settings: &LogSettings,
     instead_of_stderr: Option<&Path>,
 ) -> Result<LogGuard, DaemonError> {
     let mut queues = Vec::new();
     let file = settings.file.as_deref().or(instead_of_stderr);
-    let mut to_stderr =
-        instead_of_stderr.is_none() && add_daemons(&mut queues, settings, file.is_some())?;
+    let mut to_stderr = instead_of_stderr.is_none()
+        && add_syslog_and_journal(&mut queues, settings, file.is_some())?;
     let form = if settings.use_json {
         Form::Json
     } else {
         Form::Text
     };
-    let no_file = file.and_then(why_not_open);
+    let open_error = file.and_then(try_open);
     if let Some(path) = file {
         let mut file = LogFile::new(path, form);
         add(&mut queues, "file", move |record| file.write(record))?;
     }
-    // A log that goes nowhere would help nobody.
-    to_stderr |= no_file.is_some() && instead_of_stderr.is_none();
+    // Fall back to stderr if the log file cannot be opened.
+    to_stderr |= open_error.is_some() && instead_of_stderr.is_none();
     if to_stderr {
         let mut stderr = Stderr::new(form);
         add(&mut queues, "stderr", move |record| stderr.write(record))?;
@@ -83,30 +83,30 @@ pub(super) fn start(
     let subscriber = Registry::default().with(filter).with(recorder);
     tracing::subscriber::set_global_default(subscriber)
         .map_err(|error| DaemonError::failed("initializing logging", error))?;
-    if let (Some(path), Some(why)) = (file, no_file) {
-        tell_no_file(path, &why, to_stderr);
+    if let (Some(path), Some(why)) = (file, open_error) {
+        report_open_failure(path, &why, to_stderr);
     }
-    end_on_panic(queues.clone(), to_stderr);
+    abort_on_panic(queues.clone(), to_stderr);
     Ok(LogGuard { queues, level })
 }
 
-/// Starts logging for a command on somebody's terminal, where it tells what it did by itself: only to
-/// where a log is kept.
+/// Starts logging for an interactive command, which prints its own output. Logs only to a configured file, syslog or
+/// journal.
 pub(crate) fn start_beside_a_terminal(
     settings: &LogSettings,
 ) -> Result<Option<LogGuard>, DaemonError> {
     let settings = LogSettings {
         use_stderr: false,
-        use_journal: settings.use_journal && journal::is_there(),
+        use_journal: settings.use_journal && journal::is_available(),
         ..settings.clone()
     };
-    let is_kept =
+    let has_destination =
         settings.file.is_some() || settings.syslog_facility.is_some() || settings.use_journal;
-    is_kept.then(|| start(&settings, None)).transpose()
+    has_destination.then(|| start(&settings, None)).transpose()
 }
 
 impl LogGuard {
-    /// Logs as much as these settings say from now on.
+    /// Applies the log level from these settings.
     pub(super) fn set_level(&self, settings: &LogSettings) {
         if let Err(error) = self.level.reload(level_of(settings)) {
             tracing::error!(%error, "failed to change the log level");
@@ -120,9 +120,9 @@ impl Drop for LogGuard {
     }
 }
 
-/// Starts those destinations that are daemons of others; returns whether standard error is wanted beside them
-/// and a file. A log that goes nowhere would help nobody.
-fn add_daemons(
+/// Starts the syslog and journal destinations, and returns whether to log to stderr as well. Stderr is the fallback if
+/// there is no other destination.
+fn add_syslog_and_journal(
     queues: &mut Vec<Arc<Queue>>,
     settings: &LogSettings,
     has_file: bool,
@@ -131,7 +131,7 @@ fn add_daemons(
         let syslog = Syslog::new(facility);
         add(queues, "syslog", move |record| syslog.write(record))?;
     }
-    let has_journal = settings.use_journal && journal::is_there();
+    let has_journal = settings.use_journal && journal::is_available();
     if has_journal {
         add(queues, "journal", journal::write)?;
     } else if settings.use_journal {
@@ -141,8 +141,8 @@ fn add_daemons(
         ));
     }
     let has_other = has_file || has_journal || settings.syslog_facility.is_some();
-    let is_asked_for = settings.use_stderr || settings.use_journal;
-    Ok(!has_journal && (is_asked_for || !has_other))
+    let is_requested = settings.use_stderr || settings.use_journal;
+    Ok(!has_journal && (is_requested || !has_other))
 }
 
 fn add(
@@ -157,18 +157,18 @@ fn add(
     Ok(())
 }
 
-/// How the events of the message broker's client begin.
+/// The target prefix of log events from the AMQP client library.
 const BROKER_CLIENT: &str = "lapin";
 
-/// Makes a record of each event and hands it to every destination.
+/// Converts each event to a record and queues it for every destination.
 struct Recorder {
     queues: Vec<Arc<Queue>>,
 }
 
 impl<S: Subscriber> Layer<S> for Recorder {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        // What lapin has to say of a connection it also gives back, and we say it once; of a message that
-        // came back it would log every byte.
+        // Drop lapin's events. It also returns its connection errors, which the caller logs once, and it would log the
+        // entire body of a returned message.
         if event.metadata().target().starts_with(BROKER_CLIENT) {
             return;
         }
@@ -187,15 +187,15 @@ fn level_of(settings: &LogSettings) -> LevelFilter {
     }
 }
 
-/// Why the file can't be opened, if it can't. A node is watched with or without a log; its thread goes on trying, and
-/// what is logged waits for it as long as there is room.
-fn why_not_open(path: &Path) -> Option<String> {
+/// Returns the error if the log file cannot be opened. This is not fatal: the writer thread keeps retrying, and lines
+/// are queued while there is room.
+fn try_open(path: &Path) -> Option<String> {
     let path = path.to_owned();
     let opened = within("log file", OPEN_LIMIT, move || file::open(&path));
     opened.flatten().err().map(|error| error.to_string())
 }
 
-fn tell_no_file(path: &Path, why: &str, has_stderr: bool) {
+fn report_open_failure(path: &Path, why: &str, has_stderr: bool) {
     let path = path.display();
     tracing::error!("failed to open log file {path}: {why}; retrying");
     if !has_stderr {
@@ -205,10 +205,10 @@ fn tell_no_file(path: &Path, why: &str, has_stderr: bool) {
     }
 }
 
-/// A thread that panicked would leave a daemon that lives and does half its job. Ending at once is
-/// seen, and the service manager starts it again. The last words get a moment, and no more: printing
-/// them could block for ever.
-fn end_on_panic(queues: Vec<Arc<Queue>>, has_stderr: bool) {
+/// Installs a panic hook that aborts the process, so that the service manager restarts it. Otherwise a panicked thread
+/// would leave the daemon running but partly broken. The final flush has a timeout, because writing could block
+/// forever.
+fn abort_on_panic(queues: Vec<Arc<Queue>>, has_stderr: bool) {
     std::panic::set_hook(Box::new(move |info| {
         let name = std::thread::current().name().unwrap_or("?").to_owned();
         let backtrace = std::backtrace::Backtrace::capture();
@@ -222,7 +222,7 @@ fn end_on_panic(queues: Vec<Arc<Queue>>, has_stderr: bool) {
     }));
 }
 
-/// Waits until what was logged is written, for a moment at most.
+/// Waits until the queued lines are written, for at most `DRAIN_LIMIT`.
 fn flush(queues: &[Arc<Queue>]) {
     let deadline = clock::now() + DRAIN_LIMIT;
     for queue in queues {
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_level_is_what_was_last_said() {
+    fn log_level_follows_the_latest_settings() {
         let mut settings = LogSettings::default();
         let queue = Arc::new(Queue::default());
         let (filter, level) = reload::Layer::new(level_of(&settings));
@@ -245,17 +245,17 @@ mod tests {
         };
         let log = LogGuard { queues, level };
         tracing::subscriber::with_default(Registry::default().with(filter).with(recorder), || {
-            let heard = || {
+            let logs_debug = || {
                 tracing::debug!("round");
                 queue.next(clock::now()).is_some()
             };
-            assert!(!heard());
+            assert!(!logs_debug());
             settings.debug = true;
             log.set_level(&settings);
-            assert!(heard());
+            assert!(logs_debug());
             settings.debug = false;
             log.set_level(&settings);
-            assert!(!heard());
+            assert!(!logs_debug());
         });
     }
 }

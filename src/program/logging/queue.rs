@@ -10,27 +10,27 @@ use super::record::Record;
 use crate::clock;
 use crate::metrics::metrics;
 
-/// Lines that may wait for a slow disk or a full pipe, some megabytes of them; beyond it lines are
-/// lost rather than a probe late.
+/// Maximum number of lines (a few megabytes) queued for a slow disk or a full pipe. Further lines are dropped, so that
+/// logging never delays a probe.
 pub(super) const LINES_MAX: usize = 16_384;
 
 metrics! {
-    /// What each destination of the log has.
+    /// Metrics for each log destination.
     METRICS:
     LOST = Counter::new("ceilometer_ha_log_lines_lost_total", &["destination"],
         "Log lines dropped because the destination was too slow or unavailable");
 }
 
-/// What is to be written next.
+/// An item in a log queue.
 #[derive(Debug, PartialEq)]
 pub(super) enum Entry {
-    /// This line.
+    /// A record to write.
     Line(Arc<Record>),
-    /// That so many lines are missing here.
+    /// A marker for this many lines that were dropped at this position.
     Lost(u64),
 }
 
-/// A queue with one reader.
+/// A log queue with a single consumer.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     inner: Mutex<Inner>,
@@ -46,7 +46,7 @@ struct Inner {
 }
 
 impl Queue {
-    /// An empty one for the destination of this name.
+    /// Creates an empty queue for the named destination.
     pub(super) fn new(destination: &'static str) -> Self {
         LOST.add(&[destination], 0_u32);
         Queue {
@@ -55,7 +55,7 @@ impl Queue {
         }
     }
 
-    /// Puts a line in, or counts it as lost; never waits.
+    /// Queues a line, or counts it as lost if the queue is full. Never blocks.
     pub(super) fn push(&self, record: Arc<Record>) {
         let mut inner = self.inner.lock();
         if inner.entries.len() < LINES_MAX {
@@ -71,7 +71,7 @@ impl Queue {
         LOST.inc(&[self.destination]);
     }
 
-    /// Waits for something to write, until then at most. What it gave out before is written.
+    /// Waits for the next entry, at most until `until`. Calling it marks the previous entry as written.
     pub(super) fn next(&self, until: Instant) -> Option<Entry> {
         let mut inner = self.inner.lock();
         if std::mem::take(&mut inner.is_writing) {
@@ -84,13 +84,13 @@ impl Queue {
         entry
     }
 
-    /// The destination can't be written to; true if that is news.
-    pub(super) fn fails(&self) -> bool {
+    /// Marks the destination as failing. Returns true if it was not failing before.
+    pub(super) fn mark_failing(&self) -> bool {
         self.changed.notify_all();
         !std::mem::replace(&mut self.inner.lock().is_failing, true)
     }
 
-    /// Waits until everything is written or nothing can be, but not longer than this.
+    /// Waits until all lines are written, the destination fails, or `deadline` passes.
     pub(super) fn flush(&self, deadline: Instant) {
         self.wait_while(&mut self.inner.lock(), deadline, |inner| {
             !inner.is_failing && (inner.is_writing || !inner.entries.is_empty())
@@ -101,10 +101,10 @@ impl Queue {
         &self,
         inner: &mut MutexGuard<'_, Inner>,
         until: Instant,
-        is_so: impl Fn(&mut Inner) -> bool,
+        condition: impl Fn(&mut Inner) -> bool,
     ) {
         let left = until.saturating_duration_since(clock::now());
-        self.changed.wait_while_for(inner, is_so, left);
+        self.changed.wait_while_for(inner, condition, left);
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_is_lost_is_counted_and_said_where_it_is_missing() {
+    fn dropped_lines_are_counted_and_marked_at_their_position() {
         let queue = Queue::new("test");
         let line = Arc::new(Record::lost(0, UtcTime::from_unix_micros(0)));
         for _ in 0..LINES_MAX + 5 {
@@ -133,14 +133,17 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_longer_than_agreed_for_a_reader_that_hangs() {
+    fn flush_times_out_on_a_hung_writer_and_skips_a_failing_one() {
         let queue = Queue::default();
         queue.push(Arc::new(Record::lost(0, UtcTime::from_unix_micros(0))));
         let soon = clock::now() + Duration::from_millis(20);
         queue.flush(soon);
         assert!(clock::now() >= soon);
-        // And not at all for one that can't write.
-        assert!(queue.fails() && !queue.fails(), "it is said once");
+        // A flush returns immediately if the destination is failing.
+        assert!(
+            queue.mark_failing() && !queue.mark_failing(),
+            "only the first failure is reported"
+        );
         let late = clock::now() + Duration::from_secs(60);
         queue.flush(late);
         assert!(clock::now() < late);

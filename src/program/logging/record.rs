@@ -10,45 +10,45 @@ use tracing::{Event, Level};
 
 use crate::model::UtcTime;
 
-/// The longest text in a record; the tail of a longer one is lost. With the queue's lines it bounds
-/// what a destination that hangs may cost.
+/// Maximum size of a message or field value; longer text is truncated. With the queue length, it bounds the memory that
+/// a stalled destination uses.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// How lines are written.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// A JSON object.
     Json,
 }
 
-/// One event.
+/// One log event.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Record {
-    /// When it was.
+    /// The time of the event.
     pub time: UtcTime,
-    /// How bad it is.
+    /// The log level.
     pub level: Level,
-    /// What it is, in words.
+    /// The log message.
     pub message: String,
-    /// What it is about.
+    /// The event's structured fields.
     pub fields: Vec<(&'static str, FieldValue)>,
 }
 
 /// A field's value.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum FieldValue {
-    /// A text that is quoted in a line.
+    /// A string, which is quoted in text output.
     Text(String),
-    /// Something that has a form of its own.
+    /// A value formatted with `Debug` or `Display`, which is not quoted.
     Plain(String),
-    /// A number or a truth.
+    /// A number or boolean.
     Json(Value),
 }
 
 impl Record {
-    /// What an event says.
+    /// Builds a record from a tracing event.
     pub(super) fn of(event: &Event<'_>, time: UtcTime) -> Self {
         let mut record = Record {
             time,
@@ -60,7 +60,7 @@ impl Record {
         record
     }
 
-    /// What is said where lines are missing.
+    /// Builds the warning that replaces dropped lines.
     pub(super) fn lost(lines: u64, time: UtcTime) -> Self {
         Record {
             time,
@@ -70,18 +70,18 @@ impl Record {
         }
     }
 
-    /// The message and the fields, for whoever stamps time and level by himself.
+    /// Formats the message and fields, for destinations that add the time and level themselves.
     pub(super) fn text(&self) -> String {
         let mut text = escaped(&self.message);
         for (name, value) in &self.fields {
             let blank = if text.is_empty() { "" } else { " " };
-            // Writing to a text doesn't fail.
-            let _ = write!(text, "{blank}{name}={}", value.in_a_line());
+            // Writing to a `String` cannot fail.
+            let _ = write!(text, "{blank}{name}={}", value.escaped_text());
         }
         text
     }
 
-    /// A whole line, without its end.
+    /// Formats a complete log line, without the newline.
     pub(super) fn line(&self, form: Form) -> String {
         match form {
             Form::Text => format!("{}Z {:>5} {}", self.time, self.level, self.text()),
@@ -89,7 +89,7 @@ impl Record {
         }
     }
 
-    /// The severity as syslog counts it.
+    /// Returns the syslog severity number.
     pub(super) fn severity(&self) -> u8 {
         match self.level {
             Level::ERROR => 3,
@@ -119,7 +119,7 @@ impl Record {
 }
 
 impl FieldValue {
-    /// As it is, for a destination that keeps values apart.
+    /// Returns the unescaped value, for destinations with structured fields.
     pub(super) fn raw(&self) -> String {
         match self {
             FieldValue::Text(text) | FieldValue::Plain(text) => text.clone(),
@@ -127,7 +127,7 @@ impl FieldValue {
         }
     }
 
-    fn in_a_line(&self) -> String {
+    fn escaped_text(&self) -> String {
         match self {
             FieldValue::Text(text) => format!("{text:?}"),
             FieldValue::Plain(text) => escaped(text),
@@ -173,7 +173,7 @@ impl Visit for Record {
     }
 }
 
-/// The text, or as much of it as fits.
+/// Truncates `text` to at most `bytes`, at a character boundary.
 pub(super) fn cut(mut text: String, bytes: usize) -> String {
     let mut ends = (0..=bytes.min(text.len())).rev();
     let end = ends.find(|end| text.is_char_boundary(*end));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_whatever_it_says() {
+    fn control_characters_are_escaped_in_text_and_json() {
         assert_eq!(
             record().line(Form::Text),
             "2016-05-04T03:02:01.123456Z  WARN two\\nlines\\u{1b}[2J host=\"a \\\"b\\\"\\n\" error=x\\ny count=7"
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_is_cut_between_characters() {
+    fn long_text_is_truncated_at_a_character_boundary() {
         assert_eq!(cut("aé".into(), 2), "a");
         assert_eq!(cut("aé".into(), 3), "aé");
     }

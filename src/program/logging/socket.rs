@@ -5,17 +5,17 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long one try waits for a daemon that doesn't read.
+/// Timeout for one send to a log daemon that is not reading.
 pub(super) const SEND_LIMIT: Duration = Duration::from_secs(1);
 
-/// Sends a datagram, and waits a moment where the other end is slow.
+/// Sends a datagram, blocking for at most `SEND_LIMIT`.
 pub(super) fn send(message: &[u8], path: &str) -> io::Result<()> {
     let socket = UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(SEND_LIMIT))?;
     socket.send_to(message, path).map(drop)
 }
 
-/// What this program is called.
+/// Returns the program's name, from `argv[0]`.
 pub(super) fn program() -> String {
     let program = std::env::args_os().next().unwrap_or_default();
     let name = Path::new(&program).file_name().unwrap_or_default();

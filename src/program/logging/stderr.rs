@@ -9,8 +9,8 @@ use nix::sys::stat::fstat;
 use super::record::{Form, Record};
 use super::stream::Stream;
 
-/// Standard error by a descriptor of our own: that of the standard library has a lock, which a write
-/// that blocks would keep from everybody.
+/// Writes to a duplicate of the stderr descriptor. The standard library's handle has a lock, which a blocked write
+/// would hold against all other threads.
 pub(super) struct Stderr {
     to: Option<File>,
     form: Form,
@@ -19,7 +19,7 @@ pub(super) struct Stderr {
 }
 
 impl Stderr {
-    /// Standard error as it is now.
+    /// Duplicates the current stderr descriptor.
     pub(super) fn new(form: Form) -> Self {
         let stderr = io::stderr();
         let to = stderr.as_fd().try_clone_to_owned().ok().map(File::from);
@@ -36,15 +36,15 @@ impl Stderr {
         let (form, is_journal) = (self.form, self.is_journal);
         self.stream.write(to, || match (is_journal, form) {
             (false, form) => record.line(form),
-            // The journal stamps time and level by itself.
+            // The journal records the time and level itself.
             (true, Form::Text) => format!("<{}>{}", record.severity(), record.text()),
             (true, Form::Json) => format!("<{}>{}", record.severity(), record.line(form)),
         })
     }
 }
 
-/// Whether systemd's journal reads it: it names the device and the inode of what it gave us, because
-/// a shell in between may have put something else in its place.
+/// Whether `file` is connected to the journal. Compares its device and inode with `JOURNAL_STREAM`, because an
+/// intermediate shell may have redirected stderr.
 fn is_journal(file: &File) -> bool {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else {
         return false;

@@ -2,15 +2,14 @@
 
 use std::io::{self, Write};
 
-/// The rest of a line that was not taken whole.
+/// Holds the unwritten remainder of a partially written line.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     rest: Vec<u8>,
 }
 
 impl Stream {
-    /// Writes a line. After an error the next call goes on where this one ended, so it must be for
-    /// the same line.
+    /// Writes a line. After an error, the next call resumes at the same position, so it must be for the same line.
     pub(super) fn write(
         &mut self,
         to: &mut impl Write,
@@ -23,7 +22,7 @@ impl Stream {
         while !self.rest.is_empty() {
             match to.write(&self.rest) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(taken) => drop(self.rest.drain(..taken.min(self.rest.len()))),
+                Ok(written) => drop(self.rest.drain(..written.min(self.rest.len()))),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -36,10 +35,10 @@ impl Stream {
 mod tests {
     use super::*;
 
-    /// Takes three bytes, then fails once, and so on.
+    /// A writer that alternates between failing and accepting up to three bytes.
     #[derive(Default)]
     struct Full {
-        taken: Vec<u8>,
+        written: Vec<u8>,
         is_full: bool,
     }
 
@@ -49,9 +48,9 @@ mod tests {
             if self.is_full {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            let taken = bytes.len().min(3);
-            self.taken.extend_from_slice(&bytes[..taken]);
-            Ok(taken)
+            let written = bytes.len().min(3);
+            self.written.extend_from_slice(&bytes[..written]);
+            Ok(written)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -60,11 +59,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_taken_in_parts_is_whole() {
+    fn partially_written_lines_are_completed_on_retry() {
         let (mut stream, mut full) = (Stream::default(), Full::default());
         for line in ["first line", "second"] {
             while stream.write(&mut full, || line.to_owned()).is_err() {}
         }
-        assert_eq!(full.taken, b"first line\nsecond\n");
+        assert_eq!(full.written, b"first line\nsecond\n");
     }
 }

@@ -7,20 +7,20 @@ use super::socket::{program, send};
 use crate::config::FACILITIES;
 
 const SOCKET: &str = "/dev/log";
-/// The longest message: what rsyslog takes by default. The tail of a longer one is lost.
+/// Maximum message size, which is rsyslog's default limit. Longer messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 8192;
 
-/// LOG_USER, as syslog(3) takes it where nothing is said.
+/// `LOG_USER`, the default facility of syslog(3).
 const FACILITY_DEFAULT: u8 = 1;
 
-/// The syslog daemon, as this facility.
+/// The syslog destination, with its facility number.
 pub(super) struct Syslog(u8);
 
 impl Syslog {
-    /// Under this facility's name.
+    /// Creates the destination for a facility name such as `LOG_DAEMON`.
     pub(super) fn new(facility: &str) -> Self {
-        let is_it = |name: &&str| facility.strip_prefix("LOG_") == Some(*name);
-        let known = (0..).zip(FACILITIES).find(|(_, name)| is_it(name));
+        let is_match = |name: &&str| facility.strip_prefix("LOG_") == Some(*name);
+        let known = (0..).zip(FACILITIES).find(|(_, name)| is_match(name));
         Syslog(known.map_or(FACILITY_DEFAULT, |(number, _)| number))
     }
 

@@ -8,13 +8,13 @@ use super::queue::{Entry, Queue};
 use super::record::Record;
 use crate::clock;
 
-/// The pause before a line that could not be written is tried again.
+/// Delay before a failed write is retried.
 const RETRY: Duration = Duration::from_millis(250);
-/// How long the thread waits for a line before it waits again.
+/// Timeout of one wait on an empty queue, after which the thread simply waits again.
 const WAIT_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Starts the thread of a destination, which ends with the process. `write` may block: only this thread waits for it. An
-/// error means that the same record is to be tried again later.
+/// Starts a destination's writer thread, which runs until the process exits. `write` may block, which delays only this
+/// thread. After an error, the same record is retried.
 pub(super) fn start(
     name: &'static str,
     mut write: impl FnMut(&Record) -> io::Result<()> + Send + 'static,
@@ -28,8 +28,8 @@ pub(super) fn start(
                 None => continue,
             };
             while let Err(error) = write(&record) {
-                // For the other destinations, and for this one when it works again.
-                if queue.fails() {
+                // Log the first failure. It reaches the other destinations, and this one once it recovers.
+                if queue.mark_failing() {
                     tracing::error!(destination = name, %error, "failed to write to log destination; queueing lines");
                 }
                 std::thread::park_timeout(RETRY);

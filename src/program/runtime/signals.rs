@@ -6,21 +6,20 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::program::DaemonError;
 use crate::program::Stop;
 
-/// The signals that end a program: heard from the moment this is made, so that one which comes
-/// while everything starts is not lost.
+/// Handlers for SIGTERM and SIGINT. They are installed on creation, so a signal during startup is not lost.
 pub(crate) struct End {
     term: Signal,
     interrupt: Signal,
 }
 
 impl End {
-    /// Listens from now on. Without it the signals end a program as they do any other.
+    /// Installs the handlers on `runtime`. Until then, the signals terminate the process by default.
     pub(crate) fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
         let _inside = runtime.enter();
         End::here()
     }
 
-    /// The same on the runtime that this is called on.
+    /// Installs the handlers on the current runtime.
     pub(crate) fn here() -> Result<Self, DaemonError> {
         let listen = |kind| {
             signal(kind).map_err(|error| DaemonError::failed("installing signal handlers", error))
@@ -31,7 +30,7 @@ impl End {
         })
     }
 
-    /// Returns when SIGTERM or SIGINT comes.
+    /// Waits for SIGTERM or SIGINT.
     pub(crate) async fn wait(mut self) {
         tokio::select! {
             _ = self.term.recv() => tracing::info!("SIGTERM: draining"),
@@ -40,23 +39,23 @@ impl End {
     }
 }
 
-/// A stop that SIGTERM and SIGINT ask for, for a program that does its work on threads.
+/// Returns a [`Stop`] that SIGTERM or SIGINT sets, for programs that work on threads.
 pub(crate) fn stop_at_end(runtime: &Runtime) -> Result<Stop, DaemonError> {
     let (end, stop) = (End::listen(runtime)?, Stop::default());
-    let asked = stop.clone();
+    let on_signal = stop.clone();
     runtime.spawn(async move {
         end.wait().await;
-        asked.stop();
+        on_signal.stop();
     });
     Ok(stop)
 }
 
-/// SIGHUP: listened for from the very start, because it would end a program that doesn't. One that
-/// comes before anybody waits for it is kept, and several are one.
+/// The SIGHUP handler, installed at the very start because the default action terminates the process. Signals that
+/// arrive before the next wait are kept and coalesced.
 pub(crate) struct Hangups(Signal);
 
 impl Hangups {
-    /// Listens from now on.
+    /// Installs the handler on `runtime`.
     pub(crate) fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
         let _inside = runtime.enter();
         signal(SignalKind::hangup())
@@ -64,13 +63,13 @@ impl Hangups {
             .map_err(|error| DaemonError::failed("installing signal handlers", error))
     }
 
-    /// Returns when SIGHUP comes; false if none can come any more.
+    /// Waits for SIGHUP. Returns false if no more signals can arrive.
     pub(crate) async fn next(&mut self) -> bool {
         self.0.recv().await.is_some()
     }
 }
 
-/// The runtime of a program. Whatever still runs on it when it is over is left behind.
+/// Builds the program's Tokio runtime. Tasks that are still running at shutdown are abandoned.
 pub(crate) fn runtime() -> Result<Runtime, DaemonError> {
     Builder::new_multi_thread()
         .worker_threads(2)

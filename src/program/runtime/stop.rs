@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::clock;
 
-/// Shared by everything that must end together.
+/// A shutdown flag, shared by all threads that must stop together.
 #[derive(Debug, Clone, Default)]
 pub struct Stop {
     inner: Arc<Inner>,
@@ -25,16 +25,16 @@ struct Inner {
 /// Why a sleep ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Woken {
-    /// It is time to end.
+    /// Shutdown was requested.
     Stop,
-    /// The time has come.
+    /// The deadline passed.
     Due,
-    /// Somebody rang.
+    /// Another thread called [`Stop::ring`].
     Rung,
 }
 
 impl Stop {
-    /// Time to end.
+    /// Requests shutdown and wakes all sleeping threads.
     pub fn stop(&self) {
         let _guard = self.inner.lock.lock();
         self.inner.since.get_or_init(clock::now);
@@ -42,35 +42,35 @@ impl Stop {
         self.inner.changed.notify_all();
     }
 
-    /// Whether it is time to end.
+    /// Whether shutdown was requested.
     pub fn is_set(&self) -> bool {
         self.inner.flag.load(Ordering::SeqCst)
     }
 
-    /// Since when it is time to end.
+    /// Returns the time at which shutdown was first requested.
     pub fn since(&self) -> Option<Instant> {
         self.inner.since.get().copied()
     }
 
-    /// The flag, for loops that look at it themselves.
+    /// Returns the raw flag, for loops that poll it.
     pub fn flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.inner.flag)
     }
 
-    /// Sleeps until `when`; true, at once, when it is time to end.
+    /// Sleeps until `when`. Returns true as soon as shutdown is requested.
     pub fn wait_until(&self, when: Instant) -> bool {
         self.wait_until_or(when, &AtomicBool::new(false)) == Woken::Stop
     }
 
-    /// Sets the flag, and wakes whoever waits for it.
+    /// Sets the wake-up flag `rung` and wakes any thread that waits on it in [`Stop::wait_until_or`].
     pub fn ring(&self, rung: &AtomicBool) {
         let _guard = self.inner.lock.lock();
         rung.store(true, Ordering::SeqCst);
         self.inner.changed.notify_all();
     }
 
-    /// Sleeps until `when`, or until it is time to end, or until the flag is set, which is cleared
-    /// again. The end comes before everything, and what is due before what rang.
+    /// Sleeps until `when`, shutdown, or the wake-up flag `rung`, which it then clears. Shutdown takes priority over
+    /// the deadline, and the deadline over the flag.
     pub fn wait_until_or(&self, when: Instant, rung: &AtomicBool) -> Woken {
         let mut guard = self.inner.lock.lock();
         loop {
@@ -97,7 +97,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn a_ring_wakes_once_and_is_kept_for_who_is_busy() {
+    fn wake_up_fires_once_and_is_kept_until_the_next_wait() {
         let (stop, rung) = (Stop::default(), Arc::new(AtomicBool::new(false)));
         stop.ring(&rung);
         assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_comes_before_a_ring_and_a_round_is_not_starved_by_rings() {
+    fn shutdown_and_deadline_take_priority_over_a_wake_up() {
         let (stop, rung) = (Stop::default(), AtomicBool::new(true));
         assert_eq!(stop.wait_until_or(clock::now(), &rung), Woken::Due);
         stop.stop();

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::clock;
 use crate::program::DaemonError;
 
-/// Does something that may hang for ever, as a disk or a resolver can, and waits no longer than this. If it
-/// hangs, the thread of this name does, and nobody else.
+/// Runs `work` in a named thread and waits at most `limit`. For operations that can hang forever, such as disk or
+/// resolver calls: only that thread stays blocked.
 pub(crate) fn within<T: Send + 'static>(
     name: &str,
     limit: Duration,
@@ -20,19 +20,19 @@ pub(crate) fn within<T: Send + 'static>(
     })
 }
 
-/// Begins something in a thread of this name. What comes of it can be waited for, and needn't be.
+/// Runs `work` in a named thread. Returns a receiver for the result, which the caller may ignore.
 pub(crate) fn begin<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Receiver<T>> {
     let (sender, done) = channel();
     let thread = std::thread::Builder::new().name(name.to_owned());
-    // Nobody waits any more for what is late.
+    // The send fails if the caller has stopped waiting, which is harmless.
     thread.spawn(move || drop(sender.send(work())))?;
     Ok(done)
 }
 
-/// Threads that end when they are told to stop: the name of each, and what hears of its end.
+/// A set of threads that stop on request. Holds each thread's name and a receiver that signals its exit.
 #[derive(Debug, Default)]
 pub(crate) struct Workers(Vec<(String, Receiver<()>)>);
 
@@ -43,7 +43,7 @@ impl Workers {
         name: String,
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), DaemonError> {
-        // Threads come and go with reloads; those that have ended are forgotten.
+        // Reloads start and stop threads, so remove those that have exited.
         let runs = |end: &Receiver<()>| end.try_recv() == Err(TryRecvError::Empty);
         self.0.retain(|(_, end)| runs(end));
         let end = begin(&name, work)
@@ -52,7 +52,7 @@ impl Workers {
         Ok(())
     }
 
-    /// Waits for all of them, at most for `limit`; returns the names of those still busy.
+    /// Waits at most `limit` for all threads, and returns the names of those still running.
     pub(crate) fn join(self, limit: Duration) -> Vec<String> {
         let deadline = clock::now() + limit;
         let is_busy = |(_, end): &(String, Receiver<()>)| {

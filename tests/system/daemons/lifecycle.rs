@@ -1,5 +1,5 @@
-//! The programs as daemons: whatever becomes of the log, the disk, the clock and the service manager,
-//! probes keep their beat; and what a process says of itself and keeps from others.
+//! Tests that polling stays on schedule despite faults in logging, the disk, the clock and the service manager. Also
+//! covers readiness notifications and process hardening.
 
 use std::fs::{self, File};
 use std::io::{IoSliceMut, Read};
@@ -21,8 +21,8 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::Signal;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
-/// What a program gets to end in, what its log gets, and a second for this machine.
-const END_LIMIT: Duration = Duration::from_secs(7);
+/// Maximum shutdown time: the drain timeout, the log flush timeout, and a second of margin.
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(7);
 
 fn agent(site: &Site) -> Command {
     let mut command = Command::new(program("ceilometer-polling-ha"));
@@ -36,7 +36,7 @@ fn collector(site: &Site) -> Command {
     command
 }
 
-/// A wall clock that is off by what a file says.
+/// Runs the command under libfaketime, with its wall clock offset read from a file.
 fn with_clock<'c>(command: &'c mut Command, offset: &Path) -> &'c mut Command {
     let library = run(Command::new("sh").args(["-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"]));
     command
@@ -46,16 +46,16 @@ fn with_clock<'c>(command: &'c mut Command, offset: &Path) -> &'c mut Command {
         .env("DONT_FAKE_MONOTONIC", "1")
 }
 
-/// A node boots with a clock that is a day ahead, which is set right a little later.
+/// A node boots with its clock a day ahead, and the clock is corrected shortly afterwards.
 #[test]
-fn a_clock_that_is_set_begins_another_life() {
+fn agent_starts_a_new_epoch_when_its_clock_is_corrected() {
     let site = Site::new();
     let _collector = site.collector();
     let offset = site.path("offset");
     fs::write(&offset, "+86400\n").unwrap();
     let mut command = agent(&site);
     let _agent = Process::start(with_clock(&mut command, &offset), &site.path("err"));
-    wait_for("its life to be refused", || {
+    wait_for("its epoch to be rejected", || {
         (site.messages("epoch_ahead") > 0).then_some(())
     });
     assert_eq!(site.number("SELECT count(*) FROM ha_state"), 0);
@@ -63,9 +63,9 @@ fn a_clock_that_is_set_begins_another_life() {
     site.wait_for_agent(0);
 }
 
-/// NTP is dead on a node that lives: it must not look like one that doesn't.
+/// A running node whose NTP has failed must not look like a dead node.
 #[test]
-fn a_host_whose_clock_is_off_is_not_silent() {
+fn host_with_a_skewed_clock_is_not_reported_as_silent() {
     let site = Site::new();
     let _collector = site.collector();
     let offset = site.path("offset");
@@ -73,7 +73,7 @@ fn a_host_whose_clock_is_off_is_not_silent() {
     let mut command = agent(&site);
     let agent = Process::start(with_clock(&mut command, &offset), &site.path("err"));
     site.wait_for_agent(0);
-    // Where most clocks are off it is the collector's own.
+    // Add two hosts with correct clocks. If most hosts are skewed, the collector's own clock is considered wrong.
     let others = ["node-2", "node-3"];
     let mut seq = 0;
     let mut wait_for_storage = |key: &str, expected: &str| {
@@ -101,22 +101,22 @@ fn a_host_whose_clock_is_off_is_not_silent() {
     wait_for_storage("reason", "silent");
 }
 
-/// Another secret than the site's, which is a published one that every daemon warns of.
-fn quiet(command: &mut Command) -> &mut Command {
+/// Overrides the site's secret, which is a published one and makes every daemon log a warning.
+fn with_strong_secret(command: &mut Command) -> &mut Command {
     command.env(
         "OS_PUBLISHER__TELEMETRY_SECRET",
         "one-that-nobody-published",
     )
 }
 
-/// The agent has sent nothing but good readings so far, and goes on to do so, round after round.
+/// Asserts that the agent keeps publishing readings and has missed no poll.
 #[track_caller]
-fn assert_the_beat_goes_on(site: &Site) {
+fn assert_polling_continues(site: &Site) {
     let sent = "readings_published_total";
     let url = site.url();
     let series = format!("{sent}{{publisher=\"{url}\",result=\"sent\"}}");
     let before = site.metric(Daemon::Agent, &series);
-    // Five readings a round: eight rounds, four seconds.
+    // Five readings per poll: eight polls take four seconds.
     wait_until("eight rounds more", || {
         match site.metric(Daemon::Agent, &series) {
             now if now >= before + 40 => Ok(()),
@@ -130,25 +130,25 @@ fn assert_the_beat_goes_on(site: &Site) {
     }
 }
 
-/// Lines of the log that this destination lost.
+/// Returns the number of log lines dropped for this destination.
 fn lines_lost(site: &Site, destination: &str) -> u64 {
     let series = format!("log_lines_lost_total{{destination=\"{destination}\"}}");
     site.metric(Daemon::Agent, &series)
 }
 
-/// Sends SIGTERM and checks that the end comes in time.
+/// Sends SIGTERM and asserts a clean exit within `SHUTDOWN_LIMIT`.
 #[track_caller]
-fn end(process: Process) {
+fn assert_shuts_down(process: Process) {
     let since = clock::now();
     assert_eq!(process.terminate().code(), Some(0));
     let took = clock::now().saturating_duration_since(since);
-    assert!(took < END_LIMIT, "the end took {took:?}");
+    assert!(took < SHUTDOWN_LIMIT, "shutdown took {took:?}");
 }
 
 mod log {
     use super::*;
 
-    /// Sources that log thousands of lines a second, beside the one that is watched.
+    /// Adds sources that log thousands of lines per second, next to the source under test.
     fn flood(site: &Site) {
         let path = site.path("pipeline_ha.yaml");
         let text = fs::read_to_string(&path).unwrap();
@@ -173,7 +173,7 @@ mod log {
     }
 
     #[test]
-    fn a_full_pipe_delays_no_round_and_what_it_cost_is_said() {
+    fn full_stderr_pipe_delays_no_poll_and_dropped_lines_are_reported() {
         let site = Site::new();
         let _collector = site.collector();
         let mut command = agent(&site);
@@ -186,27 +186,27 @@ mod log {
         wait_for("lines to be lost", || {
             (lines_lost(&site, "stderr") > 0).then_some(())
         });
-        assert_the_beat_goes_on(&site);
+        assert_polling_continues(&site);
 
-        // Somebody reads again, and learns that something is missing.
+        // Resume reading the pipe, and expect a notice about the dropped lines.
         fcntl(reader.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
-        let mut heard = String::new();
+        let mut received = String::new();
         let mut chunk = [0; 65536];
-        wait_for("the loss to be said", || {
+        wait_for("the loss to be logged", || {
             while let Ok(count @ 1..) = reader.read(&mut chunk) {
-                heard += &String::from_utf8_lossy(&chunk[..count]);
+                received += &String::from_utf8_lossy(&chunk[..count]);
             }
-            heard.contains("log lines dropped").then_some(())
+            received.contains("log lines dropped").then_some(())
         });
-        let whole = heard.lines().filter(|line| line.contains("Z "));
-        assert!(whole.count() > 10_000, "what waited is written");
+        let whole = received.lines().filter(|line| line.contains("Z "));
+        assert!(whole.count() > 10_000, "queued lines are written");
 
-        // And it ends although nobody reads once more.
-        end(agent);
+        // The agent must shut down although the pipe is stalled again.
+        assert_shuts_down(agent);
     }
 
     #[test]
-    fn a_complaint_that_nobody_reads_delays_no_start() {
+    fn startup_warning_to_a_full_stderr_pipe_does_not_block_startup() {
         let site = Site::new();
         let _collector = site.collector();
         let (_reader, writer) = std::io::pipe().unwrap();
@@ -223,8 +223,8 @@ mod log {
         .unwrap();
         let agent = Process::start_with_stderr(&mut command, writer.into(), &site.path("out"));
         site.wait_for_health(Daemon::Agent);
-        assert_the_beat_goes_on(&site);
-        end(agent);
+        assert_polling_continues(&site);
+        assert_shuts_down(agent);
     }
 
     fn lines(path: &Path) -> usize {
@@ -232,11 +232,11 @@ mod log {
     }
 
     #[test]
-    fn a_file_is_followed_however_it_is_rotated() {
+    fn log_file_survives_rotation_by_rename_and_truncation() {
         let site = Site::new();
         let (log, moved) = (site.path("logs/agent.log"), site.path("logs/agent.log.1"));
         let mut command = agent(&site);
-        quiet(&mut command)
+        with_strong_secret(&mut command)
             .env("OS_DEFAULT__DEBUG", "true")
             .env("OS_DEFAULT__USE_STDERR", "false")
             .env("OS_DEFAULT__LOG_FILE", &log);
@@ -249,7 +249,7 @@ mod log {
             0o640
         );
 
-        // As logrotate's copytruncate does.
+        // Truncate the file, like logrotate's `copytruncate`.
         File::options()
             .write(true)
             .truncate(true)
@@ -257,14 +257,14 @@ mod log {
             .unwrap();
         wait_for("lines in the same file", || (lines(&log) > 5).then_some(()));
         assert!(!fs::read(&log).unwrap().contains(&0), "a hole in the file");
-        end(agent);
+        assert_shuts_down(agent);
         let text = fs::read_to_string(&log).unwrap();
         assert!(text.contains("agent stopped"), "{text}");
         assert_eq!(lines(&site.path("err")), 0);
     }
 
     #[test]
-    fn a_log_file_that_can_t_be_opened_keeps_no_node_unwatched() {
+    fn agent_runs_and_retries_when_the_log_file_cannot_be_opened() {
         let site = Site::new();
         let _collector = site.collector();
         fs::write(site.path("file"), "").unwrap();
@@ -276,21 +276,21 @@ mod log {
         site.wait_for_agent(0);
         agent.wait_for_log("failed to open log file");
         fs::remove_file(site.path("file")).unwrap();
-        wait_for("what waited", || {
+        wait_for("the queued log lines", || {
             let text = fs::read_to_string(site.path("file/agent.log")).unwrap_or_default();
             text.contains("agent started").then_some(())
         });
-        end(agent);
+        assert_shuts_down(agent);
     }
 
     #[test]
-    fn lines_in_json_are_objects() {
+    fn json_logging_writes_one_object_per_line() {
         let site = Site::new();
         let mut command = agent(&site);
-        quiet(&mut command).env("OS_DEFAULT__USE_JSON", "true");
+        with_strong_secret(&mut command).env("OS_DEFAULT__USE_JSON", "true");
         let agent = Process::start(&mut command, &site.path("err"));
         site.wait_for_health(Daemon::Agent);
-        end(agent);
+        assert_shuts_down(agent);
         let text = fs::read_to_string(site.path("err")).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
         let lines: Vec<serde_json::Value> = lines.collect();
@@ -304,7 +304,7 @@ mod log {
     }
 
     #[test]
-    fn where_the_journal_reads_stderr_lines_have_their_priority() {
+    fn stderr_lines_have_a_priority_prefix_only_under_the_journal() {
         let site = Site::new();
         let path = site.path("err");
         let file = File::create(&path).unwrap().metadata().unwrap();
@@ -314,7 +314,7 @@ mod log {
             command.env("JOURNAL_STREAM", format!("{}:{inode}", file.st_dev()));
             let agent = Process::start(&mut command, &path);
             site.wait_for_health(Daemon::Agent);
-            end(agent);
+            assert_shuts_down(agent);
             let text = fs::read_to_string(&path).unwrap();
             let line = text
                 .lines()
@@ -323,8 +323,8 @@ mod log {
         }
     }
 
-    /// The program where /dev/log and the journal's socket are those of a folder.
-    fn with_sockets_of(folder: &Path, command: &Command) -> Command {
+    /// Wraps the command in a mount namespace where `/dev/log` and the journal socket point into `directory`.
+    fn with_sockets_of(directory: &Path, command: &Command) -> Command {
         let script = "
             mkdir dev; mount -t tmpfs none dev
             for name in null zero random urandom; do
@@ -347,11 +347,11 @@ mod log {
             ])
             .arg(command.get_program())
             .args(command.get_args())
-            .current_dir(folder);
+            .current_dir(directory);
         inside
     }
 
-    fn hear(socket: &UnixDatagram) -> Vec<u8> {
+    fn receive(socket: &UnixDatagram) -> Vec<u8> {
         let mut datagram = vec![0; 65536];
         let length = socket.recv(&mut datagram).expect("a datagram");
         datagram.truncate(length);
@@ -367,16 +367,16 @@ mod log {
     }
 
     #[test]
-    fn the_journal_gets_fields_and_delays_nothing() {
+    fn journal_receives_structured_fields_and_never_delays_polling() {
         let site = Site::new();
         let journal = listen(&site.path("journal"));
         let mut command = with_sockets_of(site.folder.path(), &agent(&site));
-        quiet(&mut command)
+        with_strong_secret(&mut command)
             .env("OS_DEFAULT__DEBUG", "true")
             .env("OS_DEFAULT__USE_JOURNAL", "true");
         let agent = Process::start(&mut command, &site.path("err"));
         let entry = loop {
-            let entry = String::from_utf8(hear(&journal)).unwrap();
+            let entry = String::from_utf8(receive(&journal)).unwrap();
             if entry.starts_with("MESSAGE=agent started ") {
                 break entry;
             }
@@ -396,18 +396,18 @@ mod log {
             "{entry}"
         );
         site.wait_for_health(Daemon::Agent);
-        // Nobody reads any more: its socket is soon full.
-        assert_the_beat_goes_on(&site);
-        end(agent);
+        // The test stops reading here, so the journal socket soon fills up.
+        assert_polling_continues(&site);
+        assert_shuts_down(agent);
         assert_eq!(
             fs::read_to_string(site.path("err")).unwrap(),
             "",
-            "stands for stderr"
+            "the journal replaces stderr"
         );
     }
 
     #[test]
-    fn a_syslog_daemon_that_stops_or_starts_anew_delays_nothing_and_misses_nothing() {
+    fn syslog_stall_or_restart_delays_no_poll_and_loses_no_lines() {
         let site = Site::new();
         let _collector = site.collector();
         let syslog = listen(&site.path("syslog"));
@@ -418,23 +418,23 @@ mod log {
             .env("OS_DEFAULT__SYSLOG_LOG_FACILITY", "LOG_LOCAL3");
         let agent = Process::start(&mut command, &site.path("err"));
         site.wait_for_health(Daemon::Agent);
-        // It doesn't read: the kernel keeps some ten datagrams, the rest waits in the agent.
-        assert_the_beat_goes_on(&site);
+        // The socket is not read yet: the kernel buffers about ten datagrams, and the agent queues the rest.
+        assert_polling_continues(&site);
         let head = format!(
             "<158>ceilometer-polling-ha[{}]: agent started ",
             agent.pid()
         );
         loop {
-            let line = String::from_utf8(hear(&syslog)).unwrap();
+            let line = String::from_utf8(receive(&syslog)).unwrap();
             if line.starts_with(&head) {
                 break;
             }
         }
 
-        // Another one takes its place, as after a restart, and gets what came in between.
+        // Simulate a syslog restart. The new daemon must receive the lines logged in between.
         drop(syslog);
         fs::remove_file(site.path("syslog")).unwrap();
-        assert_the_beat_goes_on(&site);
+        assert_polling_continues(&site);
         let messages = site.path("messages");
         let mut busybox = Command::new("nsenter");
         busybox
@@ -452,26 +452,26 @@ mod log {
         wait_until("a real syslogd's lines", || {
             let text = fs::read_to_string(&messages).unwrap_or_default();
             let line = text.lines().find(|line| line.contains("local3.debug"));
-            let is_ours = line.is_some_and(|line| line.contains("round completed"));
-            is_ours.then_some(()).ok_or(text)
+            let is_from_agent = line.is_some_and(|line| line.contains("round completed"));
+            is_from_agent.then_some(()).ok_or(text)
         });
         assert_eq!(lines_lost(&site, "syslog"), 0);
         busybox.kill();
-        end(agent);
+        assert_shuts_down(agent);
     }
 }
 
 mod disk {
     use super::*;
 
-    /// The state of a process in one letter.
+    /// Returns a process's state letter from `/proc/PID/stat`.
     fn state(pid: u32) -> Option<char> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         stat.rsplit_once(") ")?.1.chars().next()
     }
 
     #[test]
-    fn a_frozen_disk_delays_no_round_no_end_and_no_start() {
+    fn frozen_disk_does_not_block_polling_shutdown_or_startup() {
         let site = Site::new();
         let mut disk = Disk::at(&site.path("agent"));
         let _collector = site.collector();
@@ -486,42 +486,42 @@ mod disk {
         let first = Process::start(&mut command("first.log"), &site.path("first"));
         let epoch = site.wait_for_agent(0);
         disk.freeze();
-        assert_the_beat_goes_on(&site);
+        assert_polling_continues(&site);
 
-        // What hangs in the kernel can't be ended by anybody; all the rest has.
+        // Threads blocked in the kernel cannot be killed, so expect a zombie whose other threads have exited.
         let since = clock::now();
         first.signal(Signal::SIGTERM);
-        wait_for("the process to be over", || {
+        wait_for("the process to exit", || {
             (state(first.pid()) == Some('Z')).then_some(())
         });
         let took = clock::now().saturating_duration_since(since);
-        assert!(took < END_LIMIT, "the end took {took:?}");
+        assert!(took < SHUTDOWN_LIMIT, "shutdown took {took:?}");
 
-        // The next one starts beside what is left of it, which still has the port for HTTP.
+        // Start a second agent next to the zombie, which still holds the HTTP port.
         let mut second = command("second.log");
         second.env("OS_AGENT__HTTP_LISTEN", format!("{}:19182", site.ip));
         let second = Process::start(&mut second, &site.path("second"));
         let next = site.wait_for_agent(epoch);
-        for said in [
+        for message in [
             "failed to open log file",
             "cannot determine whether another agent is using",
             "state file unavailable",
         ] {
-            second.wait_for_log(said);
+            second.wait_for_log(message);
         }
 
         disk.thaw();
         let mut first = first;
         assert_eq!(first.wait().code(), Some(0));
-        wait_for("what waited", || {
+        wait_for("the queued log lines", || {
             let text = fs::read_to_string(logs("second.log")).ok()?;
             text.contains(&format!("epoch={next}")).then_some(())
         });
-        end(second);
+        assert_shuts_down(second);
     }
 
     #[test]
-    fn a_frozen_disk_of_the_collector_s_loses_nothing_that_was_received() {
+    fn frozen_collector_disk_loses_no_received_readings() {
         let site = Site::new();
         let mut disk = Disk::at(&site.path("collector"));
         let log = site.path("collector/collector.log");
@@ -533,7 +533,7 @@ mod disk {
         site.wait_for_agent(0);
         disk.freeze();
         let (before, _) = site.datagrams();
-        wait_until("the trouble to be told", || {
+        wait_until("the failure to be reported", || {
             match site.get(Daemon::Collector, "/readyz") {
                 Some((503, text)) if text.contains("database writes failing") => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -541,21 +541,21 @@ mod disk {
         });
         let (after, dropped) = site.datagrams();
         assert!(after >= before + 8, "{before} datagrams, then {after}");
-        end(agent);
+        assert_shuts_down(agent);
         disk.thaw();
         let sql = "SELECT (SELECT max(seq) FROM ha_observer) - (SELECT count(*) FROM sample)";
         wait_for("everything to be stored", || {
             (site.number(sql) == 0 && dropped == 0).then_some(())
         });
         site.assert_nothing_twice();
-        end(collector);
+        assert_shuts_down(collector);
     }
 }
 
 mod systemd {
     use super::*;
 
-    /// A service manager that listens.
+    /// A fake service manager that receives sd_notify messages.
     struct Manager {
         socket: UnixDatagram,
     }
@@ -576,13 +576,14 @@ mod systemd {
             Process::start(&mut command, &site.path("err"))
         }
 
-        fn hear(&self) -> String {
+        fn receive(&self) -> String {
             let mut text = [0; 4096];
             let length = self.socket.recv(&mut text).expect("a message");
             String::from_utf8(text[..length].to_vec()).unwrap()
         }
 
-        /// Waits until it is handed a socket, and keeps it open. Children of the test have it under the same number.
+        /// Waits for a socket sent to the file descriptor store, and keeps it open. The test's child processes inherit
+        /// it under the same number.
         fn keep_socket(&self) -> RawFd {
             for _ in 0..20 {
                 let mut text = [0; 4096];
@@ -599,32 +600,32 @@ mod systemd {
             panic!("no socket was handed over")
         }
 
-        /// Whether nothing comes for so long.
+        /// Whether no message arrives within `time`.
         fn is_silent_for(&self, time: Duration) -> bool {
             self.socket.set_read_timeout(Some(time)).unwrap();
-            let heard = self.socket.recv(&mut [0; 4096]);
+            let received = self.socket.recv(&mut [0; 4096]);
             self.socket
                 .set_read_timeout(Some(crate::support::LIMIT))
                 .unwrap();
-            heard.is_err()
+            received.is_err()
         }
 
         #[track_caller]
         fn wait_for(&self, what: &str) -> String {
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             for _ in 0..200 {
-                let message = self.hear();
+                let message = self.receive();
                 if message.contains(what) {
                     return message;
                 }
-                heard.push(message);
+                received.push(message);
             }
-            panic!("{what} was not said: {heard:?}")
+            panic!("{what} was not received: {received:?}")
         }
     }
 
     #[test]
-    fn ready_is_said_when_it_is_true_and_the_watchdog_is_fed_by_progress() {
+    fn collector_notifies_readiness_and_pings_the_watchdog_while_db_is_locked() {
         let site = Site::new();
         let manager = Manager::new(&site);
         let collector = manager.start(&site, collector(&site));
@@ -632,7 +633,8 @@ mod systemd {
         site.store_one(&reading("n", 1));
         manager.wait_for("WATCHDOG=1");
 
-        // Another program holds the database's lock: a restart would lose what waits for it.
+        // Watchdog pings must continue while another program locks the database, because a restart would lose the
+        // queued readings.
         let lock = Lock::hold(&site.database());
         site.send(&signed(&reading("n", 2)));
         site.wait_for_unready(Daemon::Collector, "database writes failing");
@@ -641,12 +643,13 @@ mod systemd {
         lock.release();
         collector.signal(Signal::SIGTERM);
         manager.wait_for("STOPPING=1");
-        end(collector);
+        assert_shuts_down(collector);
     }
 
-    /// The manager keeps the socket, as systemd does over a restart: nobody else gets the port, and what comes meanwhile waits.
+    /// The manager keeps the socket, as systemd does across a restart, so the port stays bound and incoming datagrams
+    /// are buffered.
     #[test]
-    fn the_port_and_what_comes_to_it_outlive_a_collector() {
+    fn stored_socket_keeps_port_and_datagrams_across_a_restart() {
         let site = Site::new();
         let manager = Manager::new(&site);
         let first = manager.start(&site, collector(&site));
@@ -660,7 +663,10 @@ mod systemd {
             .1
             .parse::<u16>()
             .unwrap();
-        assert!(UdpSocket::bind((site.ip, port)).is_err(), "it is free");
+        assert!(
+            UdpSocket::bind((site.ip, port)).is_err(),
+            "the port is free"
+        );
         site.send(&signed(&reading("n", 1)));
         let mut next = Command::new("sh");
         let hand_over = format!("exec 3<&{kept}; export LISTEN_FDS=1 LISTEN_PID=$$; exec \"$@\"");
@@ -673,7 +679,7 @@ mod systemd {
     }
 
     #[test]
-    fn ready_is_not_said_by_who_can_t_do_its_job() {
+    fn collector_that_cannot_bind_does_not_notify_readiness() {
         let site = Site::new();
         let first = site.collector();
         let manager = Manager::new(&site);
@@ -683,12 +689,12 @@ mod systemd {
         assert_eq!(second.wait().code(), Some(1));
         second.wait_for_log("binding UDP");
         assert!(manager.is_silent_for(Duration::from_millis(100)));
-        end(first);
+        assert_shuts_down(first);
     }
 
-    /// Its wall clock goes back by an hour, and neither the watchdog's beat nor the log's file minds.
+    /// Steps the agent's wall clock back by a day. Watchdog pings, polling and log rotation must be unaffected.
     #[test]
-    fn a_clock_that_is_stepped_stops_no_beat() {
+    fn clock_step_does_not_stop_watchdog_pings_or_polling() {
         let site = Site::new();
         let _collector = site.collector();
         let (manager, log) = (Manager::new(&site), site.path("agent.file"));
@@ -699,7 +705,7 @@ mod systemd {
             .env("OS_DEFAULT__DEBUG", "true")
             .env("OS_DEFAULT__LOG_FILE", &log);
         let agent = manager.start(&site, command);
-        assert_eq!(manager.hear(), "READY=1\nSTATUS=running");
+        assert_eq!(manager.receive(), "READY=1\nSTATUS=running");
         site.wait_for_health(Daemon::Agent);
         fs::write(&offset, "-86400\n").unwrap();
         wait_for("a line of yesterday", || {
@@ -709,16 +715,16 @@ mod systemd {
         });
         fs::rename(&log, site.path("agent.file.1")).unwrap();
         for _ in 0..4 {
-            assert_eq!(manager.hear(), "WATCHDOG=1");
+            assert_eq!(manager.receive(), "WATCHDOG=1");
         }
-        assert_the_beat_goes_on(&site);
+        assert_polling_continues(&site);
         assert!(
             fs::metadata(&log).unwrap().len() > 0,
             "the rotation is noticed"
         );
         agent.signal(Signal::SIGTERM);
         manager.wait_for("STOPPING=1");
-        end(agent);
+        assert_shuts_down(agent);
     }
 }
 
@@ -726,7 +732,7 @@ mod process {
     use super::*;
 
     #[test]
-    fn a_second_one_is_refused_by_name_and_a_dead_one_is_no_obstacle() {
+    fn second_daemon_is_rejected_until_the_first_has_died() {
         let site = Site::new();
         for (daemon, make) in [
             (Daemon::Collector, collector as fn(&Site) -> Command),
@@ -736,19 +742,19 @@ mod process {
             site.wait_for_health(daemon);
             let mut second = Process::start(&mut make(&site), &site.path("second"));
             assert_eq!(second.wait().code(), Some(1));
-            let said = format!("already running as process {}", first.pid());
-            second.wait_for_log(&said);
+            let message = format!("already running as process {}", first.pid());
+            second.wait_for_log(&message);
             first.kill();
             let third = Process::start(&mut make(&site), &site.path("third"));
             site.wait_for_health(daemon);
-            end(third);
+            assert_shuts_down(third);
         }
     }
 
-    /// Every file below a folder with its mode.
-    fn modes(folder: &Path) -> Vec<(String, u32)> {
+    /// Returns the name and mode of each entry in a directory.
+    fn modes(directory: &Path) -> Vec<(String, u32)> {
         let mut found = Vec::new();
-        for entry in fs::read_dir(folder).unwrap() {
+        for entry in fs::read_dir(directory).unwrap() {
             let entry = entry.unwrap();
             let mode = entry.metadata().unwrap().permissions().mode() & 0o7777;
             found.push((entry.file_name().into_string().unwrap(), mode));
@@ -758,7 +764,7 @@ mod process {
     }
 
     #[test]
-    fn files_are_for_the_owner_and_the_group_whatever_the_umask() {
+    fn created_files_are_closed_to_others_regardless_of_umask() {
         let site = Site::new();
         let _ = (site.agent_config(), site.collector_config(""));
         let state = site.path("state/both");
@@ -805,11 +811,11 @@ mod process {
         }
         assert_eq!(modes(&site.path("logs")), [("log".to_owned(), 0o640)]);
         assert_eq!(modes(&site.path("state")), [("both".to_owned(), 0o750)]);
-        end(both);
+        assert_shuts_down(both);
     }
 
     #[test]
-    fn memory_is_locked_where_it_may_be_and_grows_none() {
+    fn memory_locking_does_not_inflate_resident_size() {
         let site = Site::new();
         let mut resident = Vec::new();
         for is_locked in [true, false] {
@@ -819,7 +825,7 @@ mod process {
             site.wait_for_health(Daemon::Agent);
             assert_eq!(agent.status("VmLck") > 0, is_locked);
             resident.push(agent.status("VmRSS"));
-            end(agent);
+            assert_shuts_down(agent);
         }
         assert!(
             resident[0] < resident[1] * 5 / 4,
@@ -827,7 +833,7 @@ mod process {
         );
     }
 
-    /// Somebody without any rights but to ping, as which an agent need not run as root.
+    /// Wraps the command to run as `nobody`, with only the capabilities to ping and to read the test's files.
     fn as_nobody(site: &Site, limit: &str, command: &Command) -> Command {
         let state = site.path("agent");
         fs::create_dir_all(&state).unwrap();
@@ -852,7 +858,7 @@ mod process {
     }
 
     #[test]
-    fn without_the_right_to_lock_memory_it_goes_on() {
+    fn agent_runs_without_permission_to_lock_memory() {
         let site = Site::new();
         let _collector = site.collector();
         let mut command = as_nobody(&site, "--memlock=8388608", &agent(&site));
@@ -860,13 +866,13 @@ mod process {
         site.wait_for_agent(0);
         assert_eq!(agent.status("VmLck"), 0);
         agent.wait_for_log("memory is not locked");
-        end(agent);
+        assert_shuts_down(agent);
     }
 
-    /// The memory of a process is open to others of its user unless it says otherwise, which shows in
-    /// whom its files in /proc belong to; and a core would be left where it runs.
+    /// A non-dumpable process is closed to other processes of its user, which shows as root owning its `/proc` files. A
+    /// core dump would appear in its working directory.
     #[test]
-    fn no_core_is_dumped_and_nobody_looks_inside_unless_asked_for() {
+    fn core_dumps_and_process_inspection_are_disabled_by_default() {
         let pattern = fs::read_to_string("/proc/sys/kernel/core_pattern").unwrap();
         let leaves_a_file = !pattern.starts_with(['|', '/']);
         for is_allowed in [false, true] {
@@ -880,7 +886,7 @@ mod process {
                 .current_dir(&here)
                 .env("OS_DEFAULT__CORE_DUMPS", is_allowed.to_string());
             let mut agent = Process::start(&mut command, &site.path("err"));
-            // All of it works for somebody who may not read his own files in /proc.
+            // The agent must work although it cannot read its own `/proc` files.
             site.wait_for_agent(0);
             let owner = fs::metadata(format!("/proc/{}/environ", agent.pid())).unwrap();
             assert_eq!(owner.st_uid() == 0, !is_allowed, "{}", owner.st_uid());
@@ -891,9 +897,9 @@ mod process {
         }
     }
 
-    /// What a plug-in finds in its environment is what every program may know.
+    /// A plug-in's environment must contain no secret, systemd variable or `OS_*` override.
     #[test]
-    fn nothing_of_ours_is_in_a_child_s_environment() {
+    fn plugin_inherits_no_secrets_or_systemd_variables() {
         let site = Site::new();
         let _collector = site.collector();
         let mut command = agent(&site);
@@ -930,15 +936,15 @@ mod process {
             let text = fs::read_to_string(&seen).unwrap();
             text.contains("PATH=").then_some(text)
         });
-        for ours in [SECRET, "NOTIFY_SOCKET", "WATCHDOG_USEC", "OS_"] {
-            assert!(!text.contains(ours), "{text}");
+        for forbidden in [SECRET, "NOTIFY_SOCKET", "WATCHDOG_USEC", "OS_"] {
+            assert!(!text.contains(forbidden), "{text}");
         }
-        end(agent);
+        assert_shuts_down(agent);
     }
 
-    /// A reader of the tables that stops reading is nobody whom an end waits for.
+    /// Shutdown must not wait for a stalled reader of the status table.
     #[test]
-    fn a_screen_that_nobody_reads_delays_no_end() {
+    fn blocked_stdout_does_not_delay_standalone_shutdown() {
         let site = Site::new();
         let _ = site.agent_config();
         let config = site.path("both.conf");
@@ -960,8 +966,8 @@ mod process {
             .envs(site.environment());
         let both = Process::start_with_stdout(&mut command, Stdio::from(writer), &site.path("err"));
         site.wait_for_health(Daemon::Agent);
-        // The first table comes after ten seconds.
-        wait_for("a table to be written to nobody", || {
+        // The first table is written after ten seconds.
+        wait_for("a write to block on stdout", || {
             let threads = format!("/proc/{}/task", both.pid());
             let waiting = fs::read_dir(threads)
                 .ok()?
@@ -971,6 +977,6 @@ mod process {
                 .any(|at| at.contains("pipe_write"))
                 .then_some(())
         });
-        end(both);
+        assert_shuts_down(both);
     }
 }

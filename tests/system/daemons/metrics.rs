@@ -1,6 +1,5 @@
-//! What daemons tell a scraper, a monitor and an operator who asks: `/metrics`, `/healthz` and
-//! `/readyz` of whole programs on loopback, read by Prometheus' own tools, and with peers and clients
-//! that mean harm.
+//! Tests `/metrics`, `/healthz` and `/readyz` of real daemons on loopback. Validates the output with Prometheus' own
+//! tools, and covers misbehaving peers and clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,7 +16,7 @@ use ceilometer_ha::model::{Meter, MeterType, Reading, Volume, meters};
 use ceilometer_ha::wire::Refusal;
 
 const BOTH: [Daemon; 2] = [Daemon::Agent, Daemon::Collector];
-/// Probes of each of the two gateways in a round.
+/// Probes per poll for each of the two gateways.
 const PROBES: u64 = 4;
 
 fn root() -> &'static Path {
@@ -34,8 +33,8 @@ fn promtool() -> Command {
     Command::new(promtool)
 }
 
-/// What `promtool check metrics` complains of.
-fn complaints(scrape: &str) -> String {
+/// Returns the problems that `promtool check metrics` finds in a scrape.
+fn promtool_problems(scrape: &str) -> String {
     let mut child = promtool()
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
@@ -47,10 +46,10 @@ fn complaints(scrape: &str) -> String {
     stdin.write_all(scrape.as_bytes()).unwrap();
     drop(stdin);
     let output = child.wait_with_output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
+    let printed = [output.stdout, output.stderr].concat();
     format!(
         "{}{}",
-        String::from_utf8_lossy(&said),
+        String::from_utf8_lossy(&printed),
         if output.status.success() {
             ""
         } else {
@@ -61,7 +60,7 @@ fn complaints(scrape: &str) -> String {
 
 type Labels = Vec<(String, String)>;
 
-/// Every series of a scrape with its value, as Prometheus' own client library reads it.
+/// Parses a scrape into series and values with Prometheus' Python client library.
 fn parsed(site: &Site, scrape: &str) -> BTreeMap<String, f64> {
     const READ: &str = "import json, sys
 from prometheus_client.parser import text_string_to_metric_families as families
@@ -83,7 +82,7 @@ print(json.dumps(read))";
     series.collect()
 }
 
-/// The names of the metrics that a scrape shows.
+/// Returns the metric names in a scrape.
 fn names(scrape: &str) -> BTreeSet<String> {
     let types = scrape
         .lines()
@@ -93,7 +92,7 @@ fn names(scrape: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// The sum of the series of a metric whose labels contain this.
+/// Sums the series of a metric whose labels contain `label`.
 fn sum(scrape: &str, metric: &str, label: &str) -> u64 {
     let start = format!("ceilometer_ha_{metric}{{");
     let lines = scrape
@@ -115,8 +114,8 @@ fn standalone(site: &Site) -> Process {
     Process::start(&mut command, &site.path("standalone.out"))
 }
 
-/// Metrics that a healthy daemon doesn't show: they count what has not happened, or belong to what the
-/// shipped configuration doesn't run.
+/// Metrics that a healthy daemon does not export: they count events that have not occurred, or belong to features that
+/// the shipped configuration does not enable.
 const NOT_SHOWN: [&str; 23] = [
     "ceilometer_ha_broker_connected",
     "ceilometer_ha_decider_blocked",
@@ -144,12 +143,12 @@ const NOT_SHOWN: [&str; 23] = [
 ];
 
 #[test]
-fn prometheus_reads_every_daemon_without_a_complaint_and_finds_what_is_documented() {
-    let (apart, together) = (Site::new(), Site::new());
-    let _collector = apart.collector();
-    let config = apart.agent_config();
-    // What belongs to a way to a broker is there although the broker isn't.
-    let pipeline = apart.path("pipeline_ha.yaml");
+fn metrics_pass_promtool_and_match_the_documentation() {
+    let (separate, combined) = (Site::new(), Site::new());
+    let _collector = separate.collector();
+    let config = separate.agent_config();
+    // Add a notifier publisher, whose metrics are exported even though the broker is unreachable.
+    let pipeline = separate.path("pipeline_ha.yaml");
     let text = fs::read_to_string(&pipeline).unwrap();
     fs::write(
         &pipeline,
@@ -162,37 +161,37 @@ fn prometheus_reads_every_daemon_without_a_complaint_and_finds_what_is_documente
             .arg("--config-file")
             .arg(config)
             .env("OS_DEFAULT__TRANSPORT_URL", "rabbit://127.0.0.1:9/"),
-        &apart.path("agent.log"),
+        &separate.path("agent.log"),
     );
-    let _standalone = standalone(&together);
+    let _standalone = standalone(&combined);
     let wanted = |site: &Site| {
         wait_until("readings to be stored and instances to be counted", || {
             let scrapes = BOTH.map(|daemon| site.get(daemon, "/metrics").map(|(_, text)| text));
             let [Some(agent), Some(collector)] = scrapes else {
                 return Err("no daemons".to_owned());
             };
-            let is_there = sum(&agent, "storage_reachable", "") == 1
+            let is_complete = sum(&agent, "storage_reachable", "") == 1
                 && sum(&agent, "readings_published_total", "sent") > 0
                 && sum(&collector, "readings_total", "stored") > 0
                 && sum(&collector, "fleet_hosts", "reachable") > 0;
-            if is_there {
+            if is_complete {
                 Ok([agent, collector])
             } else {
                 Err(agent)
             }
         })
     };
-    wanted(&apart);
+    wanted(&separate);
     wait_until("instances of the standalone", || {
-        // It may not listen yet.
-        let (_, agent) = together.get(Daemon::Agent, "/metrics").ok_or("no answer")?;
+        // The standalone program may not be listening yet.
+        let (_, agent) = combined.get(Daemon::Agent, "/metrics").ok_or("no answer")?;
         let running = sum(&agent, "instances", "running");
         (running == 1).then_some(()).ok_or(agent)
     });
     let mut shown = BTreeSet::new();
-    for site in [&apart, &together] {
+    for site in [&separate, &combined] {
         for scrape in wanted(site) {
-            assert_eq!(complaints(&scrape), "", "{scrape}");
+            assert_eq!(promtool_problems(&scrape), "", "{scrape}");
             let series = parsed(site, &scrape);
             let lines = scrape.lines().filter(|line| !line.starts_with('#')).count();
             assert_eq!(series.len(), lines, "each series once");
@@ -208,7 +207,7 @@ fn prometheus_reads_every_daemon_without_a_complaint_and_finds_what_is_documente
         }
     }
     let decider = wait_until("the standalone's decider to lead", || {
-        let (_, scrape) = together
+        let (_, scrape) = combined
             .get(Daemon::Decider, "/metrics")
             .ok_or("no answer")?;
         match sum(&scrape, "decider_hosts", "healthy") {
@@ -216,7 +215,7 @@ fn prometheus_reads_every_daemon_without_a_complaint_and_finds_what_is_documente
             _ => Err(scrape),
         }
     });
-    assert_eq!(complaints(&decider), "", "{decider}");
+    assert_eq!(promtool_problems(&decider), "", "{decider}");
     shown.extend(names(&decider));
     let text = fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
@@ -225,23 +224,23 @@ fn prometheus_reads_every_daemon_without_a_complaint_and_finds_what_is_documente
         .filter(|name| name.starts_with("ceilometer_ha_") || name.starts_with("process_"))
         .filter(|name| !NOT_SHOWN.contains(&name.as_str()))
         .collect();
-    // On a machine that is busy with other tests, a round may fail now and then.
+    // On a machine that is busy with other tests, a poll may occasionally fail and export its failure metric.
     shown.retain(|name| !NOT_SHOWN.contains(&name.as_str()));
     assert_eq!(shown, documented);
 }
 
 #[test]
-fn promtool_complains_of_what_is_wrong() {
+fn promtool_detects_an_invalid_metric_name() {
     let wrong = "# TYPE ceilometer_ha_rounds counter\nceilometer_ha_rounds 1\n";
     assert!(
-        complaints(wrong).contains("_total"),
+        promtool_problems(wrong).contains("_total"),
         "{}",
-        complaints(wrong)
+        promtool_problems(wrong)
     );
 }
 
 #[test]
-fn alerts_are_rules_that_fire_as_they_should() {
+fn alert_rules_are_valid_and_pass_their_unit_tests() {
     run(promtool()
         .args(["check", "rules"])
         .arg(root().join("docs/alerts.yml")));
@@ -251,7 +250,7 @@ fn alerts_are_rules_that_fire_as_they_should() {
 }
 
 #[test]
-fn rounds_probes_and_readings_add_up() {
+fn poll_probe_and_reading_counters_are_consistent() {
     let site = Site::new();
     let _collector = site.collector();
     let agent = site.agent();
@@ -264,18 +263,21 @@ fn rounds_probes_and_readings_add_up() {
         if is_whole { Ok(scrape) } else { Err(scrape) }
     });
     let rounds = sum(&scrape, "rounds_total", storage);
-    // On a machine that is busy with other tests, our timers may be late now and then.
+    // On a machine that is busy with other tests, the agent's timers may occasionally be late.
     let failed = sum(&scrape, "rounds_failed_total", storage);
-    let well = rounds - failed;
+    let succeeded = rounds - failed;
     let probes = |result: &str| sum(&scrape, "probes_total", &format!("result=\"{result}\""));
-    assert!(probes("answered") >= well * 2, "one is enough");
+    assert!(probes("answered") >= succeeded * 2, "one is enough");
     let not_lost = probes("answered") + probes("spared");
-    assert_eq!(not_lost, well * 2 * PROBES);
+    assert_eq!(not_lost, succeeded * 2 * PROBES);
     assert_eq!(probes("void"), failed * 2 * PROBES);
-    // A verdict, and three readings of each gateway.
-    assert_eq!(sum(&scrape, "samples_total", storage), well * 7 + failed);
-    // Four pollsters of which one counts probes, a publisher, a verdict and two gateways: docs/reference/metrics.md has
-    // the sum.
+    // A successful poll yields one verdict and three readings per gateway.
+    assert_eq!(
+        sum(&scrape, "samples_total", storage),
+        succeeded * 7 + failed
+    );
+    // Four pollsters (one of which counts probes), one publisher, one verdict and two gateways.
+    // `docs/reference/metrics.md` gives the formula.
     let steady = series(&scrape)
         .into_iter()
         .filter(|name| !name.contains("pollster_failed"));
@@ -285,7 +287,7 @@ fn rounds_probes_and_readings_add_up() {
         1,
         "two gateways, one save"
     );
-    wait_until("what was sent to be what was received", || {
+    wait_until("the sent and received counts to match", || {
         let (sent, received) = (site.scrape(Daemon::Agent), site.scrape(Daemon::Collector));
         let pairs = [
             (
@@ -307,7 +309,7 @@ fn rounds_probes_and_readings_add_up() {
         is_same.then_some(()).ok_or_else(|| format!("{pairs:?}"))
     });
     assert_eq!(site.metric(Daemon::Collector, "observers"), 1);
-    wait_for("nothing to wait for its batch", || {
+    wait_for("the queue to drain", || {
         (site.metric(Daemon::Collector, "queued_messages") == 0).then_some(())
     });
     for daemon in BOTH {
@@ -317,7 +319,7 @@ fn rounds_probes_and_readings_add_up() {
     assert!(agent.terminate().success());
 }
 
-/// The series of a scrape, without their values.
+/// Returns the series of a scrape, without their values.
 fn series(scrape: &str) -> BTreeSet<String> {
     let lines = scrape.lines().filter(|line| !line.starts_with('#'));
     lines
@@ -326,7 +328,7 @@ fn series(scrape: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn nothing_that_a_peer_sends_makes_a_series() {
+fn received_messages_cannot_create_metric_series() {
     const HOSTS: u64 = 2000;
     let site = Site::new();
     let _collector = site.collector();
@@ -337,7 +339,7 @@ fn nothing_that_a_peer_sends_makes_a_series() {
         "docs/reference/metrics.md says how many there are"
     );
     for n in 0..HOSTS {
-        // Authentic, and each of a host, a meter and a resource of its own.
+        // An authentic reading with a unique host, meter and resource.
         let host = format!("host-{n}\"}}");
         let Reading {
             identity,
@@ -361,7 +363,7 @@ fn nothing_that_a_peer_sends_makes_a_series() {
     for golden in goldens() {
         site.send(&golden.datagram);
     }
-    wait_until("everything to be judged", || {
+    wait_until("all messages to be processed", || {
         let scrape = site.scrape(Daemon::Collector);
         let stored = sum(&scrape, "readings_total", "result=\"stored\"");
         let forged = sum(&scrape, "messages_total", "bad_signature");
@@ -371,9 +373,9 @@ fn nothing_that_a_peer_sends_makes_a_series() {
     });
     let scrape = site.scrape(Daemon::Collector);
     assert_eq!(series(&scrape), before);
-    assert_eq!(complaints(&scrape), "");
+    assert_eq!(promtool_problems(&scrape), "");
     let observers = site.metric(Daemon::Collector, "observers");
-    assert!(observers >= HOSTS, "{observers} were heard");
+    assert!(observers >= HOSTS, "{observers} observers were seen");
     let verdicts = Refusal::ALL.map(Refusal::as_str);
     for line in scrape
         .lines()
@@ -394,7 +396,7 @@ fn nothing_that_a_peer_sends_makes_a_series() {
 }
 
 #[test]
-fn a_thousand_idle_clients_cost_an_agent_nothing() {
+fn thousand_idle_clients_exhaust_no_descriptors_and_delay_no_poll() {
     let site = Site::new();
     let _collector = site.collector();
     let _agent = site.agent();
@@ -415,14 +417,14 @@ fn a_thousand_idle_clients_cost_an_agent_nothing() {
         sum(&site.scrape(Daemon::Agent), "rounds_missed_total", ""),
         missed
     );
-    // The first of them was cut off long ago.
+    // The oldest connection has been closed by now.
     let mut first = idle.first().unwrap();
     first
         .set_read_timeout(Some(Duration::from_secs(20)))
         .unwrap();
     assert!(
         !matches!(first.read(&mut [0]), Ok(1..)),
-        "an answer that nobody asked for"
+        "unexpected response on an idle connection"
     );
 }
 
@@ -434,7 +436,7 @@ fn open_fds(scrape: &str) -> u64 {
 }
 
 #[test]
-fn an_agent_says_what_is_not_ready_and_is_ready_again() {
+fn agent_is_not_ready_until_its_collector_is_reachable() {
     let site = Site::new();
     let _agent = site.agent();
     let line = site.wait_for_unready(Daemon::Agent, "has been unreachable");
@@ -458,12 +460,12 @@ fn an_agent_says_what_is_not_ready_and_is_ready_again() {
 }
 
 #[test]
-fn an_agent_that_cannot_keep_its_state_or_knows_no_gateway_is_not_ready() {
+fn agent_without_gateways_or_writable_state_is_not_ready() {
     let site = Site::new();
     let config = site.agent_config();
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, text.replace("127.0.0.1, 127.0.0.2", "")).unwrap();
-    // A file where the folder should be.
+    // Put a file in place of the state directory, so that saving the state fails.
     fs::write(site.path("agent"), "").unwrap();
     let mut command = Command::new(program("ceilometer-polling-ha"));
     let _agent = Process::start(
@@ -488,12 +490,12 @@ fn an_agent_that_cannot_keep_its_state_or_knows_no_gateway_is_not_ready() {
     let scrape = site.scrape(Daemon::Agent);
     assert!(
         !scrape.contains("ceilometer_ha_storage_reachable{"),
-        "unknown is no value"
+        "an unknown state must have no series"
     );
 }
 
 #[test]
-fn a_collector_says_that_it_cannot_store_or_hears_nothing() {
+fn collector_is_not_ready_if_writes_fail_or_it_has_no_input() {
     let site = Site::new();
     let collector = site.collector();
     site.store_one(&reading(HOST, 1));
@@ -502,7 +504,7 @@ fn a_collector_says_that_it_cannot_store_or_hears_nothing() {
     let line = site.wait_for_unready(Daemon::Collector, "database writes failing");
     assert!(line.contains("database is locked"), "{line}");
     site.send(&signed(&reading(HOST, 3)));
-    wait_for("what waits to be shown although nothing is stored", || {
+    wait_for("the queue length to be exported while writes fail", || {
         (site.metric(Daemon::Collector, "queued_messages") == 1).then_some(())
     });
     lock.release();
@@ -518,10 +520,10 @@ fn a_collector_says_that_it_cannot_store_or_hears_nothing() {
 
     let config = site.collector_config("");
     let text = fs::read_to_string(&config).unwrap();
-    let deaf = text.replace(&format!("udp_address = {}", site.ip), "udp_address =");
-    fs::write(&config, deaf).unwrap();
+    let without_udp = text.replace(&format!("udp_address = {}", site.ip), "udp_address =");
+    fs::write(&config, without_udp).unwrap();
     let mut command = Command::new(program("ceilometer-collector-ha"));
-    let _deaf = Process::start(
+    let _without_udp = Process::start(
         command.arg("--config-file").arg(config),
         &site.path("deaf.log"),
     );
@@ -529,15 +531,15 @@ fn a_collector_says_that_it_cannot_store_or_hears_nothing() {
     site.wait_for_unready(Daemon::Collector, "nothing is received");
 }
 
-/// A host whose only gateway is silent, or answers.
+/// Stores the readings of a host whose only gateway is reachable or silent.
 fn send_storage(site: &Site, host: &str, seq: u64, is_reached: bool) {
     let (storage, status) = (i64::from(is_reached), i64::from(!is_reached));
     let gateway = format!("{host}/10.0.0.1");
-    let said = [
+    let readings = [
         (meters::GATEWAY_STATUS, gateway.as_str(), status),
         (meters::STORAGE_CONNECTIVITY, host, storage),
     ];
-    for (seq, (meter, resource, volume)) in (seq..).zip(said) {
+    for (seq, (meter, resource, volume)) in (seq..).zip(readings) {
         let mut reading = reading(host, seq);
         reading.sample.meter = meter;
         resource.clone_into(&mut reading.sample.resource_id);
@@ -548,26 +550,26 @@ fn send_storage(site: &Site, host: &str, seq: u64, is_reached: bool) {
     }
 }
 
-/// The storage's switch is dead: whoever is asked begins with that.
+/// Simulates a dead storage switch. `status`, `doctor` and the metrics must all report the outage prominently.
 #[test]
-fn hosts_that_are_lost_are_told_first_by_everybody() {
+fn storage_outage_is_reported_by_status_doctor_and_metrics() {
     let site = Site::new();
     let _collector = site.collector();
     let hosts = ["n1", "n2", "n3", "n4"];
     for host in hosts {
         send_storage(&site, host, 1, false);
     }
-    let ask = |arguments: &[&str]| {
+    let compute_ha = |arguments: &[&str]| {
         let mut command = Command::new(program("compute-ha"));
         let config = site.path("collector.conf");
         run_unchecked(command.args(arguments).arg("--config-file").arg(config))
     };
-    let told = ask(&["status", "--problems"]);
-    let text = String::from_utf8(told.stdout).unwrap();
-    // Long sentences go on in the next line.
+    let output = compute_ha(&["status", "--problems"]);
+    let text = String::from_utf8(output.stdout).unwrap();
+    // Undo the wrapping of long lines.
     let text = text.replace("\n  ", " ");
     let lines: Vec<&str> = text.lines().collect();
-    assert_eq!(told.status.code(), Some(3), "{text}");
+    assert_eq!(output.status.code(), Some(3), "{text}");
     assert!(
         lines[0].starts_with("gateway 10.0.0.1 has been down for "),
         "{text}"
@@ -589,9 +591,9 @@ fn hosts_that_are_lost_are_told_first_by_everybody() {
         "{text}"
     );
 
-    let told = ask(&["doctor", "--format", "json"]);
-    assert_eq!(told.status.code(), Some(1));
-    let report: serde_json::Value = serde_json::from_slice(&told.stdout).unwrap();
+    let output = compute_ha(&["doctor", "--format", "json"]);
+    assert_eq!(output.status.code(), Some(1));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let lost = &report["findings"][1];
     assert_eq!(
         (&lost["check"], &lost["verdict"]),
@@ -614,10 +616,10 @@ fn hosts_that_are_lost_are_told_first_by_everybody() {
     for host in hosts {
         send_storage(&site, host, 3, true);
     }
-    let told = ask(&["status", "--problems", "--format", "json"]);
-    let document: serde_json::Value = serde_json::from_slice(&told.stdout).unwrap();
+    let output = compute_ha(&["status", "--problems", "--format", "json"]);
+    let document: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(
-        (told.status.code(), &document["problems"]),
+        (output.status.code(), &document["problems"]),
         (Some(0), &serde_json::json!([]))
     );
     wait_for("none by name", || (named() == 0).then_some(()));

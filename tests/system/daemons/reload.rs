@@ -1,5 +1,5 @@
-//! Reloads of whole programs on loopback: what changes while rounds go on, what is refused and stays as
-//! it was, and what a thousand reloads leave behind.
+//! Tests reloads of real daemons on loopback: changes applied during polling, rejected configurations, and resource
+//! leaks over a thousand reloads.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +21,7 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, SECRET, Site, reading, signed_with};
 use crate::support::{program, query, wait_for, wait_until};
 
-/// What an agent's file says beside the usual, by section.
+/// Extra lines for the agent's configuration file, by section.
 #[derive(Clone, Default)]
 struct Lines {
     default: String,
@@ -29,7 +29,7 @@ struct Lines {
     more: String,
 }
 
-/// A source of a pipeline file.
+/// Returns the YAML of one pipeline source.
 fn source(name: &str, interval: &str, meters: &str) -> String {
     source_to(name, interval, meters, "ha_sink")
 }
@@ -54,7 +54,7 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Starts one with these lines and sources, publishing to the site's collector.
+    /// Starts an agent with these lines and sources, publishing to the site's collector.
     fn start(site: &'a Site, lines: &Lines, sources: &str) -> Self {
         write_config(site, lines);
         write_pipeline(site, sources, &sink("ha_sink", &[&site.url()]));
@@ -63,14 +63,14 @@ impl<'a> Node<'a> {
         Node { site, process }
     }
 
-    /// New files, SIGHUP, and the outcome is waited for.
+    /// Rewrites the files, sends SIGHUP and waits for the expected outcome.
     fn reload(&self, lines: &Lines, sources: &str, expected: &str) {
         write_config(self.site, lines);
         write_pipeline(self.site, sources, &sink("ha_sink", &[&self.site.url()]));
         self.hangup(expected);
     }
 
-    /// SIGHUP, and its outcome is waited for.
+    /// Sends SIGHUP and waits for the expected outcome.
     fn hangup(&self, expected: &str) {
         hangup(self.site, Daemon::Agent, &self.process, expected);
     }
@@ -83,7 +83,7 @@ impl<'a> Node<'a> {
         self.process.log()
     }
 
-    /// What the newest reading of a meter says of itself.
+    /// Returns the metadata of a meter's latest reading.
     fn newest(&self, meter: &str) -> Option<Json> {
         let sql = format!(
             "SELECT metadata FROM ha_state WHERE observer = '{HOST}' AND meter = '{meter}' ORDER BY seq DESC LIMIT 1"
@@ -92,14 +92,14 @@ impl<'a> Node<'a> {
         serde_json::from_str(row["metadata"].as_str()?).ok()
     }
 
-    fn wait_for_newest(&self, meter: &str, what: &str, is: impl Fn(&Json) -> bool) {
+    fn wait_for_newest(&self, meter: &str, what: &str, predicate: impl Fn(&Json) -> bool) {
         wait_until(what, || match self.newest(meter) {
-            Some(metadata) if is(&metadata) => Ok(()),
+            Some(metadata) if predicate(&metadata) => Ok(()),
             other => Err(format!("{meter} has {other:?}")),
         });
     }
 
-    /// Waits for so many further heartbeats to be stored.
+    /// Waits until `more` additional heartbeats are stored.
     fn wait_for_heartbeats(&self, more: u64) {
         let stored = || {
             self.site.number("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat'")
@@ -110,7 +110,7 @@ impl<'a> Node<'a> {
         });
     }
 
-    /// What `/readyz` says while a configuration is refused.
+    /// Waits until `/readyz` reports a rejected configuration with all these substrings.
     fn wait_for_refusal(&self, words: &[&str]) {
         wait_until("a daemon that isn't ready", || {
             match self.site.get(Daemon::Agent, "/readyz") {
@@ -121,7 +121,7 @@ impl<'a> Node<'a> {
         assert_eq!(self.site.get(Daemon::Agent, "/healthz").unwrap().0, 200);
     }
 
-    /// Waits for `/readyz` to say so: a pollster that has just begun has yet to end a round.
+    /// Waits until `/readyz` succeeds, which requires each new pollster to complete a poll.
     fn wait_until_ready(&self) {
         wait_until("a daemon that is ready", || {
             match self.site.get(Daemon::Agent, "/readyz") {
@@ -159,22 +159,22 @@ fn write_config(site: &Site, lines: &Lines) {
         lines.compute,
         lines.more
     );
-    put(&config_path(site), &text);
+    write_atomically(&config_path(site), &text);
 }
 
 fn write_pipeline(site: &Site, sources: &str, sinks: &str) {
     let text = format!("sources:\n{sources}sinks:\n{sinks}");
-    put(&pipeline_path(site), &text);
+    write_atomically(&pipeline_path(site), &text);
 }
 
-/// Whole or not at all, as careful tools write files; also in the place of something else.
-fn put(path: &Path, text: &str) {
-    let draft = path.with_extension("new");
-    fs::write(&draft, text).unwrap();
-    fs::rename(&draft, path).unwrap();
+/// Writes a file atomically by renaming, which also replaces a FIFO at that path.
+fn write_atomically(path: &Path, text: &str) {
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, text).unwrap();
+    fs::rename(&temporary, path).unwrap();
 }
 
-/// Reloads that were applied, unchanged and refused.
+/// Returns the counts of applied, unchanged and refused reloads.
 fn outcomes(site: &Site, daemon: Daemon) -> [u64; 3] {
     let text = metrics(site, daemon);
     ["applied", "unchanged", "refused"].map(|result| {
@@ -184,7 +184,7 @@ fn outcomes(site: &Site, daemon: Daemon) -> [u64; 3] {
     })
 }
 
-/// What a daemon measures, asked without another program: a thousand reloads ask some thousand times.
+/// Scrapes a daemon's metrics without spawning a process, because the leak test scrapes thousands of times.
 fn metrics(site: &Site, daemon: Daemon) -> String {
     let address = site.http_address(daemon);
     let mut stream = TcpStream::connect(address).unwrap();
@@ -217,15 +217,15 @@ fn compute(lines: &str) -> Lines {
     }
 }
 
-const BEAT: (&str, &str, &str) = ("beat", "0.1", "compute.heartbeat");
+const HEARTBEAT_SOURCE: (&str, &str, &str) = ("beat", "0.1", "compute.heartbeat");
 
-fn beat() -> String {
-    source(BEAT.0, BEAT.1, BEAT.2)
+fn heartbeat_source() -> String {
+    source(HEARTBEAT_SOURCE.0, HEARTBEAT_SOURCE.1, HEARTBEAT_SOURCE.2)
 }
 
 // ---------------------------------------------------------------- Under load
 
-/// Every number that an agent gave out since its start is stored, and each once.
+/// Asserts that every sequence number issued since the agent started is stored exactly once.
 fn assert_each_stored_once(site: &Site) {
     let of_agent = format!(
         "FROM sample s JOIN resource r ON r.internal_id = s.resource_id WHERE r.resource_id LIKE '{HOST}%' OR r.resource_id = '6695eb01-f6a4-8304-79aa-97f2502e193f'"
@@ -240,11 +240,11 @@ fn assert_each_stored_once(site: &Site) {
         (last, last),
         "stored, and different, of {last}"
     );
-    let lives = format!("SELECT count(*) FROM ha_seen WHERE observer = '{HOST}'");
-    assert_eq!(site.number(&lives), 1, "one epoch");
+    let epochs = format!("SELECT count(*) FROM ha_seen WHERE observer = '{HOST}'");
+    assert_eq!(site.number(&epochs), 1, "one epoch");
 }
 
-/// Seconds at which a source's heartbeats were made, in order.
+/// Returns the timestamps of the stored heartbeats in seconds, in ascending order.
 fn heartbeats(site: &Site) -> Vec<f64> {
     let sql = "SELECT (julianday(s.timestamp) - 2440587.5) * 86400.0 AS at FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat' ORDER BY at";
     let rows = query(&site.database(), sql);
@@ -252,7 +252,7 @@ fn heartbeats(site: &Site) -> Vec<f64> {
 }
 
 #[test]
-fn reloads_under_load_lose_no_round_and_repeat_no_reading() {
+fn reloads_under_load_miss_no_poll_and_duplicate_no_reading() {
     const RELOADS: usize = 120;
     const SECONDS: u64 = 12;
     let site = Site::new();
@@ -320,22 +320,25 @@ fn reloads_under_load_lose_no_round_and_repeat_no_reading() {
     }
     node.process.terminate();
     let newest = format!("SELECT max(seq) FROM ha_observer WHERE observer = '{HOST}'");
-    wait_for("what was sent last", || {
+    wait_for("the last readings to arrive", || {
         (site.messages("accepted") >= site.number(&newest)).then_some(())
     });
     // The shutdown announcement is repeated four times.
-    assert!(site.readings("duplicate") <= 4, "numbers given twice");
+    assert!(
+        site.readings("duplicate") <= 4,
+        "sequence numbers were reused"
+    );
     collector.terminate();
     assert_each_stored_once(&site);
-    // A round that was lost or put off would shift all that follow.
+    // A missed or delayed poll would shift all later heartbeats.
     let beats = heartbeats(&site);
     let offsets: Vec<f64> = (0u32..)
         .zip(&beats)
         .map(|(index, at)| at - beats[0] - f64::from(index) * 0.5)
         .collect();
     let (early, late) = offsets.split_at(offsets.len() / 2);
-    let least = |part: &[f64]| part.iter().copied().fold(f64::INFINITY, f64::min);
-    let shift = least(late) - least(early);
+    let minimum = |part: &[f64]| part.iter().copied().fold(f64::INFINITY, f64::min);
+    let shift = minimum(late) - minimum(early);
     assert!(beats.len() > 20, "{} heartbeats", beats.len());
     assert!(shift.abs() < 0.1, "the grid moved by {shift} s");
 }
@@ -343,51 +346,54 @@ fn reloads_under_load_lose_no_round_and_repeat_no_reading() {
 // ---------------------------------------------------------------- Leaks
 
 /// Resident kilobytes, threads and open descriptors of a process.
-fn costs(process: &Process) -> (u64, usize, usize) {
-    let folder = PathBuf::from(format!("/proc/{}", process.pid()));
-    let count = |name: &str| fs::read_dir(folder.join(name)).unwrap().count();
+fn resource_usage(process: &Process) -> (u64, usize, usize) {
+    let directory = PathBuf::from(format!("/proc/{}", process.pid()));
+    let count = |name: &str| fs::read_dir(directory.join(name)).unwrap().count();
     (process.status("VmRSS"), count("task"), count("fd"))
 }
 
 #[test]
-fn a_thousand_reloads_leak_nothing() {
+fn thousand_reloads_leak_no_memory_threads_or_descriptors() {
     const WARM_UP: usize = 100;
     const RELOADS: usize = 1000;
-    /// What the allocator may keep in pieces.
+    /// Allowance for allocator fragmentation.
     const GROWTH_KB: u64 = 4096;
-    /// Threads or descriptors that a round in hand may have.
-    const AT_WORK: usize = 4;
+    /// Allowance for the threads or descriptors of a poll in progress.
+    const IN_PROGRESS_ALLOWANCE: usize = 4;
     let site = Site::new();
     let lines = compute("libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1");
-    let node = Node::start(&site, &lines, &beat());
-    let bare = costs(&node.process);
+    let node = Node::start(&site, &lines, &heartbeat_source());
+    let baseline = resource_usage(&node.process);
     let once = |round: usize| {
-        // Names never come back, so that whatever is kept for one of them piles up.
+        // Use unique names, so that any state retained per name accumulates.
         let (port, name) = (20_000 + round, format!("extra{round}"));
         let meters = "instance, instance.*, hypervisor.connectivity, storage_connectivity, cpu";
-        let sources = beat() + &source_to(&name, "0.02", meters, &name);
+        let sources = heartbeat_source() + &source_to(&name, "0.02", meters, &name);
         let url = format!("udp://{}:{port}", site.ip);
         let sinks = sink("ha_sink", &[&site.url()]) + &sink(&name, &[&url]);
         write_pipeline(&site, &sources, &sinks);
         node.hangup("applied");
     };
     let settle = || {
-        node.reload(&lines, &beat(), "applied");
-        wait_until("what was started to end", || match costs(&node.process) {
-            (_, threads, _) if threads <= bare.1 + 1 => Ok(()),
-            other => Err(format!("{other:?}, at first {bare:?}")),
-        });
-        costs(&node.process)
+        node.reload(&lines, &heartbeat_source(), "applied");
+        wait_until(
+            "the removed source's threads to exit",
+            || match resource_usage(&node.process) {
+                (_, threads, _) if threads <= baseline.1 + 1 => Ok(()),
+                other => Err(format!("{other:?}, at first {baseline:?}")),
+            },
+        );
+        resource_usage(&node.process)
     };
     (0..WARM_UP).for_each(once);
     let before = settle();
     (WARM_UP..WARM_UP + RELOADS).for_each(once);
     let after = settle();
-    println!("bare {bare:?}, warm {before:?}, after {RELOADS} more {after:?}");
+    println!("bare {baseline:?}, warm {before:?}, after {RELOADS} more {after:?}");
     let grew = [
         after.0 > before.0 + GROWTH_KB,
-        after.1 > before.1 + AT_WORK,
-        after.2 > before.2 + AT_WORK,
+        after.1 > before.1 + IN_PROGRESS_ALLOWANCE,
+        after.2 > before.2 + IN_PROGRESS_ALLOWANCE,
     ];
     assert_eq!(grew, [false; 3], "{before:?} became {after:?}");
     let text = site.get(Daemon::Agent, "/metrics").unwrap().1;
@@ -395,24 +401,24 @@ fn a_thousand_reloads_leak_nothing() {
     assert!(!text.contains(":20"), "{text}");
 }
 
-// ---------------------------------------------------------------- Refusals
+// ---------------------------------------------------------------- Rejected reloads
 
 #[test]
-fn what_cant_be_used_is_refused_and_healed_by_the_next_good_reload() {
+fn invalid_reload_keeps_the_old_configuration_until_fixed() {
     let site = Site::new();
     let _collector = site.collector();
-    let (lines, sources) = (compute("cluster = blue"), beat());
+    let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
     let node = Node::start(&site, &lines, &sources);
     node.wait_until_ready();
     let (config, pipeline) = (config_path(&site), pipeline_path(&site));
     let in_config = |text: &str| {
         let good = fs::read_to_string(&config).unwrap();
-        put(&config, &(good + text));
+        write_atomically(&config, &(good + text));
     };
     let bad_line = fs::read_to_string(&config).unwrap().lines().count() + 1;
     let place = format!("{}:{bad_line}: [compute] ping_count", config.display());
-    type Spoil<'a> = (&'a str, Box<dyn Fn() + 'a>, Vec<String>);
-    let spoils: Vec<Spoil<'_>> = vec![
+    type Fault<'a> = (&'a str, Box<dyn Fn() + 'a>, Vec<String>);
+    let faults: Vec<Fault<'_>> = vec![
         (
             "a bad value, and another",
             Box::new(|| in_config("ping_count = four\nping_timeout = never\n")),
@@ -425,7 +431,7 @@ fn what_cant_be_used_is_refused_and_healed_by_the_next_good_reload() {
         ),
         (
             "no YAML",
-            Box::new(|| put(&pipeline, "sources:\n    - name: [\n")),
+            Box::new(|| write_atomically(&pipeline, "sources:\n    - name: [\n")),
             vec![format!("{}:", pipeline.display()), "YAML".into()],
         ),
         (
@@ -450,7 +456,7 @@ fn what_cant_be_used_is_refused_and_healed_by_the_next_good_reload() {
             vec![config.display().to_string(), "No such file".into()],
         ),
         (
-            "a directory, which nobody can read as a file, root neither",
+            "a directory, which even root cannot read as a file",
             Box::new(|| {
                 fs::remove_file(&config).unwrap();
                 fs::create_dir(&config).unwrap();
@@ -458,8 +464,8 @@ fn what_cant_be_used_is_refused_and_healed_by_the_next_good_reload() {
             vec![config.display().to_string(), "directory".into()],
         ),
     ];
-    for (what, spoil, words) in spoils {
-        spoil();
+    for (what, inject, words) in faults {
+        inject();
         node.hangup("refused");
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         node.wait_for_refusal(&words);
@@ -488,16 +494,16 @@ fn what_cant_be_used_is_refused_and_healed_by_the_next_good_reload() {
     }
 }
 
-/// Opens a pipe for writing, which waits for a reader.
+/// Opens a FIFO for writing, which blocks until there is a reader.
 fn open_pipe(path: &Path) -> fs::File {
     fs::OpenOptions::new().write(true).open(path).unwrap()
 }
 
 #[test]
-fn files_that_hang_delay_no_round_and_no_end() {
+fn blocked_config_read_delays_neither_polling_nor_shutdown() {
     let site = Site::new();
     let _collector = site.collector();
-    let (lines, sources) = (compute("cluster = blue"), beat());
+    let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
     let node = Node::start(&site, &lines, &sources);
     let config = config_path(&site);
     let hang = || {
@@ -513,17 +519,16 @@ fn files_that_hang_delay_no_round_and_no_end() {
     node.wait_for_refusal(&["timed out after 10s"]);
     assert_eq!(node.outcomes(), [0, 0, 1]);
     let rounds = "rounds_missed_total{pollster=\"heartbeat\",source=\"beat\"}";
-    // A machine that is busy with other tests may cost one or two; waiting for the file would cost a
-    // hundred.
+    // A busy test machine may miss one or two polls; blocking on the file would miss a hundred.
     let missed = site.metric(Daemon::Agent, rounds);
     assert!(missed < 10, "{missed} rounds missed");
 
-    // Another file in its place is read although the first reader still hangs.
+    // A replacement file is read although the first reader is still blocked.
     let pipe = site.path("pipe");
     fs::rename(&config, &pipe).unwrap();
     node.reload(&compute("cluster = red"), &sources, "applied");
     node.wait_until_ready();
-    // And when that one is let go, all is read once more: what was asked for isn't lost.
+    // Unblocking the first reader triggers another reload, so the original request is not lost.
     write_config(&site, &compute("cluster = green"));
     drop(open_pipe(&pipe));
     node.wait_for_newest("compute.heartbeat", "the cluster", |metadata| {
@@ -535,14 +540,14 @@ fn files_that_hang_delay_no_round_and_no_end() {
     wait_for("the reload to begin", || {
         (node.log().matches("because=\"SIGHUP\"").count() == 3).then_some(())
     });
-    let asked = clock::now();
+    let started = clock::now();
     assert_eq!(node.process.terminate().code(), Some(0));
-    assert!(clock::now().duration_since(asked) < DRAIN_LIMIT);
+    assert!(clock::now().duration_since(started) < DRAIN_LIMIT);
 }
 
-// ---------------------------------------------------------------- Signals at odd times
+// ---------------------------------------------------------------- Signal timing
 
-/// Whether a process has a handler of its own for SIGHUP.
+/// Whether a process has installed a SIGHUP handler.
 fn catches_hangup(process: &Process) -> bool {
     let status = fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap();
     let mask = status
@@ -553,22 +558,22 @@ fn catches_hangup(process: &Process) -> bool {
 }
 
 #[test]
-fn a_hangup_while_it_starts_or_ends_is_not_fatal() {
+fn sighup_during_startup_or_shutdown_is_not_fatal() {
     let site = Site::new();
     write_config(&site, &compute(""));
-    write_pipeline(&site, &beat(), &sink("ha_sink", &[&site.url()]));
+    write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
     let config = config_path(&site);
     let text = fs::read_to_string(&config).unwrap();
     let pipe = site.path("pipe");
     mkfifo(&pipe, Mode::S_IRWXU).unwrap();
     fs::remove_file(&config).unwrap();
     fs::rename(&pipe, &config).unwrap();
-    // It starts, and waits for its configuration.
+    // The agent starts and blocks reading its configuration from the FIFO.
     let process = Process::start(&mut agent(&site), &site.path("agent.log"));
     wait_for("a handler", || catches_hangup(&process).then_some(()));
     process.signal(Signal::SIGHUP);
     let mut pipe = open_pipe(&config);
-    put(&config, &text);
+    write_atomically(&config, &text);
     pipe.write_all(text.as_bytes()).unwrap();
     drop(pipe);
     site.wait_for_health(Daemon::Agent);
@@ -586,10 +591,10 @@ fn a_hangup_while_it_starts_or_ends_is_not_fatal() {
 }
 
 #[test]
-fn hangups_that_come_together_are_few_reloads_and_the_last_one_counts() {
+fn burst_of_sighups_applies_the_latest_configuration() {
     let site = Site::new();
     let _collector = site.collector();
-    let node = Node::start(&site, &compute(""), &beat());
+    let node = Node::start(&site, &compute(""), &heartbeat_source());
     for round in 0..200 {
         write_config(&site, &compute(&format!("cluster = c{round}")));
         node.process.signal(Signal::SIGHUP);
@@ -602,13 +607,13 @@ fn hangups_that_come_together_are_few_reloads_and_the_last_one_counts() {
     assert!(applied + unchanged <= 200);
 }
 
-// ---------------------------------------------------------------- What takes effect
+// ---------------------------------------------------------------- Applied changes
 
 #[test]
-fn what_needs_a_restart_is_named_and_waits() {
+fn restart_only_options_are_logged_and_not_applied() {
     let site = Site::new();
     let _collector = site.collector();
-    let node = Node::start(&site, &compute(""), &beat());
+    let node = Node::start(&site, &compute(""), &heartbeat_source());
     let before = fs::read_to_string(config_path(&site)).unwrap();
     let after = before
         .replace(&format!("host = {HOST}"), "host = other")
@@ -618,7 +623,7 @@ fn what_needs_a_restart_is_named_and_waits() {
         "http_listen = 127.0.0.1:1 #",
         "http_listen = 127.0.0.1:1\n# ",
     );
-    put(&config_path(&site), &after);
+    write_atomically(&config_path(&site), &after);
     node.hangup("unchanged");
     for option in [
         "[DEFAULT] host",
@@ -636,7 +641,7 @@ fn what_needs_a_restart_is_named_and_waits() {
         site.number("SELECT count(DISTINCT observer) FROM ha_state"),
         1
     );
-    put(&config_path(&site), &before);
+    write_atomically(&config_path(&site), &before);
     node.hangup("unchanged");
     assert_eq!(site.metric(Daemon::Agent, "config_restart_pending"), 0);
 }
@@ -653,11 +658,11 @@ fn has_state(site: &Site, meter: &str, resource: &str) -> Option<()> {
 }
 
 #[test]
-fn options_of_the_agent_take_effect() {
+fn reload_applies_agent_options() {
     let site = Site::new();
     let _collector = site.collector();
-    let gates = source("gates", "1", "storage_connectivity, storage_gateway.*");
-    let sources = beat() + &gates;
+    let gateway_source = source("gates", "1", "storage_connectivity, storage_gateway.*");
+    let sources = heartbeat_source() + &gateway_source;
     let mut lines = compute("storage_server_address = 127.0.0.1");
     let node = Node::start(&site, &lines, &sources);
     let host = |name: &str| format!("{HOST}/{name}");
@@ -665,7 +670,7 @@ fn options_of_the_agent_take_effect() {
         has_state(&site, "storage_gateway.status", &host("127.0.0.1"))
     });
 
-    // Gateways, one by a name that is resolved from now on; tags; probes.
+    // Change the gateways (one is a name that must be resolved), the tags and the ping count.
     lines.compute = "ping_interval = 0.05\nstorage_server_address = 127.0.0.2, localhost\ncluster = red\nhost_tags = rack:r7\nping_count = 12\n".into();
     node.reload(&lines, &sources, "applied");
     for gateway in ["127.0.0.2", "localhost"] {
@@ -680,7 +685,7 @@ fn options_of_the_agent_take_effect() {
                 && metadata["user_metadata"]["rack"] == "r7"
         });
     }
-    // Of twelve probes that are due, all but one are spared.
+    // Only one of the twelve configured probes is sent; the others count as spared.
     let spared = || {
         let series =
             "probes_total{pollster=\"storage_connectivity\",result=\"spared\",source=\"gates\"}";
@@ -697,7 +702,7 @@ fn options_of_the_agent_take_effect() {
     let more = spared() - spared_before;
     assert!(more >= 2 * 2 * 11, "{more} were spared");
 
-    // The interval; meters that are no longer wanted.
+    // Change the intervals and deselect the gateway meters.
     let slow =
         source("beat", "30", "compute.heartbeat") + &source("gates", "0.5", "storage_connectivity");
     lines.compute = "storage_server_address = 127.0.0.2\nping_count = 1\n".into();
@@ -707,19 +712,23 @@ fn options_of_the_agent_take_effect() {
     });
     let status = "SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'storage_gateway.status'";
     let stored = site.number(status);
-    // A longer interval begins after the round that was due anyway, and a shorter one at once.
+    // A longer interval takes effect after the poll that was already due, and a shorter one immediately.
     node.wait_for_newest("compute.heartbeat", "the interval", |metadata| {
         metadata["interval"] == 30.0
     });
     node.reload(
         &lines,
-        &(beat() + &source("gates", "0.5", "storage_connectivity")),
+        &(heartbeat_source() + &source("gates", "0.5", "storage_connectivity")),
         "applied",
     );
     node.wait_for_heartbeats(3);
-    assert_eq!(site.number(status), stored, "nobody wants the status");
+    assert_eq!(
+        site.number(status),
+        stored,
+        "the status meter is no longer selected"
+    );
 
-    // Levels of the log.
+    // Change the log level.
     assert!(!node.log().contains("round completed"));
     lines.default = "debug = true".into();
     node.reload(&lines, &sources, "applied");
@@ -729,7 +738,7 @@ fn options_of_the_agent_take_effect() {
     lines.default = "verbose = false".into();
     node.reload(&lines, &sources, "applied");
 
-    // A plug-in, another command of the same name, and none.
+    // Add a plug-in, change its command, and remove it.
     let own = |text: &str| format!("[plugins]\npollster = own nagios /bin/echo {text} | own=1\n");
     let with_own = sources.clone() + &source("own", "0.2", "own, own.*");
     lines.more = own("OK");
@@ -743,7 +752,7 @@ fn options_of_the_agent_take_effect() {
     lines.more.clear();
     node.reload(&lines, &sources, "applied");
     let series = site.get(Daemon::Agent, "/metrics").unwrap().1;
-    wait_until("its series to go", || {
+    wait_until("its series to be removed", || {
         match site.get(Daemon::Agent, "/metrics") {
             Some((200, text)) if !text.contains("\"own\"") => Ok(()),
             other => Err(format!("{other:?}")),
@@ -751,7 +760,7 @@ fn options_of_the_agent_take_effect() {
     });
     assert!(series.contains("\"beat\""));
 
-    // libvirt, which first isn't there and then is.
+    // Switch libvirt from an unreachable URI to a working one.
     let guests = sources.clone() + &source("guests", "0.2", "instance.*, hypervisor.connectivity");
     lines.compute = "libvirt_uri = qemu+unix:///system?socket=/no/such/socket".into();
     node.reload(&lines, &guests, "applied");
@@ -766,12 +775,13 @@ fn options_of_the_agent_take_effect() {
     wait_for("a round", || has_state(&site, "instance.round", HOST));
 }
 
-/// In a network of its own, without an interface that is up, so that nothing leaves: what is looked at
-/// from outside is never this machine itself.
+/// Runs in a network namespace with all interfaces down, so that no packet leaves. External probes cannot target this
+/// machine itself.
 #[test]
-fn namespaces_and_hosts_take_effect() {
+fn reload_applies_polling_namespaces_and_hosts_file() {
     let site = Site::new();
-    let sources = beat() + &source("outside", "0.5", "host.connectivity, host_network.*");
+    let sources =
+        heartbeat_source() + &source("outside", "0.5", "host.connectivity, host_network.*");
     let mut lines = compute("");
     write_config(&site, &lines);
     write_pipeline(&site, &sources, &sink("ha_sink", &[&site.url()]));
@@ -807,8 +817,8 @@ fn namespaces_and_hosts_take_effect() {
     assert_eq!(process.terminate().code(), Some(0));
 }
 
-/// The ids of readings that arrived at a socket, with the greatest number among them.
-fn arrived(socket: &UdpSocket, ids: &mut BTreeSet<String>) -> u64 {
+/// Adds the message IDs of the readings queued on a socket to `ids`, and returns their highest sequence number.
+fn receive_readings(socket: &UdpSocket, ids: &mut BTreeSet<String>) -> u64 {
     let mut buffer = [0; 65_536];
     let mut last = 0;
     while let Ok(length) = socket.recv(&mut buffer) {
@@ -826,15 +836,15 @@ fn arrived(socket: &UdpSocket, ids: &mut BTreeSet<String>) -> u64 {
     last
 }
 
-/// Half of the time a round is in hand while its publisher is taken away.
+/// About half of the time, a poll is in progress when its publisher is removed.
 #[test]
-fn publishers_move_and_no_reading_is_lost_on_the_way() {
+fn changing_publishers_loses_no_readings() {
     const MOVES: usize = 30;
     let site = Site::new();
     let collector = site.collector();
     let lines = compute("storage_server_address = 127.0.0.1, 127.0.0.2\nping_count = 6");
-    let gates = source("gates", "0.5", "storage_connectivity, storage_gateway.*");
-    let sources = beat() + &gates;
+    let gateway_source = source("gates", "0.5", "storage_connectivity, storage_gateway.*");
+    let sources = heartbeat_source() + &gateway_source;
     let node = Node::start(&site, &lines, &sources);
     let own = UdpSocket::bind((site.ip, 0)).unwrap();
     own.set_nonblocking(true).unwrap();
@@ -845,22 +855,26 @@ fn publishers_move_and_no_reading_is_lost_on_the_way() {
         write_pipeline(&site, &sources, &sink("ha_sink", &[&url]));
         node.hangup("applied");
         let before = ids.len();
-        wait_for("a reading over there", || {
-            last = last.max(arrived(&own, &mut ids));
+        wait_for("a reading at the new destination", || {
+            last = last.max(receive_readings(&own, &mut ids));
             (ids.len() > before).then_some(())
         });
         write_pipeline(&site, &sources, &sink("ha_sink", &[&site.url()]));
         node.hangup("applied");
     }
     let series = format!("publisher=\"{url}\"");
-    wait_for("its series to go", || {
+    wait_for("its series to be removed", || {
         (!metrics(&site, Daemon::Agent).contains(&series)).then_some(())
     });
     node.wait_for_heartbeats(2);
     node.process.terminate();
     collector.terminate();
-    last = last.max(arrived(&own, &mut ids));
-    assert!(ids.len() >= MOVES, "{} readings over there", ids.len());
+    last = last.max(receive_readings(&own, &mut ids));
+    assert!(
+        ids.len() >= MOVES,
+        "{} readings at the new destination",
+        ids.len()
+    );
     for row in query(&site.database(), "SELECT message_id FROM sample") {
         ids.insert(row["message_id"].as_str().unwrap().to_owned());
     }
@@ -874,15 +888,15 @@ fn publishers_move_and_no_reading_is_lost_on_the_way() {
 }
 
 #[test]
-fn a_new_secret_holds_on_both_sides() {
+fn reload_applies_a_new_secret_to_agent_and_collector() {
     let site = Site::new();
     let collector = site.collector_with("batch_size = 500");
-    let (mut lines, sources) = (compute(""), beat());
+    let (mut lines, sources) = (compute(""), heartbeat_source());
     let node = Node::start(&site, &lines, &sources);
     node.wait_for_heartbeats(1);
     let other = "another secret, long enough";
     let old = fs::read_to_string(site.path("collector.conf")).unwrap();
-    put(&site.path("collector.conf"), &old.replace(SECRET, other));
+    write_atomically(&site.path("collector.conf"), &old.replace(SECRET, other));
     hangup(&site, Daemon::Collector, &collector, "applied");
     site.send(&signed_with(&reading("new", 1), "udp://test", other));
     site.wait_for_samples("new", 1);
@@ -901,7 +915,7 @@ fn a_new_secret_holds_on_both_sides() {
 }
 
 #[test]
-fn options_of_the_collector_take_effect() {
+fn reload_applies_collector_options() {
     const READINGS: u64 = 200;
     let site = Site::new();
     let collector = site.collector_with("batch_size = 500\nbatch_timeout = 0.5");
@@ -920,7 +934,7 @@ fn options_of_the_collector_take_effect() {
     assert!(singles() < READINGS / 2, "{} batches of one", singles());
     site.collector_config("batch_size = 1\nudp_port = 1\n");
     let config = fs::read_to_string(site.path("collector.conf")).unwrap();
-    // The port twice: the later line counts.
+    // The port is set twice, and the later line wins.
     assert!(config.contains("udp_port = 1\n"));
     hangup(&site, Daemon::Collector, &collector, "applied");
     let before = singles();
@@ -928,7 +942,7 @@ fn options_of_the_collector_take_effect() {
     assert_eq!(singles(), before + READINGS);
     assert_eq!(site.metric(Daemon::Collector, "config_restart_pending"), 1);
     collector.wait_for_log("option=\"[collector] udp_port\"");
-    put(
+    write_atomically(
         &site.path("collector.conf"),
         "[collector]\nbatch_size = none\n",
     );
@@ -942,15 +956,15 @@ fn options_of_the_collector_take_effect() {
     send("after");
 }
 
-// ---------------------------------------------------------------- On change
+// ---------------------------------------------------------------- Reload on file change
 
 #[test]
-fn a_changed_pipeline_is_found_without_a_signal() {
+fn changed_pipeline_file_is_reloaded_without_a_signal() {
     let site = Site::new();
     let _collector = site.collector();
     let mut lines = compute("libvirt_uri = test:///default\ncluster = blue");
     lines.default = "refresh_pipeline_cfg = true\npipeline_polling_interval = 1".into();
-    let node = Node::start(&site, &lines, &beat());
+    let node = Node::start(&site, &lines, &heartbeat_source());
     let wait_for_outcomes = |expected: [u64; 3]| {
         wait_until("a reload", || match node.outcomes() {
             seen if seen == expected => Ok(()),
@@ -959,7 +973,7 @@ fn a_changed_pipeline_is_found_without_a_signal() {
     };
     let pipeline = pipeline_path(&site);
     let good = fs::read_to_string(&pipeline).unwrap();
-    // The whole configuration is read again with it.
+    // A change to the main file triggers no reload, but is picked up when the pipeline changes.
     write_config(
         &site,
         &Lines {
@@ -975,7 +989,7 @@ fn a_changed_pipeline_is_found_without_a_signal() {
     );
     write_pipeline(
         &site,
-        &(beat() + &source("v", "0.5", "hypervisor.connectivity")),
+        &(heartbeat_source() + &source("v", "0.5", "hypervisor.connectivity")),
         &sink("ha_sink", &[&site.url()]),
     );
     wait_for_outcomes([1, 0, 0]);
@@ -988,16 +1002,20 @@ fn a_changed_pipeline_is_found_without_a_signal() {
     node.wait_for_newest("compute.heartbeat", "the cluster", |metadata| {
         metadata["cluster"] == "red"
     });
-    // In the middle of being written: refused once, and tried again when it has changed.
+    // A half-written file is rejected once, and retried only after it changes again.
     fs::write(&pipeline, &good[..good.len() / 2]).unwrap();
     wait_for_outcomes([1, 0, 1]);
     node.wait_for_refusal(&["pipeline_ha.yaml"]);
     node.wait_for_heartbeats(25);
-    assert_eq!(node.outcomes(), [1, 0, 1], "the same half twice");
+    assert_eq!(
+        node.outcomes(),
+        [1, 0, 1],
+        "an unchanged invalid file is not retried"
+    );
     fs::remove_file(&pipeline).unwrap();
     wait_for_outcomes([1, 0, 2]);
     node.wait_for_heartbeats(25);
-    assert_eq!(node.outcomes(), [1, 0, 2], "it is still not there");
+    assert_eq!(node.outcomes(), [1, 0, 2], "a missing file is not retried");
     fs::write(&pipeline, &good).unwrap();
     wait_for_outcomes([2, 0, 2]);
     node.wait_until_ready();
@@ -1006,10 +1024,10 @@ fn a_changed_pipeline_is_found_without_a_signal() {
 // ---------------------------------------------------------------- The standalone
 
 #[test]
-fn the_standalone_reloads_both_its_parts() {
+fn standalone_reloads_both_agent_and_collector() {
     let site = Site::new();
     write_config(&site, &compute("storage_server_address = 127.0.0.1"));
-    write_pipeline(&site, &beat(), &sink("ha_sink", &[&site.url()]));
+    write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
     let mut command = Command::new(program("ceilometer-ha-standalone"));
     command.arg("--config-file").arg(config_path(&site));
     command.envs(site.environment());
@@ -1028,7 +1046,7 @@ fn the_standalone_reloads_both_its_parts() {
         let row = query(&database, sql).pop()?;
         row["metadata"].as_str()?.contains("red").then_some(())
     });
-    put(&config_path(&site), "[compute]\nping_count = four\n");
+    write_atomically(&config_path(&site), "[compute]\nping_count = four\n");
     hangup(&site, Daemon::Agent, &standalone, "refused");
     for daemon in [Daemon::Agent, Daemon::Collector] {
         assert_eq!(site.get(daemon, "/readyz").unwrap().0, 503);
