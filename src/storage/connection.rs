@@ -4,7 +4,7 @@ use super::error::{StoreError, StoreErrorKind};
 use super::schema;
 use super::session::{Access, DbSession, DbTarget};
 
-/// A database and, most of the time, an open session to it.
+/// A database target and its session, if one is open.
 pub(crate) struct ManagedConnection {
     target: DbTarget,
     access: Access,
@@ -12,7 +12,7 @@ pub(crate) struct ManagedConnection {
 }
 
 impl ManagedConnection {
-    /// Leaves connecting to whoever uses it first.
+    /// Creates a handle that connects on first use.
     pub(crate) fn new(target: DbTarget, access: Access) -> Self {
         ManagedConnection {
             target,
@@ -21,16 +21,16 @@ impl ManagedConnection {
         }
     }
 
-    /// Connects.
+    /// Opens the session unless a usable one exists.
     pub(crate) async fn connect(&mut self) -> Result<(), StoreError> {
         let (session, _) = self.take().await?;
         self.session = Some(session);
         Ok(())
     }
 
-    /// Takes the session out, and tells whether it is the one of last time. Whoever doesn't put it
-    /// back, because of an error or because nobody waits any more, leaves the next one to connect anew. A database whose
-    /// tables aren't exactly those of this build is refused.
+    /// Takes the session, connecting if necessary, and returns whether it was reused. If the caller does not put it
+    /// back, because of an error or a cancellation, the next call reconnects. Fails unless the schema version matches
+    /// this build's.
     pub(crate) async fn take(&mut self) -> Result<(DbSession, bool), StoreError> {
         if let Some(mut session) = self.session.take() {
             if session.is_in_place().await {
@@ -43,14 +43,14 @@ impl ManagedConnection {
         if let (Access::Write, DbSession::Sqlite(sqlite)) = (self.access, &mut session) {
             sqlite.enable_write_ahead_log().await?;
         }
-        // What was asked so far has made all that belongs to it: it learns what that is.
+        // The queries above created SQLite's log and index files; this call records their inodes.
         session.is_in_place().await;
         Ok((session, false))
     }
 
-    /// Puts the session back after a use that came to this. After an error that passes by itself its
-    /// transaction is given up; after another one, or if even that fails, the session is: SQLite, for
-    /// one, never writes again on a connection that was made while its file was read-only.
+    /// Returns the session after an operation with this result. A transient error rolls the transaction back. Any other
+    /// error, or a failed rollback, discards the session: SQLite, for example, never writes on a connection that was
+    /// opened while its file was read-only.
     pub(crate) async fn put_back<T>(
         &mut self,
         mut session: DbSession,

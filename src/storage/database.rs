@@ -16,11 +16,11 @@ use crate::model::{Secret, Shared};
 /// Runs a query on the reader connection. This is a macro because an async closure that borrows the
 /// session cannot be bounded by `Send`.
 macro_rules! with_reader {
-    ($database:ident, |$session:ident| $asked:expr) => {{
+    ($database:ident, |$session:ident| $fetch:expr) => {{
         let mut reader = $database.reader.lock().await;
         let (mut session, _) = reader.take().await?;
         let $session = &mut session;
-        let answer = $asked.await;
+        let answer = $fetch.await;
         reader.put_back(session, answer).await
     }};
 }

@@ -8,137 +8,137 @@ use thiserror::Error;
 
 use crate::config::ConnectionError;
 
-/// An operation on the database that did not happen. Nothing of its batch was stored.
+/// A failed database operation. Nothing of its batch was stored.
 #[derive(Debug, Error)]
 pub enum StoreError {
-    /// The connection is no URL of a kind that we know. It isn't shown: it may hold a password.
+    /// The connection string is not a supported URL. It is not shown because it may contain a password.
     #[error("invalid database connection URL: expected {0}")]
     Connection(ConnectionError),
-    /// The database is not there.
+    /// The SQLite database file does not exist.
     #[error("database {0} does not exist: run ceilometer-collector-ha dbsync")]
     NoDatabase(String),
-    /// The server has no such database, or none for this user.
+    /// The MySQL database does not exist, or the user has no access to it.
     #[error(
         "database {database} does not exist, or {user} has no access to it: as a database administrator, run \
          CREATE DATABASE {database} CHARACTER SET utf8; GRANT ALL ON {database}.* TO {user}; \
          then run ceilometer-collector-ha dbsync"
     )]
     NoMysqlDatabase {
-        /// The database.
+        /// The database name.
         database: String,
-        /// Who would use it.
+        /// The database user.
         user: String,
     },
-    /// A server didn't let us in, or isn't there.
+    /// The server is unreachable or refused the login.
     #[error("failed to connect to the database at {place} as {user}")]
     Connecting {
-        /// Who logs in.
+        /// The database user.
         user: String,
-        /// Where.
+        /// The server's address.
         place: String,
-        /// Why not.
+        /// The driver's error.
         source: sqlx::Error,
     },
-    /// The server can be read from alone, as a replica can.
+    /// The server is read-only, for example because it is a replica.
     #[error("database server {0} is read-only")]
     ReadOnlyServer(String),
-    /// The server has lost its Galera cluster, or hasn't caught up with it yet.
+    /// The server is cut off from its Galera cluster, or has not synchronized with it yet.
     #[error("Galera node {0} is not ready (wsrep_ready is OFF)")]
     OutsideCluster(String),
-    /// No server is named.
+    /// The connection URL has no host.
     #[error("database URL {0} has no host")]
     NoServer(String),
-    /// The file is there, our tables aren't.
+    /// The database exists but has no `ha_*` tables.
     #[error("database {0} has no ha tables yet: run ceilometer-collector-ha dbsync")]
     NoSchema(String),
-    /// Our tables are those of an older version.
+    /// The schema is older than this build requires.
     #[error(
         "database schema is at version {found}, this build needs {known}: run ceilometer-collector-ha dbsync"
     )]
     OlderSchema {
-        /// The version of the database.
+        /// The database's schema version.
         found: i64,
-        /// The version that this build writes.
+        /// The schema version that this build requires.
         known: i64,
     },
-    /// Our tables are those of a newer version, whose rules this build can't know.
+    /// The schema is newer than this build supports.
     #[error(
         "database schema is at version {found}, this build supports up to {known}: install the newer package"
     )]
     NewerSchema {
-        /// The version of the database.
+        /// The database's schema version.
         found: i64,
-        /// The newest version that this build knows.
+        /// The newest schema version that this build supports.
         known: i64,
     },
-    /// There are tables of another Ceilometer, or none of Ceilometer's.
+    /// The existing tables belong to an unsupported Ceilometer version or to another application.
     #[error("cannot use the existing database: {0}")]
     Foreign(String),
-    /// A write through a database that was opened for reading.
+    /// A write was attempted on a database that was opened read-only.
     #[error("cannot write: the database was opened read-only")]
     ReadOnly,
-    /// Another connection doesn't find what was stored.
+    /// A new connection does not see previously committed data, so the database was replaced.
     #[error("the database was replaced: a new connection does not see previously committed data")]
     Elsewhere,
-    /// A row of ours that no version of this code wrote.
+    /// A row is corrupt: no version of this code could have written it.
     #[error("corrupt row in table {table} for {subject}")]
     Damaged {
-        /// The table.
+        /// The table name.
         table: &'static str,
-        /// Which row.
+        /// A description that identifies the row.
         subject: String,
     },
-    /// The file system refused to make a database's file.
+    /// The SQLite database file could not be created.
     #[error("failed to create database file {}", .0.display())]
     File(PathBuf, #[source] std::io::Error),
-    /// The database refused.
+    /// The database engine or its driver returned an error.
     #[error("{operation}")]
     Engine {
-        /// What was tried.
+        /// The error message, which names the failed operation.
         operation: &'static str,
-        /// Why not.
+        /// The driver's error.
         source: sqlx::Error,
     },
 }
 
-/// Whether trying again can help.
+/// Whether an error is transient or permanent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum StoreErrorKind {
-    /// Locked, busy, full, or an input/output error: the same call may succeed later.
+    /// A transient error, such as a lock timeout, a full disk or an I/O error. A retry may succeed.
     Passing,
-    /// It will fail until someone does something else first.
+    /// A permanent error. Retries fail until an operator intervenes.
     Lasting,
 }
 
 impl StoreError {
-    /// Whether trying again can help.
+    /// Classifies the error as transient or permanent.
     pub fn kind(&self) -> StoreErrorKind {
-        let is_passing = match self {
+        let is_transient = match self {
             StoreError::Engine { source, .. } | StoreError::Connecting { source, .. } => {
-                is_passing(source)
+                is_transient(source)
             }
             StoreError::File(..)
             | StoreError::ReadOnlyServer(_)
             | StoreError::OutsideCluster(_)
             | StoreError::Elsewhere => true,
-            // Somebody has to make, install, mend or name something.
+            // An operator must create, install, repair or configure something.
             _ => false,
         };
-        match is_passing {
+        match is_transient {
             true => StoreErrorKind::Passing,
             false => StoreErrorKind::Lasting,
         }
     }
 }
 
-/// Names the operation that an error of the engine broke.
+/// Returns a function that wraps a driver error with the message of the failed operation.
 pub(crate) fn during(operation: &'static str) -> impl Fn(sqlx::Error) -> StoreError {
     move |source| StoreError::Engine { operation, source }
 }
 
-/// Whether an error is about the values of single rows, so that its batch would be stored but for them.
-/// A key that refers to nothing counts as one, although a stale id in memory may be behind it.
-pub(crate) fn is_about_data(error: &StoreError) -> bool {
+/// Whether the values of individual rows caused an error, so that the rest of the batch can be stored. Foreign key
+/// violations count, although a stale cached ID may be their cause.
+pub(crate) fn is_data_error(error: &StoreError) -> bool {
     let StoreError::Engine {
         source: sqlx::Error::Database(refused),
         ..
@@ -148,14 +148,14 @@ pub(crate) fn is_about_data(error: &StoreError) -> bool {
     };
     match refused.try_downcast_ref::<MySqlDatabaseError>() {
         Some(mysql) => {
-            mysql_is_about_data(mysql.number(), mysql.code()) && !is_about_ids(mysql.message())
+            is_mysql_data_error(mysql.number(), mysql.code()) && !is_id_exhaustion(mysql.message())
         }
         None => primary_code(&**refused).is_some_and(|code| SQLITE_DATA.contains(&code)),
     }
 }
 
-/// Whether a row was meant to belong to another that isn't there, in any engine.
-pub(crate) fn is_about_a_missing_row(error: &StoreError) -> bool {
+/// Whether an error is a foreign key violation, on any engine.
+pub(crate) fn is_foreign_key_error(error: &StoreError) -> bool {
     let StoreError::Engine { source, .. } = error else {
         return false;
     };
@@ -183,66 +183,66 @@ pub(crate) fn is_sqlite_busy(error: &sqlx::Error) -> bool {
     error.as_database_error().and_then(primary_code) == Some(5)
 }
 
-/// SQLite's primary result codes that another try may not meet again (sqlite.org/rescode.html):
-/// BUSY, LOCKED, NOMEM, INTERRUPT, IOERR, FULL, CANTOPEN.
-const SQLITE_PASSING: [u32; 7] = [5, 6, 7, 9, 10, 13, 14];
+/// SQLite's transient primary result codes (sqlite.org/rescode.html): BUSY, LOCKED, NOMEM, INTERRUPT, IOERR, FULL,
+/// CANTOPEN.
+const SQLITE_TRANSIENT: [u32; 7] = [5, 6, 7, 9, 10, 13, 14];
 
-/// Those that a row's values cause: TOOBIG, CONSTRAINT, MISMATCH, RANGE.
+/// SQLite's result codes for invalid row values: TOOBIG, CONSTRAINT, MISMATCH, RANGE.
 const SQLITE_DATA: [u32; 4] = [18, 19, 20, 25];
 
-/// Errors of MySQL and MariaDB that another try, perhaps at another server, may not meet again.
-const MYSQL_PASSING: [u16; 24] = [
-    3,    // writing a file failed
+/// MySQL and MariaDB errors after which a retry, possibly on another server, may succeed.
+const MYSQL_TRANSIENT: [u16; 24] = [
+    3,    // file write failed
     1021, // disk full
-    1030, // the storage engine reports an error of its own, a full disk among others
+    1030, // storage engine error, such as a full disk
     1040, // too many connections
-    1047, // Galera: not prepared, as a node without its cluster is
+    1047, // Galera node not ready, e.g. cut off from its cluster
     1053, // shutting down
     1114, // table or tablespace full
-    1135, // no thread for a connection
-    1159, // reading a packet took too long
-    1161, // writing a packet took too long
+    1135, // cannot create a connection thread
+    1159, // packet read timeout
+    1161, // packet write timeout
     1180, // the commit failed
     1203, // the user has too many connections
-    1205, // waited too long for a lock
+    1205, // lock wait timeout
     1213, // deadlock, or Galera's certification failed
-    1226, // the user has used up a resource
-    1290, // read-only, as a replica is
+    1226, // per-user resource limit exceeded
+    1290, // read-only server, such as a replica
     1317, // interrupted
     1792, // the transaction is read-only
     1836, // running in read-only mode
     1927, // the connection was killed
-    2006, // gone away
-    2013, // lost while it answered
-    3024, // the statement took too long
-    4031, // idle for too long
+    2006, // server has gone away
+    2013, // connection lost during a query
+    3024, // statement timeout
+    4031, // idle timeout
 ];
 
-/// Those that a row's values cause, where the SQLSTATE is a general one: null, foreign key, no such
-/// number, wrong value.
+/// MySQL errors for invalid row values, whose SQLSTATE may be generic: null, duplicate or foreign key, out of range,
+/// incorrect value.
 const MYSQL_DATA: [u16; 10] = [1048, 1062, 1264, 1265, 1292, 1366, 1367, 1406, 1452, 4025];
 
-fn mysql_is_about_data(number: u16, state: Option<&str>) -> bool {
-    // 22 is a wrong value and 23 a violated constraint, in every SQL database.
+fn is_mysql_data_error(number: u16, state: Option<&str>) -> bool {
+    // The standard SQLSTATE classes 22 (data exception) and 23 (constraint violation).
     let by_state = state.is_some_and(|state| state.starts_with("22") || state.starts_with("23"));
     by_state || MYSQL_DATA.contains(&number)
 }
 
-/// Whether a message is about a number that the engine gives to a row: a table has run out of them, and
-/// no row would do better. Its code is that of a wrong value all the same.
-fn is_about_ids(message: &str) -> bool {
+/// Whether an error message concerns an auto-increment ID. A table that has run out of IDs rejects every row, yet
+/// reports the error code of an invalid value.
+fn is_id_exhaustion(message: &str) -> bool {
     ["column 'id'", "column 'internal_id'", "PRIMARY'"]
         .iter()
         .any(|part| message.contains(part))
 }
 
-/// The low byte is the primary code, the rest says more.
+/// Extracts the primary result code, which is the low byte of SQLite's extended code.
 fn primary_code(refused: &dyn DatabaseError) -> Option<u32> {
     let code: u32 = refused.code()?.parse().ok()?;
     Some(code & 0xff)
 }
 
-fn is_passing(error: &sqlx::Error) -> bool {
+fn is_transient(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Io(_)
         | sqlx::Error::Tls(_)
@@ -250,8 +250,8 @@ fn is_passing(error: &sqlx::Error) -> bool {
         | sqlx::Error::PoolTimedOut
         | sqlx::Error::WorkerCrashed => true,
         sqlx::Error::Database(refused) => match refused.try_downcast_ref::<MySqlDatabaseError>() {
-            Some(mysql) => MYSQL_PASSING.contains(&mysql.number()),
-            None => primary_code(&**refused).is_some_and(|code| SQLITE_PASSING.contains(&code)),
+            Some(mysql) => MYSQL_TRANSIENT.contains(&mysql.number()),
+            None => primary_code(&**refused).is_some_and(|code| SQLITE_TRANSIENT.contains(&code)),
         },
         _ => false,
     }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lock_passes_and_a_mistake_lasts() {
+    async fn lock_errors_are_transient_and_syntax_errors_permanent() {
         let dir = tempfile::tempdir().unwrap();
         let options = SqliteConnectOptions::new()
             .filename(dir.path().join("db"))
@@ -288,14 +288,14 @@ mod tests {
         assert_eq!(locked.kind(), StoreErrorKind::Passing);
         let mistaken = refused(&mut other, "SELECT FROM").await;
         assert_eq!(mistaken.kind(), StoreErrorKind::Lasting);
-        assert!(!is_about_data(&locked) && !is_about_data(&mistaken));
+        assert!(!is_data_error(&locked) && !is_data_error(&mistaken));
 
         let source = locked.source().unwrap().to_string();
         assert!(!locked.to_string().contains(&source));
     }
 
     #[tokio::test]
-    async fn what_a_row_s_values_cause_is_told_from_what_ails_the_database() {
+    async fn row_data_errors_are_distinguished_from_database_errors() {
         let mut conn = SqliteConnectOptions::new().connect().await.unwrap();
         raw_sql(
             "CREATE TABLE t (a INTEGER PRIMARY KEY, b TEXT NOT NULL);
@@ -312,13 +312,13 @@ mod tests {
             ("INSERT INTO nowhere VALUES (1)", false),
         ] {
             let error = refused(&mut conn, text).await;
-            assert_eq!(is_about_data(&error), is_data, "{text}: {error:?}");
+            assert_eq!(is_data_error(&error), is_data, "{text}: {error:?}");
             let is_missing = text.contains("of_t");
-            assert_eq!(is_about_a_missing_row(&error), is_missing, "{text}");
+            assert_eq!(is_foreign_key_error(&error), is_missing, "{text}");
             assert_eq!(error.kind(), StoreErrorKind::Lasting, "{text}");
         }
-        assert!(mysql_is_about_data(1366, Some("HY000")));
-        assert!(mysql_is_about_data(4025, Some("23000")));
-        assert!(!mysql_is_about_data(1146, Some("42S02")));
+        assert!(is_mysql_data_error(1366, Some("HY000")));
+        assert!(is_mysql_data_error(4025, Some("23000")));
+        assert!(!is_mysql_data_error(1146, Some("42S02")));
     }
 }

@@ -9,36 +9,36 @@ use std::fmt::Write as _;
 
 use crate::model::{Metadata, Value};
 
-/// What becomes of NaN and the infinities, which JSON has no words for.
+/// How to serialize NaN and infinity, which JSON cannot represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NonFinite {
     /// `NaN`, `Infinity`, `-Infinity`, as Python writes and reads them.
     AsPython,
-    /// `null`, so that every reader of JSON can read the text.
+    /// `null`, so that every JSON parser accepts the output.
     AsNull,
-    /// Python's words as texts, where the value must not be lost.
+    /// Python's literals as strings, for when the value must be preserved.
     Quoted,
 }
 
-/// The text of a map: sorted keys, `", "` and `": "`, everything but plain ASCII escaped.
+/// Serializes a map with sorted keys, the separators `", "` and `": "`, and non-ASCII characters escaped.
 ///
-/// Recurses as deep as the value is; callers check that first.
+/// The recursion is unbounded, so callers must check the nesting depth first.
 pub(crate) fn write_map(entries: &[(String, Value)], non_finite: NonFinite) -> String {
     let mut text = String::new();
     push_map(&mut text, entries, non_finite);
     text
 }
 
-/// The text of any value.
+/// Serializes any value.
 pub(crate) fn write(value: &Value, non_finite: NonFinite) -> String {
     let mut text = String::new();
     push_value(&mut text, value, non_finite);
     text
 }
 
-/// How long the text of a value can be, at most; cheaper than writing it.
+/// An upper bound on a value's serialized length, which is cheaper than serializing it.
 pub(crate) fn length_max(value: &Value) -> usize {
-    // Each character may take an escape, of six bytes; a number, a separator and brackets less than 48.
+    // A character needs at most a six-byte escape; a number with separator and brackets needs under 48 bytes.
     let text = |text: &str| 6 * text.len();
     48 + match value {
         Value::Text(content) => text(content),
@@ -51,19 +51,18 @@ pub(crate) fn length_max(value: &Value) -> usize {
     }
 }
 
-/// The text of a list of texts.
+/// Serializes a list of strings.
 pub(crate) fn write_texts<'t>(texts: impl IntoIterator<Item = &'t String>) -> String {
     let texts = texts.into_iter().map(|text| Value::from(text.as_str()));
     write(&Value::List(texts.collect()), NonFinite::AsNull)
 }
 
-/// Reads a list of texts back, each once and in their order.
+/// Parses a list of strings into a sorted set.
 pub(crate) fn read_texts(text: &str) -> Result<BTreeSet<String>, serde_json::Error> {
     serde_json::from_str(text)
 }
 
-/// The entries of a map by key, in order of code points; of a key that comes twice the last
-/// counts, as in a Python dict.
+/// Sorts a map's entries by key, in code point order. For a duplicate key the last value wins, as in a Python dict.
 pub(crate) fn sorted(entries: &[(String, Value)]) -> BTreeMap<&str, &Value> {
     entries
         .iter()
@@ -71,7 +70,7 @@ pub(crate) fn sorted(entries: &[(String, Value)]) -> BTreeMap<&str, &Value> {
         .collect()
 }
 
-/// Reads a JSON object back.
+/// Parses a JSON object.
 pub(crate) fn read_map(text: &str) -> Result<Metadata, serde_json::Error> {
     let object: serde_json::Map<String, serde_json::Value> = serde_json::from_str(text)?;
     Ok(object
@@ -140,7 +139,7 @@ fn push_list(text: &mut String, items: &[Value], non_finite: NonFinite) {
     text.push(']');
 }
 
-/// The shortest digits that round-trip, with an exponent where Python has one: `1e-07`, `1e+16`.
+/// Appends the shortest digits that round-trip, with an exponent where Python uses one: `1e-07`, `1e+16`.
 fn push_float(text: &mut String, number: f64, non_finite: NonFinite) {
     if !number.is_finite() {
         let word = match number {
@@ -155,8 +154,8 @@ fn push_float(text: &mut String, number: f64, non_finite: NonFinite) {
         }
         return;
     }
-    // Rust's Debug takes an exponent for the same magnitudes as Python's repr, but spells it
-    // without a plus sign and without a leading zero.
+    // Rust's `Debug` uses an exponent for the same magnitudes as Python's `repr`, but omits the plus sign and the
+    // leading zero.
     let shortest = format!("{number:?}");
     match shortest.split_once('e') {
         None => text.push_str(&shortest),
@@ -204,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_python_s() {
+    fn maps_serialize_like_python() {
         // Expected texts were printed by `json.dumps(…, sort_keys=True)` of Python 3.11.
         for (entries, expected) in [
             (map(&[]), "{}"),
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_are_python_s() {
+    fn floats_serialize_like_python() {
         for (number, expected) in [
             (0.0, "0.0"),
             (-0.0, "-0.0"),
@@ -269,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn maps_round_trip() {
         let entries = map(&[
             ("a", Value::Int(i128::from(i64::MIN))),
             ("b", 0.30000000000000004.into()),
@@ -285,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn every_json_reader_can_read_what_has_no_word_for_infinity() {
+    fn non_finite_numbers_can_be_written_as_null() {
         let entries = map(&[("a", f64::INFINITY.into()), ("b", f64::NAN.into())]);
         let read = read_map(&write_map(&entries, NonFinite::AsNull)).unwrap();
         assert!(read.values().all(|value| *value == Value::Null));

@@ -16,33 +16,33 @@ use nix::sys::signal::Signal;
 use super::process::Process;
 use super::{run, run_unchecked, wait_until, wait_within};
 
-/// The database in it that is ours.
+/// The name of the test database.
 pub const DATABASE: &str = "ceilometer";
-/// Who may use it; an ordinary user, who can't write where everybody may only read.
+/// The database user. It is unprivileged, so it cannot write to a read-only server.
 pub const USER: &str = "ceilometer";
-/// The user's password, with characters that a URL has to hide.
+/// The user's password, with characters that a URL must percent-encode.
 pub const PASSWORD: &str = "p@ss:w/rd";
 const PASSWORD_IN_URL: &str = "p%40ss%3Aw%2Frd";
 
 /// How long a server may take to start, including crash recovery on a busy machine.
 const START_LIMIT: Duration = Duration::from_secs(120);
 
-/// A server, running or not. Its processes and files go when the test ends.
+/// A server, running or stopped. Its processes and files are removed when the test ends.
 pub struct Server {
     flavor: Flavor,
-    folder: PathBuf,
+    directory: PathBuf,
     process: Option<Process>,
     options: Vec<String>,
     _own: Option<tempfile::TempDir>,
 }
 
 impl Server {
-    /// Starts one with an empty database.
+    /// Starts a server with an empty database.
     pub fn start() -> Self {
         Server::start_with(&[])
     }
 
-    /// The same with further options of mariadbd, and `TZ=` for where it is, or `PATH=`.
+    /// Like [`Server::start`], with extra `mariadbd` options. `TZ=` and `PATH=` options set the environment instead.
     pub fn start_with(options: &[&str]) -> Self {
         Server::start_temporary(Flavor::from_env(), options)
     }
@@ -55,40 +55,40 @@ impl Server {
         Server::start_temporary(Flavor::mysql(&prefix), options)
     }
 
-    /// Like [`Server::start_with`], in a folder that outlives the server.
-    pub fn start_in(folder: &Path, options: &[&str]) -> Self {
-        Server::start_new(Flavor::from_env(), folder, options)
+    /// Like [`Server::start_with`], in a directory that outlives the server.
+    pub fn start_in(directory: &Path, options: &[&str]) -> Self {
+        Server::start_new(Flavor::from_env(), directory, options)
     }
 
-    /// Whether it is MySQL rather than MariaDB.
+    /// Whether the server is MySQL rather than MariaDB.
     pub fn is_mysql(&self) -> bool {
         matches!(self.flavor, Flavor::Mysql(_))
     }
 
     fn start_temporary(flavor: Flavor, options: &[&str]) -> Self {
-        let own = tempfile::tempdir().expect("make a folder");
+        let own = tempfile::tempdir().expect("create a directory");
         let mut server = Server::start_new(flavor, own.path(), options);
         server._own = Some(own);
         server
     }
 
-    fn start_new(flavor: Flavor, folder: &Path, options: &[&str]) -> Self {
-        let mut server = Server::make(flavor, folder, options);
+    fn start_new(flavor: Flavor, directory: &Path, options: &[&str]) -> Self {
+        let mut server = Server::make(flavor, directory, options);
         server.start_again();
         server.make_database();
         server
     }
 
-    /// One that never ran.
-    fn make(flavor: Flavor, folder: &Path, options: &[&str]) -> Self {
-        let data = folder.join("data");
+    /// Creates a server's data directory without starting it.
+    fn make(flavor: Flavor, directory: &Path, options: &[&str]) -> Self {
+        let data = directory.join("data");
         run(Command::new("cp")
             .args(["-r", "--sparse=always"])
             .arg(flavor.template())
             .arg(&data));
         Server {
             flavor,
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             process: None,
             options: options.iter().map(|option| (*option).to_owned()).collect(),
             _own: None,
@@ -106,24 +106,24 @@ impl Server {
         run(self.client().args(["-e", &prepare]));
     }
 
-    /// Starts it on the data that it left, and waits until it answers.
+    /// Starts the server on its existing data, and waits until it accepts queries.
     pub fn start_again(&mut self) {
         self.start_once_with(&[]);
     }
 
-    /// The same with options for this time alone.
+    /// Like [`Server::start_again`], with extra options for this run only.
     fn start_once_with(&mut self, once: &[&str]) {
-        assert!(self.process.is_none(), "it runs");
+        assert!(self.process.is_none(), "the server is already running");
         let mut command = self.command();
         command.args(once);
-        self.process = Some(Process::start(&mut command, &self.folder.join("log")));
+        self.process = Some(Process::start(&mut command, &self.directory.join("log")));
         wait_within(START_LIMIT, "the database server to answer", || {
             let answer = run_unchecked(self.client().args(["-e", "SELECT 1"]));
             if answer.status.success() {
                 Ok(())
             } else {
-                let process = self.process.as_mut().expect("it was started");
-                assert!(process.is_running(), "it ended: {}", process.log());
+                let process = self.process.as_mut().expect("the server was started");
+                assert!(process.is_running(), "the server exited: {}", process.log());
                 Err(String::from_utf8_lossy(&answer.stderr).into_owned())
             }
         });
@@ -132,12 +132,18 @@ impl Server {
     fn command(&self) -> Command {
         let mut command = self.flavor.daemon();
         command
-            // First, or it isn't taken.
+            // This option is ignored unless it comes first.
             .arg("--no-defaults")
-            .arg(format!("--datadir={}", self.folder.join("data").display()))
+            .arg(format!(
+                "--datadir={}",
+                self.directory.join("data").display()
+            ))
             .arg(format!("--socket={}", self.socket().display()))
-            .arg(format!("--pid-file={}", self.folder.join("pid").display()))
-            .arg(format!("--tmpdir={}", self.folder.display()))
+            .arg(format!(
+                "--pid-file={}",
+                self.directory.join("pid").display()
+            ))
+            .arg(format!("--tmpdir={}", self.directory.display()))
             .args(["--skip-name-resolve", "--skip-log-bin"])
             .args(["--performance-schema=off", "--key-buffer-size=1M"])
             .args(self.flavor.options());
@@ -160,25 +166,30 @@ impl Server {
         command
     }
 
-    /// Starts it again if it ended by itself.
+    /// Restarts the server if it has exited.
     pub fn start_if_it_ended(&mut self) {
-        if !self.process.as_mut().expect("it was started").is_running() {
+        if !self
+            .process
+            .as_mut()
+            .expect("the server was started")
+            .is_running()
+        {
             self.process = None;
             self.start_again();
         }
     }
 
-    /// Its socket file.
+    /// The server's socket file.
     pub fn socket(&self) -> PathBuf {
-        self.folder.join("socket")
+        self.directory.join("socket")
     }
 
-    /// Its pid.
+    /// The server's process ID.
     pub fn pid(&self) -> u32 {
         self.running().pid()
     }
 
-    /// Its database as `[database] connection` names it.
+    /// The database URL for `[database] connection`.
     pub fn url(&self) -> String {
         let socket = self.socket();
         format!(
@@ -187,22 +198,25 @@ impl Server {
         )
     }
 
-    /// Ends it in good order.
+    /// Shuts the server down cleanly.
     pub fn stop(&mut self) -> ExitStatus {
-        self.process.take().expect("it runs").terminate()
+        self.process
+            .take()
+            .expect("the server is running")
+            .terminate()
     }
 
-    /// Kills it.
+    /// Kills the server.
     pub fn kill(&mut self) {
-        self.process.take().expect("it runs").kill();
+        self.process.take().expect("the server is running").kill();
     }
 
-    /// Sends it a signal, such as SIGSTOP.
+    /// Sends the server a signal, such as SIGSTOP.
     pub fn signal(&self, signal: Signal) {
         self.running().signal(signal);
     }
 
-    /// Runs statements as its administrator; rows as lines, columns with tabs between them.
+    /// Runs statements as root, and returns each row as a line of tab-separated columns.
     #[track_caller]
     pub fn sql(&self, statements: &str) -> Vec<String> {
         let text = run(self.client().arg(DATABASE).args(["-e", statements]));
@@ -220,7 +234,7 @@ impl Server {
             .unwrap_or_else(|_| panic!("{sql} is {line}, no whole number"))
     }
 
-    /// Its command line client, as administrator.
+    /// A command that runs the command line client as root.
     pub fn client(&self) -> Command {
         let mut client = Command::new("mariadb");
         client
@@ -231,33 +245,34 @@ impl Server {
     }
 
     fn running(&self) -> &Process {
-        self.process.as_ref().expect("it runs")
+        self.process.as_ref().expect("the server is running")
     }
 }
 
-/// Three servers that hold one database: a Galera cluster. They go when the test ends.
+/// A three-node Galera cluster, which is removed when the test ends.
 pub struct Cluster {
     pub nodes: Vec<Server>,
     addresses: Vec<String>,
     _own: tempfile::TempDir,
 }
 
-/// Where nodes talk to each other.
+/// The port for Galera's group communication.
 const GROUP_PORT: u16 = 4567;
-/// A node that says nothing for four seconds is gone. With less, a busy machine loses its whole cluster.
-const PATIENCE: &str = "evs.suspect_timeout=PT4S;evs.inactive_timeout=PT8S;evs.install_timeout=PT4S;pc.recovery=false;\
+/// Galera options that suspect a node after four silent seconds. With shorter timeouts, the whole cluster fails on a
+/// busy machine.
+const GALERA_OPTIONS: &str = "evs.suspect_timeout=PT4S;evs.inactive_timeout=PT8S;evs.install_timeout=PT4S;pc.recovery=false;\
      gcache.size=16M";
 
 impl Cluster {
-    /// Starts one with an empty database.
+    /// Starts a cluster with an empty database.
     pub fn start() -> Self {
         Cluster::start_with(&[])
     }
 
-    /// The same with further options of mariadbd.
-    pub fn start_with(further: &[&str]) -> Self {
-        let own = tempfile::tempdir().expect("make a folder");
-        // Loopback has sixteen million addresses, so each cluster has some to itself.
+    /// Like [`Cluster::start`], with extra `mariadbd` options.
+    pub fn start_with(extra: &[&str]) -> Self {
+        let own = tempfile::tempdir().expect("create a directory");
+        // The loopback network has sixteen million addresses, so each cluster gets its own.
         static CLUSTERS: AtomicU8 = AtomicU8::new(0);
         let first = CLUSTERS.fetch_add(4, Ordering::Relaxed);
         let [.., high, low] = std::process::id().to_be_bytes();
@@ -266,10 +281,10 @@ impl Cluster {
         let group: Vec<String> = (addresses.iter())
             .map(|address| format!("{address}:{GROUP_PORT}"))
             .collect();
-        let programs = programs_of_nobody(own.path());
+        let programs = install_helpers(own.path());
         let make = |address: &String| {
-            let folder = own.path().join(address);
-            fs::create_dir(&folder).expect("make a folder");
+            let directory = own.path().join(address);
+            fs::create_dir(&directory).expect("create a directory");
             let options = [
                 &format!("PATH={programs}"),
                 "--user=nobody",
@@ -283,12 +298,12 @@ impl Cluster {
                 &format!("--wsrep-cluster-address=gcomm://{}", group.join(",")),
                 &format!("--wsrep-node-address={address}"),
                 &format!(
-                    "--wsrep-provider-options=gmcast.listen_addr=tcp://{address}:{GROUP_PORT};{PATIENCE}"
+                    "--wsrep-provider-options=gmcast.listen_addr=tcp://{address}:{GROUP_PORT};{GALERA_OPTIONS}"
                 ),
                 "--wsrep-sst-method=rsync",
             ];
-            let node = Server::make(Flavor::Mariadb, &folder, &[&options, further].concat());
-            run(Command::new("chown").args(["-R", "nobody"]).arg(&folder));
+            let node = Server::make(Flavor::Mariadb, &directory, &[&options, extra].concat());
+            run(Command::new("chown").args(["-R", "nobody"]).arg(&directory));
             node
         };
         let mut nodes: Vec<Server> = addresses.iter().map(make).collect();
@@ -306,7 +321,7 @@ impl Cluster {
         }
     }
 
-    /// Its database as `[database] connection` names it, with these nodes in their order.
+    /// The database URL for `[database] connection`, listing these nodes in order.
     pub fn url(&self, nodes: &[usize]) -> String {
         let hosts: Vec<&str> = (nodes.iter())
             .map(|node| self.addresses[*node].as_str())
@@ -315,13 +330,13 @@ impl Cluster {
     }
 }
 
-/// The database at these hosts as `[database] connection` names it.
+/// The database URL for `[database] connection`, with these hosts.
 pub fn url_at(hosts: &str) -> String {
     format!("mysql+pymysql://{USER}:{PASSWORD_IN_URL}@{hosts}/{DATABASE}?charset=utf8")
 }
 
 impl Server {
-    /// Waits until a node of a cluster answers questions, or doesn't any more.
+    /// Waits until a cluster node's `wsrep_ready` matches `is_ready`.
     pub fn wait_until_ready(&self, is_ready: bool) {
         let wanted = format!("wsrep_ready\t{}", if is_ready { "ON" } else { "OFF" });
         wait_until(&wanted, || {
@@ -330,7 +345,7 @@ impl Server {
         });
     }
 
-    /// Cuts a node off from its cluster, or joins them again.
+    /// Isolates a node from its cluster, or reconnects it.
     pub fn isolate(&self, is_isolated: bool) {
         let isolate = u8::from(is_isolated);
         let text = format!("SET GLOBAL wsrep_provider_options = 'gmcast.isolate={isolate}'");
@@ -339,11 +354,12 @@ impl Server {
     }
 }
 
-/// Where a node's programs are, among them those that copy another node's data. They run as `nobody`, because rsync as
-/// root would write as nobody, and so must be where everybody can read.
-fn programs_of_nobody(folder: &Path) -> String {
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).expect("open a folder");
-    let programs = folder.join("programs");
+/// Copies Galera's helper programs, including the state transfer scripts, and returns the `PATH` for a node. Nodes run
+/// as `nobody`, because rsync started by root would write as that user, so the programs must be world-readable.
+fn install_helpers(directory: &Path) -> String {
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o755))
+        .expect("make a directory accessible");
+    let programs = directory.join("programs");
     let taken = target_dir().join("galera");
     run(Command::new("cp").arg("-r").arg(taken).arg(&programs));
     format!(
@@ -417,7 +433,7 @@ impl Flavor {
         let version = run(self.daemon().arg("--version"));
         let version = version.split_whitespace().nth(2).expect("a version");
         let made = target.join(format!("{name}-{version}"));
-        // One test creates it while the others wait.
+        // One test creates the template while the others wait.
         let lock = File::create(target.join(format!("{name}.lock"))).expect("make a file");
         lock.lock().expect("lock it");
         if made.exists() {
@@ -428,13 +444,13 @@ impl Flavor {
         fs::DirBuilder::new()
             .mode(0o700)
             .create(&making)
-            .expect("make a folder");
+            .expect("create a directory");
         run(install
             .args(["--no-defaults", "--user=root"])
             .args(options)
             .args(self.options())
             .arg(format!("--datadir={}", making.display())));
-        fs::rename(&making, &made).expect("rename a folder");
+        fs::rename(&making, &made).expect("rename a directory");
         made
     }
 }

@@ -1,4 +1,4 @@
-//! Databases of either engine and readings to store in them: one body of a test, run on each engine.
+//! Scratch databases and sample readings for tests that run on each engine.
 
 use std::path::{Path, PathBuf};
 
@@ -14,11 +14,11 @@ use sqlx::{
 
 use super::mariadb::{DATABASE, PASSWORD, Server, USER};
 
-/// Makes one test for each engine of a body that gets a database of that engine.
+/// Generates one test per engine from a function that takes a scratch database.
 ///
 /// ```ignore
 /// on_each_engine! {
-///     async fn what_holds(scratch: Scratch) { … }
+///     async fn readings_are_stored(scratch: Scratch) { … }
 /// }
 /// ```
 #[allow(unused_macros)]
@@ -47,14 +47,14 @@ macro_rules! on_each_engine {
 #[allow(unused_imports)]
 pub(crate) use on_each_engine;
 
-/// A database that goes with it.
+/// A temporary database, which is deleted on drop.
 pub struct Scratch {
-    place: Place,
-    /// As `[database] connection` names it.
+    backend: Backend,
+    /// The URL for `[database] connection`.
     pub url: Secret,
 }
 
-enum Place {
+enum Backend {
     Sqlite {
         _dir: tempfile::TempDir,
         file: PathBuf,
@@ -62,67 +62,67 @@ enum Place {
     Mariadb(Box<Server>),
 }
 
-/// What a row holds, by column; None for null.
+/// The columns of a row as text; None for null.
 pub type Cells = Vec<Option<String>>;
 
 impl Scratch {
-    /// No file yet, and a directory for it.
+    /// Creates a temporary directory for an SQLite file that does not exist yet.
     pub fn sqlite() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ha.sqlite");
         let url = Secret::new(format!("sqlite:///{}", file.display()));
         Scratch {
-            place: Place::Sqlite { _dir: dir, file },
+            backend: Backend::Sqlite { _dir: dir, file },
             url,
         }
     }
 
-    /// An empty database of a MariaDB of its own.
+    /// Starts a private MariaDB server with an empty database.
     pub fn mariadb() -> Self {
-        // Nothing here outlives the server, so nobody needs to wait for a disk.
+        // The data does not outlive the server, so commits need not be flushed.
         let server = Server::start_with(&["--innodb-flush-log-at-trx-commit=0"]);
         Scratch::of(server)
     }
 
-    /// The database of a server that was started otherwise.
+    /// Wraps the database of a server that the caller started.
     pub fn of(server: Server) -> Self {
         let url = Secret::new(server.url());
         Scratch {
-            place: Place::Mariadb(Box::new(server)),
+            backend: Backend::Mariadb(Box::new(server)),
             url,
         }
     }
 
-    /// Another one of the same engine.
+    /// Creates another scratch database on the same engine.
     pub fn another(&self) -> Self {
-        match self.place {
-            Place::Sqlite { .. } => Scratch::sqlite(),
-            Place::Mariadb(_) => Scratch::mariadb(),
+        match self.backend {
+            Backend::Sqlite { .. } => Scratch::sqlite(),
+            Backend::Mariadb(_) => Scratch::mariadb(),
         }
     }
 
-    /// Whether it is SQLite's.
+    /// Whether the engine is SQLite.
     pub fn is_sqlite(&self) -> bool {
-        matches!(self.place, Place::Sqlite { .. })
+        matches!(self.backend, Backend::Sqlite { .. })
     }
 
-    /// SQLite's file.
+    /// The SQLite file.
     pub fn file(&self) -> &Path {
-        match &self.place {
-            Place::Sqlite { file, .. } => file,
-            Place::Mariadb(_) => panic!("MariaDB has no file"),
+        match &self.backend {
+            Backend::Sqlite { file, .. } => file,
+            Backend::Mariadb(_) => panic!("MariaDB has no file"),
         }
     }
 
     /// The server.
     pub fn server(&mut self) -> &mut Server {
-        match &mut self.place {
-            Place::Sqlite { .. } => panic!("SQLite has no server"),
-            Place::Mariadb(server) => server,
+        match &mut self.backend {
+            Backend::Sqlite { .. } => panic!("SQLite has no server"),
+            Backend::Mariadb(server) => server,
         }
     }
 
-    /// A fresh, open database.
+    /// Creates the schema and opens the database.
     pub async fn open(&self) -> Database {
         Database::dbsync(&self.url).await.unwrap();
         Database::open(&self.url).await.unwrap()
@@ -142,15 +142,15 @@ impl Scratch {
         self.run(&clock).await;
     }
 
-    /// Runs statements; all of them on one connection that knows nothing of ours.
+    /// Runs statements on one raw connection that bypasses the storage layer.
     pub async fn run(&self, text: &str) {
         let text = AssertSqlSafe(text.to_owned()).into_sql_str();
-        match &self.place {
-            Place::Sqlite { file, .. } => {
+        match &self.backend {
+            Backend::Sqlite { file, .. } => {
                 let mut conn = sqlite(file).await;
                 raw_sql(text).execute(&mut conn).await.unwrap();
             }
-            Place::Mariadb(server) => {
+            Backend::Mariadb(server) => {
                 let mut conn = mariadb(server).await;
                 raw_sql(text).execute(&mut conn).await.unwrap();
             }
@@ -172,13 +172,13 @@ impl Scratch {
     /// The rows of a query; floats as Rust prints them.
     pub async fn cells(&self, text: &str) -> Vec<Cells> {
         let text = AssertSqlSafe(text.to_owned()).into_sql_str();
-        match &self.place {
-            Place::Sqlite { file, .. } => {
+        match &self.backend {
+            Backend::Sqlite { file, .. } => {
                 let mut conn = sqlite(file).await;
                 let rows = raw_sql(text).fetch_all(&mut conn).await.unwrap();
                 rows.iter().map(cells).collect()
             }
-            Place::Mariadb(server) => {
+            Backend::Mariadb(server) => {
                 let mut conn = mariadb(server).await;
                 let rows = raw_sql(text).fetch_all(&mut conn).await.unwrap();
                 rows.iter().map(cells).collect()
@@ -186,7 +186,7 @@ impl Scratch {
         }
     }
 
-    /// Runs statements as another collector would, so that nobody goes on by what it remembers.
+    /// Runs statements as another collector would, so that writers invalidate their caches.
     pub async fn change(&self, text: &str) {
         self.run(text).await;
         if !self.is_sqlite() {
@@ -194,7 +194,7 @@ impl Scratch {
         }
     }
 
-    /// Makes the engine refuse to do something to rows of a table, and blame their data.
+    /// Adds a trigger that rejects matching operations on a table with a data error.
     pub async fn refuse(&self, event: &str, table: &str, condition: &str) {
         let text = if self.is_sqlite() {
             format!(
@@ -211,7 +211,7 @@ impl Scratch {
         self.run(&text).await;
     }
 
-    /// Forgets everything that was stored, which is faster than another database.
+    /// Deletes all stored readings, which is faster than creating another database.
     pub async fn empty(&self) {
         self.change(
             "DELETE FROM sample; DELETE FROM metadata_text; DELETE FROM metadata_int; \
@@ -223,11 +223,11 @@ impl Scratch {
         .await;
     }
 
-    /// A moment as Ceilometer's tables hold it in this engine.
+    /// Formats a time as Ceilometer's tables store it on this engine.
     pub fn moment(&self, at: UtcTime) -> String {
-        match self.place {
-            Place::Sqlite { .. } => at.to_sql_text(),
-            Place::Mariadb(_) => {
+        match self.backend {
+            Backend::Sqlite { .. } => at.to_sql_text(),
+            Backend::Mariadb(_) => {
                 let micros = at.unix_micros();
                 format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000)
             }
@@ -273,10 +273,10 @@ where
     (0..row.len()).map(cell).collect()
 }
 
-/// The page with the queries that deciders may rely on.
+/// The documentation page with the supported SQL queries.
 pub const PAGE: &str = include_str!("../../docs/reference/sql.md");
 
-/// A query of that page, as the engine understands it.
+/// A named query from [`PAGE`], in the variant for this engine.
 pub fn query(scratch: &Scratch, name: &str) -> &'static str {
     let own = (!scratch.is_sqlite()).then(|| block(&format!("{name} (mysql)")));
     own.flatten()
@@ -284,7 +284,7 @@ pub fn query(scratch: &Scratch, name: &str) -> &'static str {
         .unwrap_or_else(|| panic!("the page has no query {name}"))
 }
 
-/// The query of that name.
+/// The SQL block with this name in [`PAGE`].
 pub fn block(name: &str) -> Option<&'static str> {
     PAGE.split("```sql\n")
         .skip(1)
@@ -292,7 +292,7 @@ pub fn block(name: &str) -> Option<&'static str> {
         .find_map(|(block, _)| block.strip_prefix(&format!("-- name: {name}\n")))
 }
 
-/// States and paths without what changes as time goes by.
+/// Reads the current states and paths, with their ages set to zero.
 pub async fn present(db: &Database) -> (Vec<StateRow>, Vec<PathRow>) {
     let Fleet {
         mut states,
@@ -307,7 +307,7 @@ pub async fn present(db: &Database) -> (Vec<StateRow>, Vec<PathRow>) {
 pub const EPOCH: u64 = 1_700_000_000_000;
 pub const OBSERVED: i64 = 1_800_000_000_000_000;
 
-/// Reading `seq` of node-1: storage answers, heard over the storage network.
+/// Reading `seq` of node-1: storage is reachable, received over the storage network.
 pub fn reading(seq: u64) -> Received {
     reading_of("node-1", EPOCH, seq)
 }
@@ -341,7 +341,7 @@ pub fn reading_of(observer: &str, epoch: u64, seq: u64) -> Received {
     }
 }
 
-/// The same message as an old sender would have sent it.
+/// Converts a reading to the message that a plain Ceilometer sender would send.
 pub fn unnumbered(received: Received) -> Received {
     Received {
         identity: None,
@@ -357,7 +357,7 @@ pub fn by_path(path: &str, received: Received) -> Received {
     }
 }
 
-/// The same of another meter about something else.
+/// Replaces a reading's meter, resource and volume.
 pub fn about(meter: &str, resource_id: &str, volume: f64, received: Received) -> Received {
     Received {
         meter: ReceivedMeter {

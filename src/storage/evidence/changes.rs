@@ -9,11 +9,11 @@ use crate::storage::error::StoreError;
 use crate::storage::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
 use crate::storage::session::{DbSession, values};
 
-/// For how many seconds a range of IDs is searched again. On MySQL and Galera, a row can become visible after one
-/// with a higher ID. A row that is later still is left to the rolling refresh.
+/// For how many seconds a range of IDs is searched again. On MySQL and Galera, a row can become visible after one with
+/// a higher ID. The rolling refresh catches rows that appear even later.
 const REORDER_SECONDS: f64 = 5.0;
 
-/// The most changes that a pass reads. Beyond it, reading every host is no slower.
+/// The maximum number of changes that a pass reads. Beyond it, reading every host is no slower.
 const CHANGES_MAX: i64 = 20_000;
 
 /// The host that each change concerns.
@@ -43,7 +43,7 @@ impl Cursor {
         }
     }
 
-    /// Returns the hosts of the rows that are new, and moves on.
+    /// Returns the hosts of the rows not seen before, and advances the cursor.
     fn advance(&mut self, rows: Vec<(i64, String)>, newest: i64, now: UtcTime) -> BTreeSet<String> {
         let unseen = rows.into_iter().filter(|(id, _)| self.seen.insert(*id));
         let hosts = unseen.map(|(_, host)| host).collect();
@@ -59,7 +59,7 @@ impl Cursor {
     }
 }
 
-/// Returns the next cursor and the changed hosts, or None for these if every host must be read.
+/// Returns the next cursor and the changed hosts. The latter is None if every host must be read.
 pub(super) async fn read(
     session: &mut DbSession,
     cursor: Option<Cursor>,
@@ -67,13 +67,13 @@ pub(super) async fn read(
 ) -> Result<(Cursor, Option<BTreeSet<String>>), StoreError> {
     let operation = "failed to read state changes";
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
-    let newest: i64 = session.ask_one(operation, text, vec![]).await?;
+    let newest: i64 = session.fetch_one(operation, text, vec![]).await?;
     // IDs go back when the database is restored.
     let Some(mut cursor) = cursor.filter(|cursor| cursor.floor <= newest) else {
         return Ok((Cursor::at(newest), None));
     };
     let values = values![cursor.floor, CHANGES_MAX];
-    let rows: Vec<(i64, String)> = session.ask(operation, CHANGES, values).await?;
+    let rows: Vec<(i64, String)> = session.fetch_all(operation, CHANGES, values).await?;
     if i64::try_from(rows.len()) == Ok(CHANGES_MAX) {
         return Ok((Cursor::at(newest), None));
     }
@@ -97,7 +97,7 @@ pub(super) async fn overdue_or_excused(
     ));
     let values = values![now.unix_micros(), now.unix_micros()];
     let operation = "failed to list hosts with overdue readings";
-    session.ask(operation, text, values).await
+    session.fetch_all(operation, text, values).await
 }
 
 #[cfg(test)]

@@ -15,10 +15,10 @@ impl Database {
     #[doc(hidden)]
     pub async fn all_guests(&self) -> Result<Vec<Guest>, StoreError> {
         let operation = "failed to read the instances' current state";
-        with_reader!(self, |session| session.ask(operation, GUESTS, vec![]))
+        with_reader!(self, |session| session.fetch_all(operation, GUESTS, vec![]))
     }
 
-    /// For each of these hosts, the observers that would find it down on its storage network if it died.
+    /// For each of these hosts, the observers that would report it down on its storage network if it failed.
     #[doc(hidden)]
     pub async fn storage_observers(
         &self,

@@ -6,7 +6,7 @@ use crate::decider::{CRASH_AGE_MAX, Crash};
 use crate::model::UtcTime;
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
-use crate::storage::queries::name_lists::ask_for;
+use crate::storage::queries::name_lists::fetch_for_names;
 use crate::storage::session::{DbSession, values};
 
 /// The hosts on which a guest went from an active state (1 to 4) to shutoff (5) or crashed (6).
@@ -36,9 +36,9 @@ async fn read(session: &mut DbSession) -> Result<Vec<Crash>, StoreError> {
     let operation = "failed to list crashed guests";
     let now = UtcTime::from_unix_micros(session.now().await?);
     let oldest = now.before(CRASH_AGE_MAX.as_secs_f64()).unix_micros();
-    let hosts: Vec<String> = session.ask(operation, HOSTS, values![oldest]).await?;
+    let hosts: Vec<String> = session.fetch_all(operation, HOSTS, values![oldest]).await?;
     let rows: Vec<(String, String, i64, String)> =
-        ask_for(session, operation, GUESTS, &hosts).await?;
+        fetch_for_names(session, operation, GUESTS, &hosts).await?;
     let crashes = rows
         .into_iter()
         .filter_map(|(instance, host, since, metadata)| {

@@ -9,24 +9,25 @@ use crate::decider::{Guest, GuestDevices, GuestList, GuestState, SHUTDOWN_SLACK}
 use crate::model::{UtcTime, as_count, instance_state_name};
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
-use crate::storage::queries::name_lists::ask_for;
+use crate::storage::queries::name_lists::fetch_for_names;
 use crate::storage::session::{DbSession, FromRow, SqlRow, values};
 
 pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone'";
 
 const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS poll \
-     JOIN ha_instance_round AS numbers ON numbers.observer = poll.observer \
-     AND numbers.epoch = poll.epoch AND numbers.seq = poll.seq \
-     WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND numbers.missing = 0 AND poll.observer IN (*)";
+     JOIN ha_instance_round AS instance_round ON instance_round.observer = poll.observer \
+     AND instance_round.epoch = poll.epoch AND instance_round.seq = poll.seq \
+     WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND instance_round.missing = 0 \
+     AND poll.observer IN (*)";
 
-/// The guests that stopped after the agent's previous run was last heard, less a slack. The first heartbeat of the
-/// current run records when that was.
+/// Selects the guests that stopped after the agent's previous run was last seen, minus a tolerance. The first heartbeat
+/// of the current run records that time.
 const INTERRUPTED: &str = "SELECT DISTINCT resource_id FROM ha_change WHERE observer = ? \
      AND meter = 'instance.state' AND volume IN (5, 6) AND before_volume NOT IN (5, 6) \
-     AND since + ? >= (SELECT min(coalesce(pulse.before_until, pulse.since)) FROM ha_change AS pulse \
-     JOIN ha_observer AS who ON who.observer = pulse.observer AND who.epoch = pulse.epoch \
-     WHERE pulse.observer = ? AND pulse.meter = 'compute.heartbeat')";
+     AND since + ? >= (SELECT min(coalesce(heartbeat.before_until, heartbeat.since)) FROM ha_change AS heartbeat \
+     JOIN ha_observer AS agent ON agent.observer = heartbeat.observer AND agent.epoch = heartbeat.epoch \
+     WHERE heartbeat.observer = ? AND heartbeat.meter = 'compute.heartbeat')";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -75,13 +76,13 @@ impl Database {
 }
 
 async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
-    // Before the guests, which are then at least as new as this poll.
+    // Read the poll first, so that the guests are at least as recent as the poll.
     let polls = read_polls(session, &[host.to_owned()]).await?;
     let guests = read(session, host, &[]).await?;
     let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
     let operation = "failed to read which guests have stopped";
     let stopped: Vec<String> = session
-        .ask(operation, INTERRUPTED, values![host, slack, host])
+        .fetch_all(operation, INTERRUPTED, values![host, slack, host])
         .await?;
     Ok(GuestList {
         guests,
@@ -96,7 +97,8 @@ async fn read_polls(
 ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
     let now = UtcTime::from_unix_micros(session.now().await?);
     let operation = "failed to read the latest instance polls";
-    let ages: Vec<(String, f64)> = ask_for(session, operation, COMPLETE_POLLS, hosts).await?;
+    let ages: Vec<(String, f64)> =
+        fetch_for_names(session, operation, COMPLETE_POLLS, hosts).await?;
     Ok(ages
         .into_iter()
         .map(|(host, age)| (host, now.before(age)))
@@ -111,10 +113,11 @@ async fn read(
     let operation = "failed to read the instances' current state";
     session.begin_read(operation).await?;
     let text = format!("{GUESTS} AND observer IN (*)");
-    let mut guests: Vec<Guest> = ask_for(session, operation, &text, &[host.to_owned()]).await?;
+    let mut guests: Vec<Guest> =
+        fetch_for_names(session, operation, &text, &[host.to_owned()]).await?;
     let instances = Vec::from_iter(instances.iter().map(|id| id.to_ascii_lowercase()));
     let text = format!("{GUESTS} AND resource IN (*)");
-    let reports: Vec<Guest> = ask_for(session, operation, &text, &instances).await?;
+    let reports: Vec<Guest> = fetch_for_names(session, operation, &text, &instances).await?;
     session.commit(operation).await?;
     guests.extend(reports);
     guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));

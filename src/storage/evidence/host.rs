@@ -41,16 +41,19 @@ impl From<&DeciderSettings> for Topology {
 }
 
 pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
-    let pulse = rows.own(&meters::HEARTBEAT);
-    let tag = |key: &String| pulse?.metadata.user_metadata.get(key);
+    let heartbeat_reading = rows.own(&meters::HEARTBEAT);
+    let tag = |key: &String| heartbeat_reading?.metadata.user_metadata.get(key);
     let domain = |key| Some(format!("{key}={}", tag(key)?));
     let is_denial = |value: &str| DENIALS.iter().any(|it| value.eq_ignore_ascii_case(it));
     let has_role = |key: &&String| tag(key).is_some_and(|value| !is_denial(value));
-    let is_observer = pulse.is_some_and(|it| it.metadata.role.as_deref() == Some("observer"));
+    let is_observer =
+        heartbeat_reading.is_some_and(|it| it.metadata.role.as_deref() == Some("observer"));
     let poll = rows.own(&meters::INSTANCE_ROUND).map(|it| &it.metadata);
     Host {
         read_at: rows.read_at,
-        cluster: pulse.and_then(|it| it.cluster.clone()).unwrap_or_default(),
+        cluster: heartbeat_reading
+            .and_then(|it| it.cluster.clone())
+            .unwrap_or_default(),
         is_compute: !is_observer || rows.current(&meters::STORAGE_CONNECTIVITY).is_some(),
         domains: topology.domain_tags.iter().filter_map(domain).collect(),
         roles: topology
@@ -82,7 +85,7 @@ impl HostRows {
         self.own.iter().find(|reading| reading.meter == meter.name)
     }
 
-    /// A reading of the agent's current run, however old.
+    /// The meter's reading from the agent's current run, regardless of its age.
     fn current(&self, meter: &Meter) -> Option<&Reading> {
         self.own(meter).filter(|it| it.epoch == self.agent.epoch)
     }
@@ -96,11 +99,11 @@ impl HostRows {
         let unusable = |reason: &str| Heartbeat::Unusable {
             reason: reason.to_owned(),
         };
-        let Some(pulse) = self.own(&meters::HEARTBEAT) else {
+        let Some(heartbeat_reading) = self.own(&meters::HEARTBEAT) else {
             return unusable("no_heartbeat");
         };
-        match pulse.reason.as_deref() {
-            _ if !pulse.is_fit_for_fencing => unusable("legacy_agent"),
+        match heartbeat_reading.reason.as_deref() {
+            _ if !heartbeat_reading.is_fit_for_fencing => unusable("legacy_agent"),
             None => Heartbeat::Alive,
             Some("silent") => match self.silent_since() {
                 Some(since) => Heartbeat::Silent { since },
@@ -110,7 +113,7 @@ impl HostRows {
         }
     }
 
-    /// Since when a collector has proved silence that nothing excuses. Release f54a2a6 stores no proof.
+    /// The start of the host's unexcused silence, as confirmed by a collector. Release 0.2 stores no such confirmation.
     fn silent_since(&self) -> Option<UtcTime> {
         let agent = &self.agent;
         agent.silent_until.filter(|until| *until >= self.read_at)?;
@@ -172,7 +175,7 @@ impl HostRows {
         lost.map_or_else(Vec::new, |lost| lost.metadata.lost_storage.clone())
     }
 
-    /// The statuses of its gateways. One that was removed from the configuration leaves a stale row.
+    /// The status readings of the host's gateways, without the stale rows of gateways that are no longer configured.
     fn gateways(&self) -> impl Iterator<Item = &Reading> {
         self.own.iter().filter(|reading| {
             reading.meter == meters::GATEWAY_STATUS.name
@@ -207,7 +210,7 @@ impl HostRows {
         probes
     }
 
-    /// Whether it kept reporting while it failed all external probes.
+    /// Whether the host kept reporting while it failed all external probes.
     fn ignores_pings(&self) -> bool {
         let outlived = |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
         let valid = || self.probes.iter().filter(|probe| answers(probe).is_some());

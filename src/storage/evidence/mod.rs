@@ -30,8 +30,8 @@ use super::session::DbSession;
 use crate::decider::{Heartbeat, Host, Storage};
 use crate::model::{HostNames, UtcTime};
 
-/// Every host is read again within this many seconds, which catches what leaves no row in `ha_change`, such as new
-/// tags or a reading that expired.
+/// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new
+/// tags or an expired reading.
 const REFRESH_SECONDS: f64 = 50.0;
 
 /// Keeps a map of hosts up to date by reading only those that matter or may have changed.
@@ -47,21 +47,21 @@ pub struct Evidence {
     similar_names: Vec<(String, String)>,
 }
 
-/// One pass, with times by the database's clock.
+/// Statistics of one read pass, with times by the database's clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Pass {
-    /// When it began.
+    /// When the pass began.
     pub began_at: UtcTime,
-    /// When it ended.
+    /// When the pass ended.
     pub ended_at: UtcTime,
-    /// How many hosts it read.
+    /// The number of hosts that the pass read.
     pub hosts_read: usize,
     /// Whether hosts may have been added or removed.
     pub is_list_changed: bool,
 }
 
 impl Evidence {
-    /// A reader whose first pass reads every host.
+    /// Creates a reader whose first pass reads every host.
     pub fn new(topology: Topology) -> Self {
         Evidence {
             topology,
@@ -132,7 +132,7 @@ impl Evidence {
         })
     }
 
-    /// The rolling refresh's share of the hosts for the time since the last share.
+    /// Returns the hosts that are due for the rolling refresh, in proportion to the elapsed time.
     async fn due(
         &mut self,
         session: &mut DbSession,
@@ -208,7 +208,9 @@ async fn every_name(
     hosts: &BTreeMap<String, Host>,
 ) -> Result<BTreeSet<String>, StoreError> {
     let text = "SELECT observer FROM ha_observer";
-    let agents: Vec<String> = session.ask("failed to list hosts", text, vec![]).await?;
+    let agents: Vec<String> = session
+        .fetch_all("failed to list hosts", text, vec![])
+        .await?;
     Ok(agents.into_iter().chain(hosts.keys().cloned()).collect())
 }
 

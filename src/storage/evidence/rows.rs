@@ -1,4 +1,4 @@
-//! Reads what is stored about some hosts: their agents' records, their own readings, and others' probes of them.
+//! Reads the stored rows of selected hosts: agent records, the hosts' own readings, and external probes of them.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use serde::de::DeserializeOwned;
 
 use crate::model::{UtcTime, meters};
 use crate::storage::error::StoreError;
-use crate::storage::queries::name_lists::ask_for;
+use crate::storage::queries::name_lists::fetch_for_names;
 use crate::storage::session::{DbSession, FromRow, SqlRow};
 
 /// Names with `@` belong to `compute-ha send-sample`.
-const AGENTS: &str = "SELECT who.observer, who.epoch, who.received_at, live.silent_since, \
-     live.silent_until, live.ping_failed_at, planned.expires_at FROM ha_observer AS who \
-     LEFT JOIN ha_liveness AS live ON live.observer = who.observer \
-     LEFT JOIN ha_maintenance AS planned ON planned.observer = who.observer \
-     WHERE who.observer IN (*) AND instr(who.observer, '@') = 0";
+const AGENTS: &str = "SELECT agent.observer, agent.epoch, agent.received_at, liveness.silent_since, \
+     liveness.silent_until, liveness.ping_failed_at, maintenance.expires_at FROM ha_observer AS agent \
+     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer \
+     LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer \
+     WHERE agent.observer IN (*) AND instr(agent.observer, '@') = 0";
 
 const ALIASES: &str = "SELECT alias, observer FROM ha_host_alias WHERE observer IN (*)";
 
@@ -37,11 +37,12 @@ const NETWORKS: &str =
 pub(super) struct HostRows {
     pub(super) read_at: UtcTime,
     pub(super) agent: Agent,
-    /// The readings of its agent.
+    /// The readings of the host's own agent.
     pub(super) own: Vec<Reading>,
-    /// Other hosts' `host.connectivity` of it.
+    /// The `host.connectivity` readings that other hosts report about this host.
     pub(super) probes: Vec<Reading>,
-    /// Their `host_network.connectivity`, if one of them finds it down or it has lost its storage.
+    /// The `host_network.connectivity` readings about this host. Read only if a probe finds it down or it has lost its
+    /// storage.
     pub(super) networks: Vec<Reading>,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct Reading {
     pub(super) since: UtcTime,
     pub(super) rounds: i64,
     pub(super) age_seconds: f64,
-    /// Why it is unknown.
+    /// Why the reading is unknown; None if it is valid.
     pub(super) reason: Option<String>,
     pub(super) epoch: i64,
     pub(super) is_fit_for_fencing: bool,
@@ -115,7 +116,7 @@ pub(super) async fn read(
     read_with(session, names, |probe| probe.value == 0.0).await
 }
 
-/// Like [`read`], with the networks of every host that has such a probe.
+/// Like [`read`], but reads the network probes of every host that has a probe matching `needs_networks`.
 pub(super) async fn read_with(
     session: &mut DbSession,
     names: &[String],
@@ -124,7 +125,7 @@ pub(super) async fn read_with(
     let operation = "failed to read the hosts' current state";
     session.begin_read(operation).await?;
     let read_at = UtcTime::from_unix_micros(session.now().await?);
-    let agents: Vec<Agent> = ask_for(session, operation, AGENTS, names).await?;
+    let agents: Vec<Agent> = fetch_for_names(session, operation, AGENTS, names).await?;
     let mut hosts = BTreeMap::from_iter(agents.into_iter().map(|agent| {
         let rows = HostRows {
             read_at,
@@ -152,7 +153,8 @@ async fn add_probes(
     needs_networks: fn(&Reading) -> bool,
 ) -> Result<(), StoreError> {
     let operation = "failed to read host name aliases";
-    let aliases: Vec<(String, String)> = ask_for(session, operation, ALIASES, names).await?;
+    let aliases: Vec<(String, String)> =
+        fetch_for_names(session, operation, ALIASES, names).await?;
     let mut agent_of = BTreeMap::from_iter(aliases);
     agent_of.extend(names.iter().map(|name| (name.clone(), name.clone())));
     let subject = |probe: &Reading| {
@@ -187,7 +189,7 @@ async fn readings(
     names: &[String],
 ) -> Result<Vec<Reading>, StoreError> {
     let text = format!("SELECT {COLUMNS}, {rest}");
-    ask_for(session, "failed to read current readings", &text, names).await
+    fetch_for_names(session, "failed to read current readings", &text, names).await
 }
 
 /// Deserializes a value, or the default if it has another type.

@@ -18,7 +18,7 @@ pub(super) fn name(text: &str) -> String {
     text.chars().take(NAME_CHARS_MAX).collect()
 }
 
-/// An ID or token as a `BIGINT`. One that is too large matches no row.
+/// Converts an ID or token to a `BIGINT`. A value that is too large matches no row.
 pub(super) fn number(value: u64) -> i64 {
     value.cast_signed()
 }
@@ -27,7 +27,7 @@ pub(super) fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// A number of microseconds; zero if it is negative.
+/// Converts microseconds to a duration; negative values become zero.
 pub(super) fn duration(micros: i64) -> Duration {
     Duration::from_micros(u64::try_from(micros).unwrap_or(0))
 }

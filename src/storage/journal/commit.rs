@@ -10,27 +10,27 @@ use super::queue::answer;
 use crate::decider::{Event, HostRecord, Incident, Report, Stored, Write};
 use crate::model::UtcTime;
 use crate::storage::error::StoreError;
-use crate::storage::session::{DbSession, Existing, SqlColumn, SqlTable, table};
+use crate::storage::session::{DbSession, OnConflict, SqlColumn, SqlTable, table};
 
 const RECORDS: SqlTable = table(
     "ha_decider_record",
     "failed to store the decider's records",
-    Existing::Changes(&["kind", "name"]),
+    OnConflict::Update(&["kind", "name"]),
 );
 const INCIDENTS: SqlTable = table(
     "ha_incident",
     "failed to store an incident",
-    Existing::Changes(&["id"]),
+    OnConflict::Update(&["id"]),
 );
 const ENTRIES: SqlTable = table(
     "ha_journal",
     "failed to store journal entries",
-    Existing::Never,
+    OnConflict::Fail,
 );
 const ASSESSMENTS: SqlTable = table(
     "ha_assessment",
     "failed to store assessments",
-    Existing::Never,
+    OnConflict::Fail,
 );
 
 /// The values of `ha_decider_record.kind`.
@@ -80,7 +80,7 @@ impl Journal {
 async fn load_records(session: &mut DbSession) -> Result<Stored, JournalError> {
     let text = "SELECT kind, name, record FROM ha_decider_record";
     let operation = "failed to load the decider's records";
-    let rows: Vec<(String, String, String)> = session.ask(operation, text, vec![]).await?;
+    let rows: Vec<(String, String, String)> = session.fetch_all(operation, text, vec![]).await?;
     let (mut stored, table) = (Stored::default(), RECORDS.name);
     for (kind, name, json) in rows {
         let subject = format!("{kind} {name:?}");
@@ -96,7 +96,7 @@ async fn load_records(session: &mut DbSession) -> Result<Stored, JournalError> {
 async fn load_open_incidents(session: &mut DbSession) -> Result<Vec<Incident>, JournalError> {
     let text = "SELECT id, record FROM ha_incident WHERE closed_at IS NULL ORDER BY id";
     let operation = "failed to load the open incidents";
-    let rows: Vec<(i64, String)> = session.ask(operation, text, vec![]).await?;
+    let rows: Vec<(i64, String)> = session.fetch_all(operation, text, vec![]).await?;
     rows.iter().map(decode_incident).collect()
 }
 
@@ -154,7 +154,7 @@ async fn store_events(
     let text = "SELECT coalesce((SELECT max(id) FROM ha_journal), 0), \
          coalesce((SELECT max(id) FROM ha_assessment), 0)";
     let (last_entry, mut last_assessment): (i64, i64) =
-        session.ask_one(ENTRIES.operation, text, vec![]).await?;
+        session.fetch_one(ENTRIES.operation, text, vec![]).await?;
     let (mut entries, mut assessments) = (Vec::new(), Vec::new());
     let mut ids_by_address = HashMap::new();
     for (id, event) in (last_entry + 1..).zip(events) {

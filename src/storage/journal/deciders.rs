@@ -11,12 +11,12 @@ use super::lease::LEASE_DURATION;
 use crate::decider::Mode;
 use crate::decider::coverage::Blocker;
 use crate::model::{UtcTime, as_text};
-use crate::storage::session::{Existing, SqlTable, table, values};
+use crate::storage::session::{OnConflict, SqlTable, table, values};
 
 const DECIDERS: SqlTable = table(
     "ha_decider",
     "failed to store the decider's status",
-    Existing::Changes(&["holder"]),
+    OnConflict::Update(&["holder"]),
 );
 
 /// What a decider publishes about itself.
@@ -25,9 +25,9 @@ pub struct DeciderStatus {
     /// The mode of clusters that `cluster_modes` does not list.
     pub mode: Mode,
     pub cluster_modes: BTreeMap<String, Mode>,
-    /// Whether its stop file exists.
+    /// Whether the decider's stop file exists.
     pub is_stopped: bool,
-    /// The facts that it has no source for.
+    /// The facts for which the decider has no source.
     pub missing: Vec<String>,
     /// How many hosts the leader does not fence because no witness reaches their storage either.
     #[serde(default)]
@@ -40,14 +40,14 @@ pub struct DeciderStatus {
 /// A decider that has announced itself within [`LEASE_DURATION`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RunningDecider {
-    /// Its [`Journal::holder`].
+    /// The decider's [`Journal::holder`].
     pub holder: String,
     pub host: String,
     pub version: String,
     #[serde(serialize_with = "as_text")]
     pub seen_at: UtcTime,
     pub is_leader: bool,
-    /// None if it runs a version whose status this one cannot read.
+    /// None if the decider runs a version whose status this build cannot parse.
     pub status: Option<DeciderStatus>,
 }
 
@@ -88,7 +88,7 @@ impl Journal {
         type Row = (String, String, String, i64, String, i64);
         let rows: Vec<Row> = query!(self.reader, |session| {
             let (operation, values) = ("failed to list deciders", values![micros(LEASE_DURATION)]);
-            Ok(session.ask(operation, text, values).await?)
+            Ok(session.fetch_all(operation, text, values).await?)
         })?;
         let decider = |(holder, host, version, seen_at, status, is_leader): Row| RunningDecider {
             holder,

@@ -14,7 +14,7 @@ use crate::storage::error::{StoreError, StoreErrorKind, is_conflict};
 use crate::storage::schema::unless_outdated;
 use crate::storage::session::{Access, DbSession, DbTarget};
 
-/// How often a transaction is tried while the server rolls it back because of a conflict.
+/// The maximum number of attempts at a transaction that the server rolls back because of a conflict.
 pub(super) const ATTEMPTS_MAX: u32 = 4;
 
 /// Runs a block of queries on one of the connections. This is a macro because an async closure that borrows the

@@ -19,7 +19,7 @@ pub struct IncidentFilter<'a> {
     pub host: Option<&'a str>,
     /// Includes the incidents that were closed at this time or later.
     pub closed_since: UtcTime,
-    /// The most closed incidents to return; the newest are kept.
+    /// The maximum number of closed incidents to return; the newest are kept.
     pub closed_max: u32,
 }
 
@@ -30,7 +30,7 @@ pub struct Entry {
     pub id: u64,
     #[serde(serialize_with = "as_text")]
     pub at: UtcTime,
-    /// Empty if it concerns no particular host.
+    /// Empty if the entry concerns no particular host.
     pub host: String,
     pub incident: Option<u64>,
     /// An [`EventKind`](crate::decider::EventKind), possibly of a newer version.
@@ -66,7 +66,7 @@ impl Journal {
                 i64::from(filter.closed_max)
             ];
             Ok(session
-                .ask("failed to list incidents", text, values)
+                .fetch_all("failed to list incidents", text, values)
                 .await?)
         })?;
         let incidents: Result<Vec<_>, _> = rows.iter().map(decode_incident).collect();
@@ -80,7 +80,9 @@ impl Journal {
         let text = "SELECT id, record FROM ha_incident WHERE id = ?";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
             let operation = "failed to read the incident";
-            Ok(session.ask(operation, text, values![number(id)]).await?)
+            Ok(session
+                .fetch_all(operation, text, values![number(id)])
+                .await?)
         })?;
         rows.first().map(decode_incident).transpose()
     }
@@ -92,7 +94,7 @@ impl Journal {
         let id: Option<i64> = query!(self.reader, |session| {
             let values = values![host, at.unix_micros(), at.unix_micros()];
             let operation = "failed to look up the incident";
-            Ok(session.ask_one(operation, text, values).await?)
+            Ok(session.fetch_one(operation, text, values).await?)
         })?;
         Ok(id.map(i64::cast_unsigned))
     }
@@ -103,7 +105,7 @@ impl Journal {
              WHERE incident = ? ORDER BY id";
         query!(self.reader, |session| {
             Ok(session
-                .ask(READ_OPERATION, text, values![number(incident)])
+                .fetch_all(READ_OPERATION, text, values![number(incident)])
                 .await?)
         })
     }
@@ -114,7 +116,7 @@ impl Journal {
              WHERE id > ? ORDER BY id LIMIT ?";
         query!(self.reader, |session| {
             let values = values![i64::try_from(id).unwrap_or(i64::MAX), i64::from(limit)];
-            Ok(session.ask(READ_OPERATION, text, values).await?)
+            Ok(session.fetch_all(READ_OPERATION, text, values).await?)
         })
     }
 
@@ -122,7 +124,7 @@ impl Journal {
     pub async fn last_entry_id(&self) -> Result<u64, JournalError> {
         let text = "SELECT coalesce(max(id), 0) FROM ha_journal";
         query!(self.reader, |session| {
-            let id: i64 = session.ask_one(READ_OPERATION, text, vec![]).await?;
+            let id: i64 = session.fetch_one(READ_OPERATION, text, vec![]).await?;
             Ok(id.cast_unsigned())
         })
     }
@@ -133,7 +135,7 @@ impl Journal {
              ORDER BY recorded_at DESC, id DESC LIMIT 1";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
             let (operation, values) = (READ_OPERATION, values![host, at.unix_micros()]);
-            Ok(session.ask(operation, text, values).await?)
+            Ok(session.fetch_all(operation, text, values).await?)
         })?;
         let read =
             |(id, json): &(i64, String)| decode("ha_assessment", format!("assessment {id}"), json);
@@ -145,7 +147,9 @@ impl Journal {
         let text = "SELECT observer FROM ha_observer UNION SELECT DISTINCT host FROM ha_assessment \
              UNION SELECT host FROM ha_incident";
         query!(self.reader, |session| {
-            Ok(session.ask("failed to list hosts", text, vec![]).await?)
+            Ok(session
+                .fetch_all("failed to list hosts", text, vec![])
+                .await?)
         })
     }
 }

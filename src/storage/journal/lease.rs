@@ -21,7 +21,7 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 /// The lease as of one acquisition or renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tenure {
-    /// A renewal moves its `settled_at` if the database's clock has jumped.
+    /// A renewal adjusts the lease's `settled_at` if the database's clock has jumped.
     pub lease: Lease,
     /// The uptime after which no effect may start.
     pub valid_until: Duration,
@@ -105,7 +105,7 @@ impl Journal {
         let text = "SELECT count(*) FROM ha_lease WHERE token > 0";
         let rows: i64 = query!(self.reader, |session| {
             let operation = "failed to read the lease";
-            Ok(session.ask_one(operation, text, vec![]).await?)
+            Ok(session.fetch_one(operation, text, vec![]).await?)
         })?;
         Ok(rows > 0)
     }
@@ -156,9 +156,9 @@ async fn read(session: &mut DbSession) -> Result<(LeaseRow, Clocks), StoreError>
          FROM ha_lease WHERE id = 1",
         view::clock(session.engine())
     );
-    let asked = session.ask_one("failed to read the lease", AssertSqlSafe(text), vec![]);
+    let fetch = session.fetch_one("failed to read the lease", AssertSqlSafe(text), vec![]);
     let (token, revision, renewed_at, expires_at, settled_at, longest_effect, database) =
-        asked.await?;
+        fetch.await?;
     let row = LeaseRow {
         token,
         revision,

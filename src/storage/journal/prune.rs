@@ -8,7 +8,7 @@ use super::handle::{Journal, transaction};
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, SqlValue, values};
 
-/// The most rows per table that one call deletes, which keeps its transaction short.
+/// The maximum number of rows per table that one call deletes, which keeps its transaction short.
 const BATCH_ROWS_MAX: i64 = 256;
 
 /// How long expired commands and stopped deciders keep their rows.
@@ -17,7 +17,7 @@ const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 const OPERATION: &str = "failed to prune the journal";
 
 impl Journal {
-    /// Deletes one batch of what is older than `age`, and returns the number of rows. Call it again until that is 0.
+    /// Deletes one batch of rows older than `age`, and returns their number. Call it again until it returns 0.
     ///
     /// An incident keeps all its entries until it has been closed for `age`.
     pub async fn prune(&self, token: u64, age: Duration) -> Result<u64, JournalError> {
@@ -59,8 +59,8 @@ async fn delete(
     values: Vec<SqlValue>,
 ) -> Result<u64, StoreError> {
     let text = format!("SELECT id FROM {table} WHERE {condition} LIMIT {BATCH_ROWS_MAX}");
-    let asked = session.ask(OPERATION, sqlx::AssertSqlSafe(text), values);
-    let ids: Vec<i64> = asked.await?;
+    let fetch = session.fetch_all(OPERATION, sqlx::AssertSqlSafe(text), values);
+    let ids: Vec<i64> = fetch.await?;
     let text = format!("DELETE FROM {table} WHERE id IN (*)");
     session.run_for(OPERATION, &text, &ids).await
 }

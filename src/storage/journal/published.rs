@@ -7,12 +7,12 @@ use super::columns::{decode, encode};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
 use crate::model::UtcTime;
-use crate::storage::session::{Existing, SqlColumn, SqlTable, table, values};
+use crate::storage::session::{OnConflict, SqlColumn, SqlTable, table, values};
 
 const DATA: SqlTable = table(
     "ha_decider_data",
     "failed to store the decider's published data",
-    Existing::Changes(&["kind", "name"]),
+    OnConflict::Update(&["kind", "name"]),
 );
 
 const READ_OPERATION: &str = "failed to read the decider's published data";
@@ -52,7 +52,9 @@ impl Journal {
         let text =
             "SELECT name, updated_at, body FROM ha_decider_data WHERE kind = ? ORDER BY name";
         let rows: Vec<(String, i64, String)> = query!(self.reader, |session| {
-            Ok(session.ask(READ_OPERATION, text, values![kind]).await?)
+            Ok(session
+                .fetch_all(READ_OPERATION, text, values![kind])
+                .await?)
         })?;
         let read = |(name, at, body): (String, i64, String)| {
             let (at, value) = document(kind, &name, at, &body)?;
@@ -70,7 +72,7 @@ impl Journal {
         let text = "SELECT updated_at, body FROM ha_decider_data WHERE kind = ? AND name = ?";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
             Ok(session
-                .ask(READ_OPERATION, text, values![kind, name])
+                .fetch_all(READ_OPERATION, text, values![kind, name])
                 .await?)
         })?;
         let read = |(at, body): &(i64, String)| document(kind, name, *at, body);

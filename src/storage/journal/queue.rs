@@ -14,7 +14,7 @@ use crate::storage::session::{DbSession, values};
 /// How long a command waits for its answer.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most commands in one step. Further ones wait for the next.
+/// The maximum number of commands in one step. Further commands wait for the next step.
 const PENDING_MAX: i64 = 64;
 
 /// Identifies a command. It is random, so that a late answer cannot reach a later command.
@@ -84,7 +84,9 @@ impl Journal {
              ORDER BY expires_at, id LIMIT ?";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
             let values = values![2 * micros(COMMAND_TIMEOUT), PENDING_MAX];
-            Ok(session.ask("failed to read commands", text, values).await?)
+            Ok(session
+                .fetch_all("failed to read commands", text, values)
+                .await?)
         })?;
         let mut commands = Vec::new();
         for (id, json) in rows {
@@ -135,8 +137,8 @@ async fn response(
     Ticket(id): Ticket,
 ) -> Result<Option<Response>, JournalError> {
     let text = "SELECT response FROM ha_command WHERE id = ? AND response IS NOT NULL";
-    let asked = session.ask("failed to read the answer", text, values![number(id)]);
-    let found: Vec<String> = asked.await?;
+    let fetch = session.fetch_all("failed to read the answer", text, values![number(id)]);
+    let found: Vec<String> = fetch.await?;
     let read = |json: &String| decode("ha_command", "the leader's answer", json);
     found.first().map(read).transpose()
 }

@@ -34,11 +34,11 @@ pub(super) struct Clocks {
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     sighting: Option<Sighting>,
-    /// When it last took the lease over, and how long it had to wait from then on.
+    /// When this decider last took over the lease, and how long it had to wait afterwards.
     takeover: Option<(Clocks, Duration)>,
 }
 
-/// The first sighting of a revision.
+/// When this decider first saw a revision of the lease row.
 #[derive(Debug, Clone, Copy)]
 struct Sighting {
     revision: i64,
@@ -57,12 +57,12 @@ impl Timers {
         (age >= after_renewal(row.expires_at)).then(|| settled.saturating_sub(age))
     }
 
-    /// Notes a takeover, after which the new holder has to wait.
+    /// Records a takeover and the time that the new holder must wait.
     pub(super) fn took_over(&mut self, now: Clocks, wait: Duration) {
         self.takeover = Some((now, wait));
     }
 
-    /// Notes a revision that has just been written.
+    /// Records a revision that has just been written.
     pub(super) fn saw(&mut self, revision: i64, at: Instant) {
         let age = Duration::ZERO;
         self.sighting = Some(Sighting { revision, at, age });
@@ -80,7 +80,7 @@ impl Timers {
         start.saturating_add(micros(wait))
     }
 
-    /// How long ago this revision was written, at least.
+    /// A lower bound on the age of the row's revision.
     fn age(&mut self, row: &LeaseRow, now: Clocks) -> Duration {
         let new = |age| Sighting {
             revision: row.revision,

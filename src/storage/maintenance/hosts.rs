@@ -11,155 +11,158 @@ use crate::storage::plan::rounds;
 use crate::storage::plan::seq_set::SeqSet;
 use crate::storage::plan::subject;
 use crate::storage::schema;
-use crate::storage::session::{Existing, SqlTable, table, values};
+use crate::storage::session::{OnConflict, SqlTable, table, values};
 use crate::storage::write::transaction::{RETIRED, Transaction, seen_of};
 
-/// Who was heard within this time is there, and would come back with its next reading: four rounds of
-/// an agent with Ceilometer's shortest usual interval of 15 s. Two lives that were both heard within it are two agents.
-const HEARD_LATELY_SECONDS: f64 = 60.0;
+/// A host seen within this many seconds counts as active, and its next reading would recreate it: four polls at 15 s,
+/// Ceilometer's shortest usual interval. Two epochs that were both seen within this time belong to two agents.
+const RECENTLY_SEEN_SECONDS: f64 = 60.0;
 
-/// Up to which number the epochs of an observer move no state. What was seen of them stays.
+/// Stores the sequence number up to which each epoch no longer updates current state. The deduplication records are
+/// kept.
 const RETIRED_EPOCHS: SqlTable = table(
     "ha_seen",
     "failed to retire the host's agent epochs",
-    Existing::Changes(&["observer", "epoch", "runs", "seen_at"]),
+    OnConflict::Update(&["observer", "epoch", "runs", "seen_at"]),
 );
 
-/// How a host is forgotten.
+/// Options for removing a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ForgetOptions {
-    /// Also one that was heard lately.
+    /// Remove the host even if it was seen recently.
     pub force: bool,
-    /// Change nothing.
+    /// Report the outcome without changing anything.
     pub dry_run: bool,
 }
 
-/// What came of it.
+/// The outcome of the `forget` command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Forgetting {
-    /// It is forgotten, or would be.
+    /// The host was removed, or would be in a dry run.
     Forgotten(Forgotten),
-    /// Nothing was changed: it was heard, or told of, only just now.
+    /// Nothing was changed, because the host reported or was probed recently.
     HeardLately {
-        /// By whom: its own agent, or another's.
+        /// The agent that reported: the host's own, or one that probes it.
         observer: String,
-        /// How long ago.
+        /// The age of that report.
         age_seconds: f64,
     },
-    /// Nobody of that name is known.
+    /// No host has this name.
     Unknown {
-        /// The names that are nearest to it.
+        /// The most similar known names.
         nearest: Vec<String>,
     },
 }
 
-/// The rows that were removed.
+/// The number of rows that were removed, by kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Forgotten {
-    /// States that it observed.
+    /// States that the host reported.
     pub states: u64,
-    /// States of others that were about it.
+    /// States that other hosts reported about the host.
     pub states_of_others: u64,
-    /// Paths by which it was heard.
+    /// Paths over which the host's readings were received.
     pub paths: u64,
-    /// Its rounds of instances.
+    /// The host's instance polling rounds.
     pub rounds: u64,
-    /// Its rows as an observer.
+    /// The host's rows in `ha_observer`.
     pub observers: u64,
-    /// How long ago anything about it was last stored.
+    /// The age of the newest stored reading from or about the host.
     pub last_heard_seconds: f64,
 }
 
-/// What came of letting a lower epoch be the present, for a host that lost its state directory while its clock was
-/// behind.
+/// The outcome of the `reset-identity` command, which makes a lower epoch current. This is needed when a host lost its
+/// state directory while its clock was behind.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Resetting {
-    /// It is done, or would be.
+    /// The identity was reset, or would be in a dry run.
     Reset(Reset),
-    /// Nothing was changed: the life that was heard last is the newest anyway.
+    /// Nothing was changed, because the most recently seen epoch is already the highest.
     NotNeeded {
-        /// Its epoch.
+        /// The current epoch.
         epoch: i64,
-        /// How long ago it was heard.
+        /// How long ago that epoch was last seen.
         age_seconds: f64,
     },
-    /// Nothing was changed: another life was heard only just now as well.
+    /// Nothing was changed, because the highest epoch was also seen recently.
     StillThere {
-        /// Its epoch.
+        /// The highest epoch.
         epoch: i64,
-        /// How long ago it was heard.
+        /// How long ago that epoch was last seen.
         age_seconds: f64,
     },
-    /// Nobody of that name has said anything.
+    /// No host of this name has reported.
     Unknown {
-        /// The names that are nearest to it.
+        /// The most similar known names.
         nearest: Vec<String>,
     },
 }
 
-/// What was changed.
+/// The changes made by an identity reset.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Reset {
-    /// The epoch that is the present now.
+    /// The new current epoch.
     pub epoch: i64,
-    /// How long ago it was heard.
+    /// How long ago the new current epoch was last seen.
     pub age_seconds: f64,
-    /// The epoch that was the present.
+    /// The previous current epoch.
     pub was_epoch: i64,
-    /// How many epochs move no state any more.
+    /// The number of retired epochs, which no longer update current state.
     pub retired: usize,
-    /// States that were removed.
+    /// The number of states that were removed.
     pub states: u64,
 }
 
-/// A life of an observer, as far as anything is known of it.
+/// What the database records about one epoch of an observer.
 #[derive(Debug, Clone, Copy, Default)]
-struct KnownLife {
-    /// The greatest number that was stored or is shown.
+struct KnownEpoch {
+    /// The highest sequence number in the deduplication records or in current state.
     last: i64,
-    /// When anything of it was last stored; 0 if only states are known of it.
+    /// When a reading of the epoch was last stored; 0 if the epoch appears only in current state.
     seen_at: i64,
-    /// Up to which number it moves no state.
+    /// The sequence number up to which readings no longer update current state.
     retired_seq: i64,
 }
 
 impl Transaction {
-    /// Forgets a host, unless it is unknown or was heard lately.
+    /// Removes a host's current state, unless the host is unknown or was seen recently.
     pub(crate) async fn forget_host(
         &mut self,
         host: &str,
         force: bool,
     ) -> Result<Forgetting, StoreError> {
-        let mut heard = self.heard_observers().await?;
-        let mut names: BTreeSet<String> = heard.iter().map(|(name, _)| name.clone()).collect();
-        heard.retain(|(observer, _)| observer == host);
+        let mut sightings = self.known_observers().await?;
+        let mut names: BTreeSet<String> = sightings.iter().map(|(name, _)| name.clone()).collect();
+        sightings.retain(|(observer, _)| observer == host);
         let text = "SELECT state.observer, meter, resource_id, state.received_at, round.received_at \
              FROM ha_state AS state LEFT JOIN ha_round AS round \
              ON round.observer = state.observer AND round.round = state.round \
              WHERE meter IN (?,?,?,?,?)";
         let meters = subject::METERS.map(Into::into).into();
-        let ask = self.session.ask("failed to look up the host", text, meters);
-        let told: Vec<(String, String, String, i64, Option<i64>)> = ask.await?;
+        let fetch = self
+            .session
+            .fetch_all("failed to look up the host", text, meters);
+        let probes: Vec<(String, String, String, i64, Option<i64>)> = fetch.await?;
         // Observers stop probing the addresses that an agent reported once it is removed.
         let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
         let values = values![host, &*meters::HOST.name];
-        let ask = self
+        let fetch = self
             .session
-            .ask_one("failed to look up the host", text, values);
-        let reported: i64 = ask.await?;
+            .fetch_one("failed to look up the host", text, values);
+        let reported: i64 = fetch.await?;
         let mut of_others = Vec::new();
-        for (observer, meter, resource_id, own, shared) in told {
+        for (observer, meter, resource_id, own, shared) in probes {
             let at = own.max(shared.unwrap_or(own));
             match subject::host_of(&observer, &meter, &resource_id) {
                 Some(about) if about == host => {
-                    heard.extend((reported == 0).then(|| (observer.clone(), at)));
+                    sightings.extend((reported == 0).then(|| (observer.clone(), at)));
                     of_others.push((observer, meter, resource_id));
                 }
                 Some(about) => drop(names.insert(about.to_owned())),
                 None => {}
             }
         }
-        let last = heard
+        let last = sightings
             .into_iter()
             .max_by_key(|(observer, at)| (*at, observer.clone()));
         let Some((observer, at)) = last else {
@@ -167,32 +170,32 @@ impl Transaction {
             return Ok(Forgetting::Unknown { nearest });
         };
         let age_seconds = self.age(at);
-        if age_seconds < HEARD_LATELY_SECONDS && !force {
+        if age_seconds < RECENTLY_SEEN_SECONDS && !force {
             return Ok(Forgetting::HeardLately {
                 observer,
                 age_seconds,
             });
         }
-        // Who looks at a timeline later sees that it had been silent.
+        // Record the silence, so that timelines still show it afterwards.
         let text = "INSERT INTO ha_change \
              (since, observer, meter, resource_id, epoch, seq, volume, before_volume, before_until) \
-             SELECT ?, state.observer, meter, resource_id, beat.epoch, first_seq + round_place, volume, volume, \
-             beat.received_at FROM ha_state AS state JOIN ha_round AS beat \
-             ON beat.observer = state.observer AND beat.round = state.round \
-             WHERE state.observer = ? AND meter = 'compute.heartbeat' AND beat.round = ? \
-             AND beat.received_at < ? - beat.believed_for";
-        let values = values![self.now, host, rounds::BEAT, self.now];
+             SELECT ?, state.observer, meter, resource_id, heartbeat.epoch, first_seq + round_place, volume, volume, \
+             heartbeat.received_at FROM ha_state AS state JOIN ha_round AS heartbeat \
+             ON heartbeat.observer = state.observer AND heartbeat.round = state.round \
+             WHERE state.observer = ? AND meter = 'compute.heartbeat' AND heartbeat.round = ? \
+             AND heartbeat.received_at < ? - heartbeat.believed_for";
+        let values = values![self.now, host, rounds::HEARTBEAT_ROUND, self.now];
         self.session
             .run("failed to delete the host's current state", text, values)
             .await?;
-        // No copy of what is known now brings it back, by whichever door it comes.
+        // Retire the known readings, so that no replay restores the host, through `store` or `store_states`.
         self.retire(host, |_, last| last).await?;
-        self.drop_from("ha_host_key", host).await?;
+        self.delete_from("ha_host_key", host).await?;
         let mut forgotten = Forgotten {
             last_heard_seconds: age_seconds,
             ..Forgotten::default()
         };
-        // Its own looks at itself are among these; they are counted once, by whoever comes first.
+        // These include the host's probes of itself, which are deleted and counted only here.
         for (observer, meter, resource_id) in of_others {
             let count = match observer == host {
                 true => &mut forgotten.states,
@@ -206,38 +209,38 @@ impl Transaction {
                 .await?
                 .changed;
         }
-        forgotten.states += self.drop_from("ha_state", host).await?;
-        forgotten.paths = self.drop_from("ha_path", host).await?;
-        forgotten.rounds = self.drop_from("ha_instance_round", host).await?;
-        forgotten.observers = self.drop_from("ha_observer", host).await?;
-        self.drop_from("ha_round", host).await?;
+        forgotten.states += self.delete_from("ha_state", host).await?;
+        forgotten.paths = self.delete_from("ha_path", host).await?;
+        forgotten.rounds = self.delete_from("ha_instance_round", host).await?;
+        forgotten.observers = self.delete_from("ha_observer", host).await?;
+        self.delete_from("ha_round", host).await?;
         for table in ["ha_liveness", "ha_maintenance", "ha_host_alias"] {
-            let dropped = self.drop_from(table, host).await;
+            let dropped = self.delete_from(table, host).await;
             schema::unless_outdated(&mut self.session, dropped).await?;
         }
         Ok(Forgetting::Forgotten(forgotten))
     }
 
-    /// Lets the life of an observer that was heard last be its present. Whatever it said in other lives is history from
-    /// then on.
+    /// Makes an observer's most recently seen epoch the current one. Readings of its other epochs are stored only as
+    /// history from then on.
     pub(crate) async fn reset_identity(&mut self, host: &str) -> Result<Resetting, StoreError> {
-        let mut lives = self.lives(host).await?;
-        lives.retain(|_, life| life.retired_seq < RETIRED);
-        let newest = lives.last_key_value();
-        let last = lives
+        let mut epochs = self.epochs(host).await?;
+        epochs.retain(|_, known| known.retired_seq < RETIRED);
+        let newest = epochs.last_key_value();
+        let last = epochs
             .iter()
-            .max_by_key(|(epoch, life)| (life.seen_at, **epoch));
-        let (Some((&newest, top)), Some((&epoch, life))) = (newest, last) else {
-            let observers = self.heard_observers().await?;
+            .max_by_key(|(epoch, known)| (known.seen_at, **epoch));
+        let (Some((&newest, top)), Some((&epoch, known))) = (newest, last) else {
+            let observers = self.known_observers().await?;
             let names = observers.into_iter().map(|(name, _)| name).collect();
             let nearest = nearest(host, &names);
             return Ok(Resetting::Unknown { nearest });
         };
-        let (age_seconds, age_of_newest) = (self.age(life.seen_at), self.age(top.seen_at));
+        let (age_seconds, age_of_newest) = (self.age(known.seen_at), self.age(top.seen_at));
         if epoch == newest {
             return Ok(Resetting::NotNeeded { epoch, age_seconds });
         }
-        if age_of_newest < HEARD_LATELY_SECONDS {
+        if age_of_newest < RECENTLY_SEEN_SECONDS {
             return Ok(Resetting::StillThere {
                 epoch: newest,
                 age_seconds: age_of_newest,
@@ -245,10 +248,10 @@ impl Transaction {
         }
         let up_to = |other, _| if other == epoch { 0 } else { RETIRED };
         let retired = self.retire(host, up_to).await?;
-        // What the other lives show would stand above all that the present one says.
-        let states = self.drop_from("ha_state", host).await?;
+        // States of higher epochs would outrank every reading of the new current epoch.
+        let states = self.delete_from("ha_state", host).await?;
         for table in ["ha_path", "ha_round", "ha_instance_round", "ha_observer"] {
-            self.drop_from(table, host).await?;
+            self.delete_from(table, host).await?;
         }
         Ok(Resetting::Reset(Reset {
             epoch,
@@ -259,23 +262,23 @@ impl Transaction {
         }))
     }
 
-    /// Every observer that has any state or path, and when anything of it was last stored.
-    async fn heard_observers(&mut self) -> Result<Vec<(String, i64)>, StoreError> {
+    /// Lists the observers that have a state, path or agent record, each with its last arrival time per table.
+    async fn known_observers(&mut self) -> Result<Vec<(String, i64)>, StoreError> {
         let text = "SELECT observer, max(received_at) FROM ha_state GROUP BY observer \
              UNION ALL SELECT observer, max(received_at) FROM ha_path GROUP BY observer \
              UNION ALL SELECT observer, received_at FROM ha_observer";
         self.session
-            .ask("failed to list reporting hosts", text, vec![])
+            .fetch_all("failed to list reporting hosts", text, vec![])
             .await
     }
 
-    /// How many seconds ago a moment was, by the database's clock.
+    /// The age of a timestamp in seconds, by the database's clock.
     fn age(&self, at: i64) -> f64 {
         UtcTime::from_unix_micros(self.now).seconds_since(UtcTime::from_unix_micros(at))
     }
 
-    /// Drops all rows of an observer; returns how many there were.
-    async fn drop_from(&mut self, table: &str, observer: &str) -> Result<u64, StoreError> {
+    /// Deletes an observer's rows from a table and returns their number.
+    async fn delete_from(&mut self, table: &str, observer: &str) -> Result<u64, StoreError> {
         let text = format!("DELETE FROM {table} WHERE observer IN (*)");
         self.session
             .run_for(
@@ -286,51 +289,51 @@ impl Transaction {
             .await
     }
 
-    /// The lives of an observer, by epoch.
-    async fn lives(&mut self, observer: &str) -> Result<BTreeMap<i64, KnownLife>, StoreError> {
+    /// Reads the known epochs of an observer.
+    async fn epochs(&mut self, observer: &str) -> Result<BTreeMap<i64, KnownEpoch>, StoreError> {
         let operation = "failed to read the host's agent epochs";
         let text = "SELECT epoch, runs, seen_at, retired_seq FROM ha_seen WHERE observer = ?";
-        let ask = self.session.ask(operation, text, values![observer]);
-        let seen: Vec<(i64, Vec<u8>, i64, i64)> = ask.await?;
-        let mut lives = BTreeMap::new();
+        let fetch = self.session.fetch_all(operation, text, values![observer]);
+        let seen: Vec<(i64, Vec<u8>, i64, i64)> = fetch.await?;
+        let mut epochs = BTreeMap::new();
         for (epoch, runs, seen_at, retired_seq) in seen {
             let runs = seen_of(observer, epoch, &runs);
-            let life = KnownLife {
+            let known = KnownEpoch {
                 last: i64::try_from(runs.last()).unwrap_or(i64::MAX),
                 seen_at,
                 retired_seq,
             };
-            lives.insert(epoch, life);
+            epochs.insert(epoch, known);
         }
         let text = "SELECT epoch, max(seq) FROM (SELECT epoch, seq FROM ha_state WHERE observer = ? \
-             UNION ALL SELECT epoch, seq FROM ha_observer WHERE observer = ?) AS shown GROUP BY epoch";
-        let ask = self
+             UNION ALL SELECT epoch, seq FROM ha_observer WHERE observer = ?) AS positions GROUP BY epoch";
+        let fetch = self
             .session
-            .ask(operation, text, values![observer, observer]);
-        let shown: Vec<(i64, i64)> = ask.await?;
+            .fetch_all(operation, text, values![observer, observer]);
+        let shown: Vec<(i64, i64)> = fetch.await?;
         for (epoch, last) in shown {
-            let life = lives.entry(epoch).or_default();
-            life.last = life.last.max(last);
+            let known = epochs.entry(epoch).or_default();
+            known.last = known.last.max(last);
         }
-        Ok(lives)
+        Ok(epochs)
     }
 
-    /// Retires each life of an observer up to the number that is said of it, by its epoch and its greatest
-    /// number: nothing up to there moves a state again. What was seen stays, so that its copies are still told from what
-    /// is new. Returns how many are retired further than before.
+    /// Retires each of an observer's epochs up to `up_to(epoch, highest sequence number)`: those readings never update
+    /// current state again. The deduplication records are kept, so that duplicates are still detected. Returns the
+    /// number of epochs whose limit was raised.
     async fn retire(
         &mut self,
         observer: &str,
         up_to: impl Fn(i64, i64) -> i64,
     ) -> Result<usize, StoreError> {
         let mut rows = Vec::new();
-        for (epoch, life) in self.lives(observer).await? {
-            let up_to = up_to(epoch, life.last);
-            if up_to > life.retired_seq {
+        for (epoch, known) in self.epochs(observer).await? {
+            let up_to = up_to(epoch, known.last);
+            if up_to > known.retired_seq {
                 rows.push(vec![
                     ("observer", observer.into()),
                     ("epoch", epoch.into()),
-                    // For a life of which no history was stored.
+                    // Used only for an epoch that has no deduplication record yet.
                     ("runs", SeqSet::default().encode().into()),
                     ("seen_at", self.now.into()),
                     ("retired_seq", up_to.into()),
@@ -339,7 +342,7 @@ impl Transaction {
         }
         let count = rows.len();
         self.session.put(&RETIRED_EPOCHS, rows).await?;
-        self.memory.forget();
+        self.cache.forget();
         Ok(count)
     }
 }

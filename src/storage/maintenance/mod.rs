@@ -21,7 +21,7 @@ impl Database {
         if sweep.is_over() {
             return Ok(Expired::default());
         }
-        let step = with_reader!(self, |session| retention::look(session, sweep))?;
+        let step = with_reader!(self, |session| retention::plan_step(session, sweep))?;
         let next = step.next.clone();
         let deleted = match sweep.is_dry || step.is_empty() {
             true => step.found,

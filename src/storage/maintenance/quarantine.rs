@@ -21,41 +21,41 @@ impl FromRow for Quarantined {
     }
 }
 
-/// Those that are kept aside, the newest first.
+/// Lists the quarantined messages, newest first.
 pub(crate) async fn list(session: &mut DbSession) -> Result<Vec<Quarantined>, StoreError> {
     let text = "SELECT id, quarantined_at, (now - quarantined_at) / 1e6, reason, detail, observer, meter, \
          resource_id, message_id FROM ha_quarantine CROSS JOIN ha_clock ORDER BY id DESC";
     session
-        .ask("failed to list quarantined messages", text, vec![])
+        .fetch_all("failed to list quarantined messages", text, vec![])
         .await
 }
 
-/// One of them with its message; None if there is none of that id.
+/// Reads one quarantined message with its content; None if the ID is unknown.
 pub(crate) async fn show(
     session: &mut DbSession,
     id: i64,
 ) -> Result<Option<QuarantinedMessage>, StoreError> {
     let about = list(session).await?.into_iter().find(|row| row.id == id);
     let text = "SELECT message FROM ha_quarantine WHERE id = ?";
-    let ask = session.ask("failed to read the quarantined message", text, values![id]);
-    let found: Vec<String> = ask.await?;
+    let fetch = session.fetch_all("failed to read the quarantined message", text, values![id]);
+    let found: Vec<String> = fetch.await?;
     let message = about.zip(found.into_iter().next());
     Ok(message.map(|(about, message)| QuarantinedMessage { about, message }))
 }
 
 impl Transaction {
-    /// Forgets these, or all of them; returns the ids that there were.
+    /// Deletes the given quarantined messages, or all of them. Returns the IDs that were deleted.
     pub(crate) async fn purge_quarantine(
         &mut self,
         ids: Option<&[i64]>,
     ) -> Result<Vec<i64>, StoreError> {
         let operation = "failed to delete quarantined messages";
         let text = "SELECT id FROM ha_quarantine ORDER BY id";
-        let mut purged: Vec<i64> = self.session.ask(operation, text, vec![]).await?;
+        let mut purged: Vec<i64> = self.session.fetch_all(operation, text, vec![]).await?;
         purged.retain(|id| ids.is_none_or(|ids| ids.contains(id)));
         let text = "DELETE FROM ha_quarantine WHERE id IN (*)";
         self.session.run_for(operation, text, &purged).await?;
-        self.memory.knows_quarantine = false;
+        self.cache.is_quarantine_counted = false;
         Ok(purged)
     }
 }

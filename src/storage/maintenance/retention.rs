@@ -13,27 +13,27 @@ use crate::storage::session::{DbSession, SqlValue, values};
 use crate::storage::write::history::METADATA;
 use crate::storage::write::transaction::{MESSAGE_HORIZON_MICROS, Transaction};
 
-/// What a pass of the retention deleted, in rows.
+/// The number of rows that a retention pass deleted, by kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Expired {
     /// Samples.
     pub samples: u64,
     /// Resources that no sample refers to any more.
     pub resources: u64,
-    /// Meters likewise.
+    /// Meters that no sample refers to any more.
     pub meters: u64,
-    /// Changes of states.
+    /// State changes.
     pub changes: u64,
-    /// What Nova told.
+    /// Nova notifications.
     pub notifications: u64,
-    /// Lives of observers without a present.
+    /// Deduplication records of observers that have no current state.
     pub seen: u64,
-    /// Message ids of old senders.
+    /// Message IDs of plain Ceilometer senders.
     pub messages: u64,
 }
 
 impl Expired {
-    /// Adds what was deleted after it.
+    /// Adds the counts of a later step.
     pub fn add(&mut self, more: Expired) {
         self.samples += more.samples;
         self.resources += more.resources;
@@ -45,59 +45,58 @@ impl Expired {
     }
 }
 
-/// How many ids one step looks at. Deleting as many samples takes some milliseconds, for which
-/// nobody else stores.
+/// The maximum number of IDs that one step scans. Deleting that many samples blocks other writers for a few
+/// milliseconds.
 const CHUNK_MAX: i64 = 1000;
 
-/// How many resources one step deletes. Each may have fifty rows of metadata.
+/// The maximum number of resources that one step deletes. Each may have fifty metadata rows.
 const RESOURCES_SWEPT_MAX: usize = 64;
 
-/// How many epochs of observers one step forgets.
+/// The maximum number of deduplication records, one per agent epoch, that one step deletes.
 const SEEN_SWEPT_MAX: i64 = 64;
 
-/// How many message ids, changes or notifications one step forgets.
+/// The maximum number of message IDs, changes or notifications that one step deletes.
 const OLDEST_SWEPT_MAX: i64 = 4096;
 
-/// How long an observer that has no present is recognised: a replay of what it sent before it was
-/// forgotten would otherwise bring it back. As long as the message ids of old senders.
+/// How long the deduplication records of an observer without current state are kept. Without them, a replay of its old
+/// readings would restore a removed host. The message IDs of plain Ceilometer senders are kept equally long.
 const SEEN_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 
-/// A sample that is past its time, by the one moment that counts: when it was recorded, or where
-/// nobody wrote that down, when it was taken. One without either was kept for ever by Ceilometer.
+/// Matches expired samples by `recorded_at`, or by `timestamp` if that is null. A sample with neither counts as
+/// expired; Ceilometer kept those forever.
 const IS_EXPIRED: &str =
     "(coalesce(recorded_at, timestamp) IS NULL OR coalesce(recorded_at, timestamp) < ?)";
 
-/// An observer of which nothing is known now.
-const WITHOUT_PRESENT: &str = "NOT EXISTS (SELECT 1 FROM ha_observer WHERE ha_observer.observer = ha_seen.observer) \
+/// Matches the `ha_seen` rows of observers that have no current state.
+const WITHOUT_CURRENT_STATE: &str = "NOT EXISTS (SELECT 1 FROM ha_observer WHERE ha_observer.observer = ha_seen.observer) \
      AND NOT EXISTS (SELECT 1 FROM ha_state WHERE ha_state.observer = ha_seen.observer)";
 
-/// How much of the history a pass looks at.
+/// How much of the history a retention pass scans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Samples from the first id on, up to the first chunk in which nothing has expired: ids grow with
-    /// the time of recording.
+    /// Samples from the lowest ID up to the first chunk without an expired sample. IDs grow with the recording time.
     Front,
-    /// The same, and then what belongs to no sample any more.
+    /// Like `Front`, followed by the rows that no sample refers to any more.
     FrontAndOrphans,
-    /// Every sample, because the database's clock may have been wrong for a while, and then as above.
+    /// Like `FrontAndOrphans`, but scans every sample, because the database's clock may have been wrong for a while.
     Whole,
 }
 
-/// One pass. It is gone through by [`crate::storage::Database::sweep`], step by step.
+/// The progress of one retention pass, which [`crate::storage::Database::sweep`] runs step by step.
 #[derive(Debug, Clone)]
 pub struct Sweep {
     keep: Option<Duration>,
     reach: Reach,
     pub(crate) is_dry: bool,
     stage: Stage,
-    /// The id behind which it goes on.
+    /// The ID after which the scan continues.
     after: i64,
-    /// The id up to which every sample is gone.
+    /// The ID up to which every sample has been deleted.
     floor: i64,
     is_at_floor: bool,
 }
 
-/// What a pass is busy with.
+/// The kind of rows that a pass is currently processing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// Samples.
@@ -106,21 +105,21 @@ enum Stage {
     Resources,
     /// Meters without samples.
     Meters,
-    /// Changes of states.
+    /// State changes.
     Changes,
-    /// What Nova told.
+    /// Nova notifications.
     Notifications,
-    /// What was seen of observers without a present.
+    /// Deduplication records of observers without current state.
     Seen,
-    /// Message ids of old senders.
+    /// Message IDs of plain Ceilometer senders.
     Messages,
-    /// Nothing any more.
+    /// The pass has finished.
     Over,
 }
 
 impl Sweep {
-    /// A pass over what is older than `keep`; None keeps all history. Samples up to the id `floor` are
-    /// known to be gone, as [`Sweep::floor`] of the pass before told; a whole pass looks all the same.
+    /// Creates a pass that deletes data older than `keep`; None keeps all history. `floor` is the previous pass's
+    /// [`Sweep::floor`]. Samples up to that ID are skipped, except with [`Reach::Whole`].
     pub fn new(keep: Option<Duration>, reach: Reach, floor: i64) -> Self {
         let floor = match reach {
             Reach::Whole => i64::MIN,
@@ -142,7 +141,7 @@ impl Sweep {
         }
     }
 
-    /// A whole pass that counts and deletes nothing.
+    /// Creates a dry run of a full pass, which counts expired rows without deleting them.
     pub fn dry(keep: Duration) -> Self {
         Sweep {
             is_dry: true,
@@ -150,17 +149,17 @@ impl Sweep {
         }
     }
 
-    /// Whether it is through.
+    /// Whether the pass has finished.
     pub fn is_over(&self) -> bool {
         self.stage == Stage::Over
     }
 
-    /// The id up to which every sample is gone.
+    /// The ID up to which every sample has been deleted.
     pub fn floor(&self) -> i64 {
         self.floor
     }
 
-    /// The first moment of which samples are kept, in unix microseconds.
+    /// The oldest sample time that is kept, in Unix microseconds.
     fn cutoff(&self, now: i64) -> i64 {
         let keep = self.keep.map(|keep| i64::try_from(keep.as_micros()));
         match keep {
@@ -169,10 +168,10 @@ impl Sweep {
         }
     }
 
-    /// Goes on behind an id; with what comes next if this is through.
-    fn go_on(&mut self, behind: Option<i64>) {
-        self.after = behind.unwrap_or(i64::MIN);
-        if behind.is_some() {
+    /// Continues the scan after an ID, or moves to the next stage if there is none.
+    fn advance(&mut self, last_id: Option<i64>) {
+        self.after = last_id.unwrap_or(i64::MIN);
+        if last_id.is_some() {
             return;
         }
         self.stage = match self.stage {
@@ -190,26 +189,26 @@ impl Sweep {
     }
 }
 
-/// A step of a pass: what it would do, and how the pass goes on then.
+/// One step of a pass: the planned deletions and the progress afterwards.
 pub(crate) struct Step {
-    /// The statements that delete what was found. Each looks once more: something may have come since.
+    /// The `DELETE` statements. Each rechecks its condition, because rows may have been added since the scan.
     deletes: Vec<(String, Vec<SqlValue>)>,
-    /// How many rows go, as far as a look can tell.
+    /// The number of rows to delete, as counted by the scan.
     pub(crate) found: Expired,
-    /// The pass behind this step.
+    /// The progress of the pass after this step.
     pub(crate) next: Sweep,
     stage: Stage,
 }
 
 impl Step {
-    /// Whether there is nothing to be deleted.
+    /// Whether the step has nothing to delete.
     pub(crate) fn is_empty(&self) -> bool {
         self.deletes.is_empty()
     }
 }
 
-/// Looks at what comes next.
-pub(crate) async fn look(session: &mut DbSession, sweep: &Sweep) -> Result<Step, StoreError> {
+/// Scans for expired rows and plans the next step.
+pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<Step, StoreError> {
     let now = session.now().await?;
     let mut step = Step {
         deletes: Vec::new(),
@@ -218,40 +217,40 @@ pub(crate) async fn look(session: &mut DbSession, sweep: &Sweep) -> Result<Step,
         stage: sweep.stage,
     };
     match sweep.stage {
-        Stage::Samples => look_at_samples(session, &mut step, now).await?,
+        Stage::Samples => scan_samples(session, &mut step, now).await?,
         Stage::Resources => {
             let resource = ("resource", "internal_id", "resource_id");
-            step.found.resources = look_at_unused(session, &mut step, now, resource).await?;
+            step.found.resources = scan_unused(session, &mut step, now, resource).await?;
         }
         Stage::Meters => {
             let meter = ("meter", "id", "meter_id");
-            step.found.meters = look_at_unused(session, &mut step, now, meter).await?;
+            step.found.meters = scan_unused(session, &mut step, now, meter).await?;
         }
-        Stage::Seen => look_at_seen(session, &mut step, now).await?,
+        Stage::Seen => scan_seen(session, &mut step, now).await?,
         Stage::Changes => {
             let before = sweep.cutoff(now);
-            look_at_oldest(session, &mut step, ("ha_change", "id", "since"), before).await?;
+            scan_oldest(session, &mut step, ("ha_change", "id", "since"), before).await?;
         }
         Stage::Notifications => {
             let notifications = ("ha_notification", "message_id", "sent_at");
-            look_at_oldest(session, &mut step, notifications, sweep.cutoff(now)).await?;
+            scan_oldest(session, &mut step, notifications, sweep.cutoff(now)).await?;
         }
         Stage::Messages | Stage::Over => {
             let messages = ("ha_seen_message", "message_id", "seen_at");
             let before = now - MESSAGE_HORIZON_MICROS;
-            look_at_oldest(session, &mut step, messages, before).await?;
+            scan_oldest(session, &mut step, messages, before).await?;
         }
     }
     Ok(step)
 }
 
-/// The first moment of which samples are kept, as Ceilometer's tables hold it.
+/// The oldest sample time that is kept, in the format of Ceilometer's tables.
 fn cutoff(session: &DbSession, sweep: &Sweep, now: i64) -> String {
     let cutoff = UtcTime::from_unix_micros(sweep.cutoff(now));
-    session.engine().moment(cutoff)
+    session.engine().format_time(cutoff)
 }
 
-async fn look_at_samples(
+async fn scan_samples(
     session: &mut DbSession,
     step: &mut Step,
     now: i64,
@@ -264,8 +263,8 @@ async fn look_at_samples(
     );
     let values = values![cutoff.as_str(), sweep.after, CHUNK_MAX];
     let operation = "failed to scan for expired samples";
-    let (end, looked, expired): (Option<i64>, i64, i64) = session
-        .ask_one(operation, AssertSqlSafe(text), values)
+    let (end, scanned, expired): (Option<i64>, i64, i64) = session
+        .fetch_one(operation, AssertSqlSafe(text), values)
         .await?;
     let end = end.filter(|_| expired > 0 || sweep.reach == Reach::Whole);
     if let Some(end) = end.filter(|_| expired > 0) {
@@ -273,17 +272,17 @@ async fn look_at_samples(
         step.deletes.push((text, values![sweep.after, end, cutoff]));
     }
     step.found.samples = expired.unsigned_abs();
-    sweep.is_at_floor &= looked == expired;
+    sweep.is_at_floor &= scanned == expired;
     if let Some(end) = end.filter(|_| sweep.is_at_floor) {
         sweep.floor = end;
     }
-    sweep.go_on(end);
+    sweep.advance(end);
     Ok(())
 }
 
-/// Looks for the next rows of a table, by its id, that no sample refers to by this column: to the end of the chunk, or
-/// where there are too many for one step, to the last of them. Returns how many there are.
-async fn look_at_unused(
+/// Scans the next chunk of `table` for rows that no unexpired sample refers to through `column`, and returns their
+/// number. If there are too many for one step, the chunk ends at the last row taken.
+async fn scan_unused(
     session: &mut DbSession,
     step: &mut Step,
     now: i64,
@@ -296,7 +295,7 @@ async fn look_at_unused(
     );
     let values = values![sweep.after, CHUNK_MAX];
     let mut end: Option<i64> = session
-        .ask_one(operation, AssertSqlSafe(text), values)
+        .fetch_one(operation, AssertSqlSafe(text), values)
         .await?;
     // Scalar subqueries, because MySQL turns NOT EXISTS into an antijoin that reads all of `sample`.
     let text = format!(
@@ -305,14 +304,16 @@ async fn look_at_unused(
          ORDER BY {id}"
     );
     let values = values![sweep.after, end, cutoff(session, sweep, now)];
-    let mut ids: Vec<i64> = session.ask(operation, AssertSqlSafe(text), values).await?;
+    let mut ids: Vec<i64> = session
+        .fetch_all(operation, AssertSqlSafe(text), values)
+        .await?;
     if ids.len() > RESOURCES_SWEPT_MAX {
         ids.truncate(RESOURCES_SWEPT_MAX);
         end = ids.last().copied();
     }
-    sweep.go_on(end);
+    sweep.advance(end);
     if !ids.is_empty() {
-        // The metadata of a resource refer to it, and go before it.
+        // Metadata rows refer to their resource, so they are deleted first.
         let metadata = METADATA.iter().map(|metadata| (metadata.name, "id"));
         let metadata = metadata.filter(|_| table == "resource");
         let marks = vec!["?"; ids.len()].join(",");
@@ -328,36 +329,32 @@ async fn look_at_unused(
     Ok(u64::try_from(ids.len()).unwrap_or(u64::MAX))
 }
 
-async fn look_at_seen(
-    session: &mut DbSession,
-    step: &mut Step,
-    now: i64,
-) -> Result<(), StoreError> {
+async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result<(), StoreError> {
     let before = now - SEEN_HORIZON_MICROS;
     let text = format!(
-        "SELECT observer, epoch FROM ha_seen WHERE seen_at < ? AND {WITHOUT_PRESENT} \
+        "SELECT observer, epoch FROM ha_seen WHERE seen_at < ? AND {WITHOUT_CURRENT_STATE} \
          ORDER BY observer, epoch LIMIT ?"
     );
     let operation = "failed to scan for deduplication records of removed hosts";
-    let ask = session.ask(
+    let fetch = session.fetch_all(
         operation,
         AssertSqlSafe(text),
         values![before, SEEN_SWEPT_MAX],
     );
-    let found: Vec<(String, i64)> = ask.await?;
+    let found: Vec<(String, i64)> = fetch.await?;
     let text = format!(
-        "DELETE FROM ha_seen WHERE observer = ? AND epoch = ? AND seen_at < ? AND {WITHOUT_PRESENT}"
+        "DELETE FROM ha_seen WHERE observer = ? AND epoch = ? AND seen_at < ? AND {WITHOUT_CURRENT_STATE}"
     );
     let deletes = found.into_iter();
     let deletes = deletes.map(|(observer, epoch)| (text.clone(), values![observer, epoch, before]));
     step.deletes = deletes.collect();
     let is_more = !step.deletes.is_empty();
-    step.next.go_on(is_more.then_some(i64::MIN));
+    step.next.advance(is_more.then_some(i64::MIN));
     Ok(())
 }
 
-/// Looks for the oldest rows of a table, by its key and the column of their time.
-async fn look_at_oldest(
+/// Plans the deletion of the oldest expired rows of a table, given its key and time columns.
+async fn scan_oldest(
     session: &mut DbSession,
     step: &mut Step,
     (table, key, at): (&str, &str, &str),
@@ -366,8 +363,8 @@ async fn look_at_oldest(
     let text =
         format!("SELECT count(*) FROM (SELECT 1 FROM {table} WHERE {at} < ? LIMIT 1) AS old");
     let operation = "failed to scan for expired state changes, notifications and message IDs";
-    let ask = session.ask_one(operation, AssertSqlSafe(text), values![before]);
-    let found: i64 = ask.await?;
+    let fetch = session.fetch_one(operation, AssertSqlSafe(text), values![before]);
+    let found: i64 = fetch.await?;
     if found > 0 {
         let oldest = format!("FROM {table} WHERE {at} < ? ORDER BY {at} LIMIT ?");
         let text = session.engine().choose(
@@ -376,12 +373,12 @@ async fn look_at_oldest(
         );
         step.deletes.push((text, values![before, OLDEST_SWEPT_MAX]));
     }
-    step.next.go_on((found > 0).then_some(i64::MIN));
+    step.next.advance((found > 0).then_some(i64::MIN));
     Ok(())
 }
 
 impl Transaction {
-    /// Deletes what a look found; returns how many rows that were.
+    /// Runs a step's deletions and returns the number of deleted rows.
     pub(crate) async fn delete(&mut self, step: Step) -> Result<Expired, StoreError> {
         let mut deleted = Expired::default();
         let count = match step.stage {
@@ -406,8 +403,8 @@ impl Transaction {
             step.stage,
             Stage::Samples | Stage::Changes | Stage::Notifications | Stage::Messages
         ) {
-            // Ids may be given again, and what was seen is forgotten.
-            self.memory.forget();
+            // The cache is stale: deleted IDs may be reused, and deduplication records are gone.
+            self.cache.forget();
         }
         Ok(deleted)
     }

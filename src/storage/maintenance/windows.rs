@@ -3,23 +3,23 @@
 use crate::config::nearest::all_nearest;
 use crate::model::{HostNames, Maintenance, Resolved};
 use crate::storage::error::StoreError;
-use crate::storage::session::{Existing, SqlTable, table, values};
+use crate::storage::session::{OnConflict, SqlTable, table, values};
 use crate::storage::write::transaction::Transaction;
 
 const WINDOWS: SqlTable = table(
     "ha_maintenance",
     "failed to store the maintenance period",
-    Existing::Changes(&["observer"]),
+    OnConflict::Update(&["observer"]),
 );
 
 /// The result of starting or ending maintenance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MaintenanceChange {
-    /// Done, for the host whose agent has this name.
+    /// The change was made for the host whose agent has this name.
     Done(String),
     /// There was no maintenance to end on this host.
     NotActive(String),
-    /// The name fits all of these hosts.
+    /// The name matches all of these hosts.
     Ambiguous(Vec<String>),
     /// No agent has this name; these are the most similar ones.
     Unknown(Vec<String>),
@@ -33,8 +33,8 @@ impl Transaction {
         window: Option<&Maintenance>,
     ) -> Result<MaintenanceChange, StoreError> {
         let text = "SELECT observer FROM ha_observer";
-        let ask = self.session.ask("failed to list hosts", text, vec![]);
-        let agents: Vec<String> = ask.await?;
+        let fetch = self.session.fetch_all("failed to list hosts", text, vec![]);
+        let agents: Vec<String> = fetch.await?;
         let agents = || agents.iter().map(String::as_str);
         let owned = |names: Vec<&str>| names.into_iter().map(str::to_owned).collect();
         let host = match HostNames::from_iter(agents()).resolve(name) {

@@ -30,59 +30,60 @@ use super::seq_set::{MAX_GAPS, SeqSet};
 use super::value_run::ValueRun;
 use crate::model::meters;
 
-/// How many paths one reading, and one observer, are remembered by. A deployment has two or three
-/// networks; what is lost beyond is the name of a further path.
+/// The maximum number of paths recorded per reading and per observer. A deployment has two or three networks. Beyond
+/// the limit, only the names of further paths are lost.
 pub(crate) const MAX_PATHS: usize = 16;
 
-/// What is known of one epoch of an observer.
+/// The deduplication record of one epoch of an observer.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct EpochWindow {
-    /// The numbers of the readings that were stored.
+    /// The sequence numbers of the stored readings.
     pub(crate) seen: SeqSet,
-    /// Up to which number they move no state again.
+    /// The sequence number up to which readings no longer update current state.
     pub(crate) retired_seq: i64,
 }
 
 /// An observer and one of its epochs.
 pub(crate) type EpochKey<'a> = (&'a str, i64);
 
-/// Windows by epoch; None where that has been forgotten.
+/// Deduplication records by epoch; None for an epoch so old that its record was deleted.
 pub(crate) type Windows<'a> = HashMap<EpochKey<'a>, Option<EpochWindow>>;
 
-/// A batch sorted out: each row is in exactly one of the lists, in the batch's order.
+/// A deduplicated batch. Each row is in exactly one list, in batch order.
 #[derive(Debug, Default)]
-pub(crate) struct Sorted<'a> {
-    /// Not seen before.
+pub(crate) struct Deduplicated<'a> {
+    /// Rows that were not seen before.
     pub(crate) new: Vec<Row<'a>>,
-    /// Seen before, in the database or earlier in the batch.
+    /// Rows that were seen before, in the database or earlier in the batch.
     pub(crate) duplicates: Vec<Row<'a>>,
-    /// Of an epoch that has been forgotten.
+    /// Rows of an epoch whose deduplication record was deleted.
     pub(crate) refused: Vec<(usize, RowRefusal)>,
 }
 
-/// Tells new rows from duplicates, and marks them as seen in `windows`. What an operator said shall move no state again
-/// is held back.
+/// Separates new rows from duplicates, and marks them as seen in `windows`. Readings that an operator has retired are
+/// marked as history only.
 ///
-/// An old sender's message is new if its id is in `fresh`, once; one without an id always is.
-pub(crate) fn sort_out<'a>(
+/// A plain Ceilometer sender's message is new the first time that its ID is found in `fresh`. A message without an ID
+/// is always new.
+pub(crate) fn deduplicate<'a>(
     rows: Vec<Row<'a>>,
     windows: &mut Windows<'a>,
     fresh: &mut HashSet<String>,
-) -> Sorted<'a> {
-    let mut sorted = Sorted::default();
+) -> Deduplicated<'a> {
+    let mut sorted = Deduplicated::default();
     sorted.new.reserve(rows.len());
     for mut row in rows {
-        let is_new = match &row.ours {
-            Some(ours) => {
-                let window = windows.get_mut(&(ours.observer, ours.order.epoch));
+        let is_new = match &row.reading {
+            Some(reading) => {
+                let window = windows.get_mut(&(reading.observer, reading.order.epoch));
                 let Some(Some(window)) = window else {
                     sorted.refused.push((row.index, RowRefusal::EpochForgotten));
                     continue;
                 };
-                if ours.order.seq <= window.retired_seq {
+                if reading.order.seq <= window.retired_seq {
                     row.held_back = Some(HeldBack::Retired);
                 }
-                window.seen.insert(ours.order.seq.unsigned_abs())
+                window.seen.insert(reading.order.seq.unsigned_abs())
             }
             None => {
                 let id = &row.received.message_id;
@@ -103,10 +104,10 @@ pub(crate) fn close_gaps(windows: &mut Windows<'_>) -> usize {
     windows.map(|window| window.seen.close_gaps(MAX_GAPS)).sum()
 }
 
-/// What a state is about.
+/// Identifies a state: the current value of one meter and resource, as reported by one observer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StateKey<'a> {
-    /// Who saw it.
+    /// The reporting host.
     pub(crate) observer: &'a str,
     /// The meter's name.
     pub(crate) meter: &'a str,
@@ -114,49 +115,49 @@ pub(crate) struct StateKey<'a> {
     pub(crate) resource_id: &'a str,
 }
 
-/// The paths by which a reading was heard, in their order. Most states have the same few.
+/// The sorted paths over which a reading was received. Most states share the same few lists.
 pub(crate) type ReceivePaths = Arc<[String]>;
 
-/// What the database holds of a state, as far as deciding needs it.
+/// The stored fields of a state that are needed to plan its update.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct KnownState {
-    /// The reading that it shows, and for how long its value has held.
+    /// The current reading, and how long its value has held.
     pub(crate) run: ValueRun,
-    /// The paths by which that reading was heard.
+    /// The paths over which the current reading was received.
     pub(crate) paths: ReceivePaths,
-    /// The newest of its readings that history has.
+    /// The state's newest sample in history.
     pub(crate) in_history: Option<NewestSample>,
-    /// Where it stands in a round whose row does for it.
+    /// The state's position in a shared round, if it belongs to one.
     pub(crate) place: Option<RoundPlace>,
-    /// A hash of what else its own row holds; 0 if that isn't known.
+    /// A hash of the metadata and authentication method in the state's own row; 0 if unknown.
     pub(crate) tags: u64,
 }
 
-/// Where a state stands in a round.
+/// A state's position in a shared round (a row of `ha_round`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RoundPlace {
-    /// Its number.
+    /// The round's number.
     pub(crate) round: i64,
-    /// The number of its reading less that of the round.
+    /// The sequence number of the state's reading minus the round's base sequence number.
     pub(crate) place: i64,
-    /// How often the round had come before the state had its value.
+    /// The round's poll count before the state took its current value.
     pub(crate) before: i64,
-    /// The first reading with the value that the state's own row holds.
+    /// The first reading with the value stored in the state's own row.
     pub(crate) began: ReadingOrder,
 }
 
 impl KnownState {
     /// The state after a newer reading.
-    fn moved(before: Option<KnownState>, row: &Row<'_>, ours: &AgentReading<'_>) -> Self {
+    fn moved(before: Option<KnownState>, row: &Row<'_>, reading: &AgentReading<'_>) -> Self {
         let run = match &before {
-            Some(before) => before.run.after(ours),
-            None => ValueRun::of(ours),
+            Some(before) => before.run.after(reading),
+            None => ValueRun::of(reading),
         };
         let (in_history, place) = match &before {
             Some(before) => (before.in_history, before.place),
             None => (None, None),
         };
-        // Mostly the paths are the same as before, and are kept.
+        // The paths are usually unchanged, so reuse the list.
         let path = row.received.path.as_ref();
         let paths = before.map(|before| before.paths);
         let paths = paths.filter(|paths| paths.iter().eq(path));
@@ -170,32 +171,32 @@ impl KnownState {
     }
 }
 
-/// The readings of a batch about one state, in the batch's order; those that are new before the duplicates.
+/// A batch's readings for one state, in batch order, with new readings before duplicates.
 #[derive(Debug)]
 pub(crate) struct Readings<'g, 'r, 'a>(&'g mut [StateReading<'r, 'a>]);
 
-/// A reading that has to do with a state.
+/// A reading that may affect a state.
 type StateReading<'r, 'a> = (&'r Row<'a>, &'r AgentReading<'a>, Role);
 
-/// The readings of a batch that have to do with states, in the order of these.
+/// A batch's readings that may affect states, sorted by state.
 #[derive(Debug)]
 pub(crate) struct ByState<'r, 'a>(Vec<StateReading<'r, 'a>>);
 
-/// What a reading may do to its state.
+/// How a reading may affect its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// Move it.
+    /// A new reading, which may update the state.
     New,
-    /// Tell of a further path.
+    /// A duplicate, which may only add a path.
     Duplicate,
-    /// Be its history: it waited somewhere, and the state came before, by a way of its own. Like any late reading it may show
-    /// that a value hasn't held for as long as was thought.
+    /// A delayed reading for history only; the state was updated separately. Like any late reading, it may show that
+    /// the value has held for less time than recorded.
     Backlog,
 }
 
 impl<'r, 'a> ByState<'r, 'a> {
-    /// Those of this batch, except the readings whose state `is_done` already.
-    pub(crate) fn of(sorted: &'r Sorted<'a>, is_done: impl Fn(&Row<'_>) -> bool) -> Self {
+    /// Groups a batch's readings by state, skipping those for which `is_done` returns true.
+    pub(crate) fn of(sorted: &'r Deduplicated<'a>, is_done: impl Fn(&Row<'_>) -> bool) -> Self {
         let new = sorted.new.iter().filter_map(|row| match row.held_back {
             None => Some((row, Role::New)),
             Some(HeldBack::Backlog) => Some((row, Role::Backlog)),
@@ -207,9 +208,9 @@ impl<'r, 'a> ByState<'r, 'a> {
             .filter(|row| row.held_back.is_none());
         let all = new.chain(duplicates.map(|row| (row, Role::Duplicate)));
         let all = all.filter(|(row, _)| !is_done(row));
-        let all = all.filter_map(|(row, role)| Some((row, row.ours.as_ref()?, role)));
+        let all = all.filter_map(|(row, role)| Some((row, row.reading.as_ref()?, role)));
         let mut by_state = Vec::with_capacity(sorted.new.len());
-        for (_, mut readings) in grouped(all, |(_, ours, _)| ours.observer) {
+        for (_, mut readings) in grouped(all, |(_, reading, _)| reading.observer) {
             readings.sort_by_key(|(row, ..)| (&row.received.meter.name, &row.received.resource_id));
             by_state.append(&mut readings);
         }
@@ -218,8 +219,8 @@ impl<'r, 'a> ByState<'r, 'a> {
 
     /// Each state with its readings.
     pub(crate) fn states(&mut self) -> Vec<(StateKey<'a>, Readings<'_, 'r, 'a>)> {
-        let key = |(row, ours, _): &StateReading<'r, 'a>| StateKey {
-            observer: ours.observer,
+        let key = |(row, reading, _): &StateReading<'r, 'a>| StateKey {
+            observer: reading.observer,
             meter: &row.received.meter.name,
             resource_id: &row.received.resource_id,
         };
@@ -230,169 +231,172 @@ impl<'r, 'a> ByState<'r, 'a> {
     }
 }
 
-/// How many readings of a transaction go into history of which the next one would do as well, and fewer if it has more
-/// readings than this: then others wait. After an outage every state is due, and all their samples would keep the present
-/// waiting for seconds. But there is always room for twice what such readings need in the long run, so that those who wait
-/// get their turn.
-const HISTORY_ROOM: usize = 1000;
+/// The budget of deferrable history samples per transaction. A sample is deferrable if the state's next reading can
+/// replace it. After an outage every state is due, and writing all samples would delay current state by seconds.
+///
+/// The budget shrinks for transactions with more readings than this, but is always at least twice the long-run demand,
+/// so that deferred states get their turn.
+const HISTORY_BUDGET: usize = 1000;
 
-/// What history gets of a batch.
+/// The readings of a batch that are selected for history, and the remaining sample budgets.
 #[derive(Debug)]
 pub(crate) struct HistoryPart {
     /// The indexes of the readings.
     pub(crate) rows: BTreeSet<usize>,
-    /// For how many there is room of which the next one does as well.
-    room: usize,
-    /// For how many first samples there is.
-    room_for_firsts: usize,
-    /// How much of each room is promised to whole instance polls.
+    /// The remaining budget for deferrable samples.
+    budget: usize,
+    /// The remaining budget for the first samples of states.
+    first_sample_budget: usize,
+    /// How much of each budget is reserved for whole instance polls.
     reserved: [usize; 2],
 }
 
 impl HistoryPart {
-    /// Of a transaction with these readings, of which `firsts` may be the first samples of their states.
-    pub(crate) fn of(readings: &[Row<'_>], thinning: Downsampling, firsts: usize) -> Self {
+    /// Computes the budgets for a transaction with these readings, allowing `firsts` first samples.
+    pub(crate) fn of(readings: &[Row<'_>], downsampling: Downsampling, firsts: usize) -> Self {
         let share = |row: &Row<'_>| {
-            let interval = row.ours.as_ref()?.interval;
-            Some(thinning.of_a_thousand(&row.received.meter.name, interval))
+            let interval = row.reading.as_ref()?.interval;
+            Some(downsampling.per_mille(&row.received.meter.name, interval))
         };
         let thousandths = readings.iter().filter_map(share).sum();
         HistoryPart::new(readings.len(), thousandths, firsts)
     }
 
-    /// Of so many readings, which need so many thousandths of a sample.
+    /// Computes the budgets from the number of readings and their long-run demand, in thousandths of a sample.
     pub(crate) fn new(readings: usize, thousandths: usize, firsts: usize) -> Self {
         let needed = thousandths / 1000;
-        let room = HISTORY_ROOM * HISTORY_ROOM / readings.max(HISTORY_ROOM);
+        let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.max(HISTORY_BUDGET);
         HistoryPart {
             rows: BTreeSet::new(),
             reserved: [0, 0],
-            room: room.max(2 * needed),
-            room_for_firsts: firsts,
+            budget: budget.max(2 * needed),
+            first_sample_budget: firsts,
         }
     }
 
-    /// How many more first samples there is room for.
+    /// The remaining budget for first samples.
     pub(crate) fn firsts_left(&self) -> usize {
-        self.room_for_firsts
+        self.first_sample_budget
     }
 
-    /// The room for a state's first sample, or for a later one.
-    pub(crate) fn room_mut(&mut self, is_first: bool) -> &mut usize {
+    /// The budget for a state's first sample, or the one for later samples.
+    pub(crate) fn budget_mut(&mut self, is_first: bool) -> &mut usize {
         match is_first {
-            true => &mut self.room_for_firsts,
-            false => &mut self.room,
+            true => &mut self.first_sample_budget,
+            false => &mut self.budget,
         }
     }
 
-    /// Whether it is worth offering so many samples, which are the first of their states or not.
+    /// Reserves budget for `samples` first or later samples. Returns whether any of that budget was still unreserved.
     pub(crate) fn reserve(&mut self, are_firsts: bool, samples: usize) -> bool {
-        let (room, reserved) = match (are_firsts, &mut self.reserved) {
-            (true, [reserved, _]) => (self.room_for_firsts, reserved),
-            (false, [_, reserved]) => (self.room, reserved),
+        let (budget, reserved) = match (are_firsts, &mut self.reserved) {
+            (true, [reserved, _]) => (self.first_sample_budget, reserved),
+            (false, [_, reserved]) => (self.budget, reserved),
         };
-        let has_room = samples > 0 && *reserved < room;
+        let has_budget = samples > 0 && *reserved < budget;
         *reserved += samples;
-        has_room
+        has_budget
     }
 }
 
-/// What a batch does to one state.
+/// The effect of a batch on one state.
 #[derive(Debug)]
 pub(crate) struct StateChange<'r, 'a> {
-    /// What it holds then.
+    /// The state after the batch.
     pub(crate) state: KnownState,
-    /// The message by which its row is written anew; None if the row stays, and its value has just held for a shorter
-    /// time than was thought, or history got a reading of it.
+    /// The message from which the state's row is rewritten. None if the current reading stays, and only the duration of
+    /// its value was shortened or a history sample was added.
     pub(crate) shown: Option<(&'r Row<'a>, &'r AgentReading<'a>)>,
-    /// Whether it shows a newer reading.
+    /// Whether the state advanced to a newer reading.
     pub(crate) is_moved: bool,
-    /// Whether its value has held for as long as was thought.
+    /// Whether the state's value run is unchanged.
     pub(crate) is_same_run: bool,
-    /// The readings that began with another value, or after nobody knew it for a while, each with what held before.
+    /// The readings that changed the value or followed a period without valid readings, each with the preceding run.
     pub(crate) changes: Vec<(AgentReading<'a>, Option<ValueRun>)>,
 }
 
 impl<'r, 'a> Readings<'_, 'r, 'a> {
-    /// How many of the new ones came after a newer one, and are history only.
-    pub(crate) fn late(&self, held: Option<&KnownState>) -> usize {
-        let mut newest = held.map(|held| held.run.order);
+    /// Counts the new readings that arrived after a newer one, and are therefore history only.
+    pub(crate) fn late(&self, stored: Option<&KnownState>) -> usize {
+        let mut newest = stored.map(|stored| stored.run.order);
         let mut late = 0;
-        for (_, ours, _) in self.0.iter().filter(|(.., it)| *it == Role::New) {
-            late += usize::from(newest > Some(ours.order));
-            newest = newest.max(Some(ours.order));
+        for (_, reading, _) in self.0.iter().filter(|(.., it)| *it == Role::New) {
+            late += usize::from(newest > Some(reading.order));
+            newest = newest.max(Some(reading.order));
         }
         late
     }
 
-    /// What they change, if anything. A duplicate only tells by which further path the reading was heard that is shown.
-    /// The indexes of those that history gets are added to `history`.
+    /// Computes the readings' effect on the state, if any. A duplicate can only add a path to the current reading. The
+    /// indexes of the readings selected for history are added to `history`.
     pub(crate) fn change(
         self,
-        held: Option<&KnownState>,
-        thinning: Downsampling,
+        stored: Option<&KnownState>,
+        downsampling: Downsampling,
         history: &mut HistoryPart,
     ) -> Option<StateChange<'r, 'a>> {
-        self.0.sort_by_key(|(_, ours, _)| ours.order);
-        let mut state = held.cloned();
+        self.0.sort_by_key(|(_, reading, _)| reading.order);
+        let mut state = stored.cloned();
         let (mut shown, mut is_moved, mut changes) = (None, false, Vec::new());
-        for &(row, ours, role) in &*self.0 {
+        for &(row, reading, role) in &*self.0 {
             let meter = row.received.meter.name.as_str();
             let path = row.received.path.as_ref();
             let is_instance = meter == meters::INSTANCE_STATE.name;
-            let is_change = state.as_ref().is_some_and(|it| it.run.says_otherwise(ours));
+            let is_change = state
+                .as_ref()
+                .is_some_and(|it| it.run.differs_from(reading));
             let order = match &state {
-                Some(state) => ours.order.cmp(&state.run.order),
+                Some(state) => reading.order.cmp(&state.run.order),
                 None => Ordering::Greater,
             };
             match (order, &mut state) {
-                (Ordering::Less, Some(state)) => state.run = state.run.despite(ours),
+                (Ordering::Less, Some(state)) => state.run = state.run.after_late(reading),
                 _ if role == Role::Backlog => {}
                 (Ordering::Greater, before) if role == Role::New => {
                     let was = before.as_ref().map(|before| before.run);
-                    let mut moved = KnownState::moved(before.take(), row, ours);
-                    let is_unseen = was.is_none_or(|was| was.is_overdue(ours));
-                    let is_before = |it: NewestSample| it.at > ours.observed_at.unix_micros();
+                    let mut moved = KnownState::moved(before.take(), row, reading);
+                    let is_unseen = was.is_none_or(|was| was.is_overdue(reading));
+                    let is_before = |it: NewestSample| it.at > reading.observed_at.unix_micros();
                     if is_instance && (is_unseen || moved.in_history.is_some_and(is_before)) {
-                        // It came back, or its host's clock was set back: history begins anew.
+                        // The instance reappeared, or its host's clock was set back, so restart its downsampling.
                         moved.in_history = None;
                     }
-                    if moved.run.began == ours.order && (is_unseen || meters::is_state(meter)) {
-                        changes.push((*ours, was));
+                    if moved.run.began == reading.order && (is_unseen || meters::is_state(meter)) {
+                        changes.push((*reading, was));
                     }
                     state = Some(moved);
-                    (shown, is_moved) = (Some((row, ours)), true);
+                    (shown, is_moved) = (Some((row, reading)), true);
                 }
                 (Ordering::Equal, Some(state)) => {
                     let further = path.filter(|path| !state.paths.contains(*path));
                     if let Some(path) = further.filter(|_| state.paths.len() < MAX_PATHS) {
                         let paths: BTreeSet<&String> = state.paths.iter().chain([path]).collect();
                         state.paths = paths.into_iter().cloned().collect();
-                        shown = Some((row, ours));
+                        shown = Some((row, reading));
                     }
                 }
                 _ => {}
             }
             let mut unlimited = usize::MAX;
             let is_first = state.as_ref().is_some_and(|it| it.in_history.is_none());
-            let room = match role {
+            let budget = match role {
                 Role::Duplicate => continue,
                 Role::New if is_instance && is_change => &mut unlimited,
-                Role::New => history.room_mut(is_first),
-                // The next one may be of another time.
+                Role::New => history.budget_mut(is_first),
+                // Not deferrable: the next backlog reading may belong to another interval.
                 Role::Backlog => &mut unlimited,
             };
-            let is_taken = match &mut state {
-                Some(state) => thinning.takes(meter, ours, &mut state.in_history, room),
-                None => thinning.takes_by_time(meter, ours),
+            let is_selected = match &mut state {
+                Some(state) => downsampling.selects(meter, reading, &mut state.in_history, budget),
+                None => downsampling.selects_by_time(meter, reading),
             };
-            if is_taken {
+            if is_selected {
                 history.rows.insert(row.index);
             }
         }
-        let state = state.filter(|state| shown.is_some() || held != Some(state))?;
+        let state = state.filter(|state| shown.is_some() || stored != Some(state))?;
         Some(StateChange {
-            is_same_run: held.is_some_and(|held| held.run == state.run),
+            is_same_run: stored.is_some_and(|stored| stored.run == state.run),
             state,
             shown,
             is_moved,
@@ -401,24 +405,26 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
     }
 }
 
-/// The newest reading that each path brought, by observer and path; a duplicate counts, for it was heard.
+/// The newest reading per observer and path. Duplicates count, because they show that the path works.
 pub(crate) fn newest_by_path<'a>(
-    sorted: &Sorted<'a>,
+    sorted: &Deduplicated<'a>,
 ) -> Vec<((&'a str, &'a str), AgentReading<'a>)> {
     let mut newest = HashMap::default();
     for row in sorted.new.iter().chain(&sorted.duplicates) {
-        if let (Some(ours), Some(path)) = (row.live(), &row.received.path) {
-            let held = newest.entry((ours.observer, path.as_str())).or_insert(ours);
-            if ours.order > held.order {
-                *held = ours;
+        if let (Some(reading), Some(path)) = (row.live(), &row.received.path) {
+            let stored = newest
+                .entry((reading.observer, path.as_str()))
+                .or_insert(reading);
+            if reading.order > stored.order {
+                *stored = reading;
             }
         }
     }
     in_order(newest)
 }
 
-/// Items by their keys, in the order of these: as tables have them. A batch has ten times as many readings as hosts, so
-/// only the keys are sorted.
+/// Groups items by key, in key order like the table indexes. A batch has ten times as many readings as hosts, so only
+/// the keys are sorted.
 pub(crate) fn grouped<K: Hash + Ord, T>(
     items: impl Iterator<Item = T>,
     key: impl Fn(&T) -> K,
@@ -430,7 +436,7 @@ pub(crate) fn grouped<K: Hash + Ord, T>(
     in_order(groups)
 }
 
-/// Each key once, in their order. Equal ones mostly come together.
+/// Sorts and deduplicates keys. Equal keys are usually adjacent, so the first `dedup` shortens the sort.
 pub(crate) fn distinct<K: Ord>(keys: impl Iterator<Item = K>) -> Vec<K> {
     let mut keys: Vec<K> = keys.collect();
     keys.dedup();

@@ -7,24 +7,24 @@ use std::ops::Range;
 /// A part of a batch that is to be stored in one transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchPart {
-    /// Its place in the batch.
+    /// The part's index range in the batch.
     pub(crate) range: Range<usize>,
-    /// Why the one message in it is put aside instead: the engine's words.
-    pub(crate) condemned: Option<String>,
-    /// What it relies on has been read anew already.
+    /// The engine's error message, if the part's only message must be quarantined instead of stored.
+    pub(crate) rejection: Option<String>,
+    /// Whether the part was already retried with an empty cache.
     is_second_try: bool,
 }
 
-/// What is left of a batch, in its order.
+/// The parts of a batch that remain to be stored, as a stack with the earliest on top.
 #[derive(Debug)]
 pub(crate) struct BatchParts(Vec<BatchPart>);
 
 impl BatchParts {
-    /// All of a batch.
+    /// Starts with the whole batch as one part.
     pub(crate) fn of(messages: usize) -> Self {
         BatchParts(vec![BatchPart {
             range: 0..messages,
-            condemned: None,
+            rejection: None,
             is_second_try: false,
         }])
     }
@@ -34,14 +34,19 @@ impl BatchParts {
         self.0.pop()
     }
 
-    /// A part was refused for its data. If only a row was missing that it relies on, what is remembered
-    /// of such rows may be to blame, and it is tried once more; else in halves; a single message is put
-    /// aside. Returns false for one that can't even be put aside.
-    pub(crate) fn refused(&mut self, part: BatchPart, a_row_is_missing: bool, words: &str) -> bool {
-        if part.condemned.is_some() {
+    /// Handles a part whose data the database rejected. After a foreign key violation the part is retried once, because
+    /// a stale cache may be the cause. Otherwise it is split in half, or quarantined if it is a single message. Returns
+    /// false if quarantining failed too.
+    pub(crate) fn refused(
+        &mut self,
+        part: BatchPart,
+        is_foreign_key_error: bool,
+        error: &str,
+    ) -> bool {
+        if part.rejection.is_some() {
             return false;
         }
-        if a_row_is_missing && !part.is_second_try {
+        if is_foreign_key_error && !part.is_second_try {
             let is_second_try = true;
             self.0.push(BatchPart {
                 is_second_try,
@@ -54,8 +59,8 @@ impl BatchParts {
                 self.0.push(BatchPart { range, ..part });
             }
         } else {
-            let condemned = Some(words.to_owned());
-            self.0.push(BatchPart { condemned, ..part });
+            let rejection = Some(error.to_owned());
+            self.0.push(BatchPart { rejection, ..part });
         }
         true
     }
@@ -68,18 +73,18 @@ mod tests {
     use std::collections::BTreeSet;
 
     proptest! {
-        /// Whatever is bad: the good are stored in their order, each once, the bad are put aside, and
-        /// no more is tried than halving needs.
+        /// Good messages are stored once and in order, bad ones are quarantined, and the number of attempts stays
+        /// within what bisection needs.
         #[test]
-        fn each_bad_one_costs_itself(size in 1..200_usize, bad in prop::collection::btree_set(0..200_usize, 0..8)) {
+        fn bisection_isolates_exactly_the_bad_messages(size in 1..200_usize, bad in prop::collection::btree_set(0..200_usize, 0..8)) {
             let bad: BTreeSet<usize> = bad.into_iter().filter(|index| *index < size).collect();
             let mut parts = BatchParts::of(size);
-            let (mut stored, mut aside, mut tries) = (Vec::new(), BTreeSet::new(), 0);
+            let (mut stored, mut quarantined, mut tries) = (Vec::new(), BTreeSet::new(), 0);
             while let Some(part) = parts.take() {
                 tries += 1;
-                if part.condemned.is_some() {
+                if part.rejection.is_some() {
                     prop_assert_eq!(part.range.len(), 1);
-                    aside.insert(part.range.start);
+                    quarantined.insert(part.range.start);
                 } else if part.range.clone().any(|index| bad.contains(&index)) {
                     prop_assert!(parts.refused(part, false, "no"));
                 } else {
@@ -89,12 +94,12 @@ mod tests {
             let good: Vec<usize> = (0..size).filter(|index| !bad.contains(index)).collect();
             prop_assert_eq!(stored, good);
             prop_assert!(tries <= 1 + bad.len() * 2 * 9, "{}", tries);
-            prop_assert_eq!(aside, bad);
+            prop_assert_eq!(quarantined, bad);
         }
     }
 
     #[test]
-    fn a_missing_row_earns_one_more_try_and_no_second() {
+    fn a_foreign_key_violation_is_retried_only_once() {
         let mut parts = BatchParts::of(2);
         let first = parts.take().unwrap();
         assert!(parts.refused(first, true, "no"));
@@ -104,10 +109,10 @@ mod tests {
         let half = parts.take().unwrap();
         assert_eq!(half.range, 0..1);
         assert!(parts.refused(half, true, "no"));
-        let condemned = parts.take().unwrap();
-        assert_eq!(condemned.condemned.as_deref(), Some("no"));
+        let rejection = parts.take().unwrap();
+        assert_eq!(rejection.rejection.as_deref(), Some("no"));
         assert!(
-            !parts.refused(condemned, true, "no"),
+            !parts.refused(rejection, true, "no"),
             "nothing more can be done"
         );
         assert_eq!(parts.take().unwrap().range, 1..2);

@@ -11,15 +11,15 @@ use std::time::Duration;
 use super::rows::AgentReading;
 use crate::model::meters;
 
-/// Over how long the beginnings of stretches are spread, in microseconds: a fleet whose history is written at one moment
-/// would keep the database busy for seconds.
+/// The range over which the hosts' downsampling periods are staggered, in microseconds. A fleet that wrote all its
+/// history at once would keep the database busy for seconds.
 const SPREAD_MICROS: u64 = INSTANCE_STATE_MICROS.unsigned_abs();
 
-/// How often history gets the state of an instance that doesn't change, in microseconds.
+/// The interval between history samples of an instance whose state does not change, in microseconds.
 const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
 
-/// How much of what comes goes into history: one reading of each meter and resource in so many microseconds, or with 0
-/// every one.
+/// The downsampling period in microseconds. History keeps one reading per meter, resource and period, or every reading
+/// if the period is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Downsampling(i64);
 
@@ -29,76 +29,79 @@ impl From<Duration> for Downsampling {
     }
 }
 
-/// The newest reading of a state that history has.
+/// A state's newest sample in history.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct NewestSample {
-    /// When it was taken, by the observer's clock.
+    /// When the sample was taken, by the observer's clock.
     pub(crate) at: i64,
-    /// What it says.
+    /// The sample's value.
     pub(crate) volume: f64,
 }
 
 impl Downsampling {
-    /// Whether a new reading goes into history. `newest` is the newest one of its state there, and is moved on; of a meter
-    /// that loses none nobody has to know. An instance's state always goes if it differs from that, or is older: nobody
-    /// knows what was there then. Where the next reading does as well, it goes only if there is `room`, which it takes.
-    pub(crate) fn takes(
+    /// Decides whether a new reading is stored in history, and if so updates `newest`, its state's newest sample.
+    /// `newest` is not tracked for meters that are not downsampled.
+    ///
+    /// An instance state is always stored if it differs from `newest`, or is older, since the value at that time is
+    /// unknown. A sample that the next reading could replace is stored only if `budget` remains, which it decrements.
+    pub(crate) fn selects(
         self,
         meter: &str,
-        ours: &AgentReading<'_>,
+        reading: &AgentReading<'_>,
         newest: &mut Option<NewestSample>,
-        room: &mut usize,
+        budget: &mut usize,
     ) -> bool {
-        let Some(is_due) = self.is_due(meter, ours, *newest) else {
+        let Some(is_due) = self.is_due(meter, reading, *newest) else {
             return true;
         };
-        let at = ours.observed_at.unix_micros();
-        let is_other =
-            |newest: NewestSample| newest.at > at || newest.volume.total_cmp(&ours.volume).is_ne();
-        let must_go = meter == meters::INSTANCE_STATE.name && newest.is_some_and(is_other);
-        let is_taken = must_go || (is_due && *room > 0);
-        if is_taken {
-            let volume = ours.volume;
+        let at = reading.observed_at.unix_micros();
+        let is_other = |newest: NewestSample| {
+            newest.at > at || newest.volume.total_cmp(&reading.volume).is_ne()
+        };
+        let is_required = meter == meters::INSTANCE_STATE.name && newest.is_some_and(is_other);
+        let is_selected = is_required || (is_due && *budget > 0);
+        if is_selected {
+            let volume = reading.volume;
             *newest = (*newest).filter(|newest| newest.at > at);
             newest.get_or_insert(NewestSample { at, volume });
-            *room = room.saturating_sub(usize::from(!must_go));
+            *budget = budget.saturating_sub(usize::from(!is_required));
         }
-        is_taken
+        is_selected
     }
 
     /// Whether history lacks a sample of the reading's interval; None if the meter is not downsampled.
     pub(crate) fn is_due(
         self,
         meter: &str,
-        ours: &AgentReading<'_>,
+        reading: &AgentReading<'_>,
         newest: Option<NewestSample>,
     ) -> Option<bool> {
-        let stretch = self.for_meter(meter).stretch(ours.interval)?;
+        let period = self.for_meter(meter).period(reading.interval)?;
         Some(newest.is_none_or(|newest| {
-            let begin = begin(ours.observer);
-            let number = |at: i64| (at - begin).div_euclid(stretch);
-            let stretches = number(ours.observed_at.unix_micros()) - number(newest.at);
-            stretches > 0 || (stretches < 0 && is_first(stretch, ours))
+            let period_offset = period_offset(reading.observer);
+            let number = |at: i64| (at - period_offset).div_euclid(period);
+            let periods = number(reading.observed_at.unix_micros()) - number(newest.at);
+            periods > 0 || (periods < 0 && is_first(period, reading))
         }))
     }
 
-    /// Like [`Self::takes`], for a reading of which nobody knows what history has of its state.
-    pub(crate) fn takes_by_time(self, meter: &str, ours: &AgentReading<'_>) -> bool {
+    /// Like [`Self::selects`], but by timestamp alone, for a reading whose state's newest sample is unknown.
+    pub(crate) fn selects_by_time(self, meter: &str, reading: &AgentReading<'_>) -> bool {
         let is_instance = meter == meters::INSTANCE_STATE.name;
-        let stretch = self.for_meter(meter).stretch(ours.interval);
-        stretch.is_none_or(|stretch| is_instance || is_first(stretch, ours))
+        let period = self.for_meter(meter).period(reading.interval);
+        period.is_none_or(|period| is_instance || is_first(period, reading))
     }
 
-    /// How many of a thousand readings with this interval have to be the first of their stretch.
-    pub(crate) fn of_a_thousand(self, meter: &str, interval: Option<i64>) -> usize {
-        self.for_meter(meter).usual_share(interval)
+    /// How many of a thousand readings with this polling interval are the first of their downsampling period.
+    pub(crate) fn per_mille(self, meter: &str, interval: Option<i64>) -> usize {
+        self.for_meter(meter).default_per_mille(interval)
     }
 
-    /// Like [`Self::of_a_thousand`], for any meter but `instance.state`.
-    pub(crate) fn usual_share(self, interval: Option<i64>) -> usize {
-        let thinned = interval.zip(self.stretch(interval));
-        let share = thinned.map_or(0, |(interval, stretch)| {
-            interval.saturating_mul(1000) / stretch
+    /// Like [`Self::per_mille`], for any meter but `instance.state`.
+    pub(crate) fn default_per_mille(self, interval: Option<i64>) -> usize {
+        let thinned = interval.zip(self.period(interval));
+        let share = thinned.map_or(0, |(interval, period)| {
+            interval.saturating_mul(1000) / period
         });
         usize::try_from(share).unwrap_or_default()
     }
@@ -111,25 +114,25 @@ impl Downsampling {
         }
     }
 
-    /// The length of the stretches that have one reading each; None if there is one for every reading.
-    fn stretch(self, interval: Option<i64>) -> Option<i64> {
+    /// The length of a downsampling period; None if every reading with this polling interval is kept.
+    fn period(self, interval: Option<i64>) -> Option<i64> {
         (self.0 != 0 && interval? < self.0).then_some(self.0)
     }
 }
 
-/// When the stretches of a host begin.
-fn begin(observer: &str) -> i64 {
+/// The offset at which a host's downsampling periods begin.
+fn period_offset(observer: &str) -> i64 {
     let mut hasher = DefaultHasher::new();
     observer.hash(&mut hasher);
     (hasher.finish() % SPREAD_MICROS).cast_signed()
 }
 
-/// Whether it is the first in its stretch, as far as its time can tell. Where rounds aren't quite regular, that may be true
-/// of none or of two.
-fn is_first(stretch: i64, ours: &AgentReading<'_>) -> bool {
-    let at = ours.observed_at.unix_micros();
-    let into = (at - begin(ours.observer)).rem_euclid(stretch);
-    ours.interval.is_some_and(|interval| into < interval)
+/// Whether a reading is the first of its period, judging by its timestamp. With irregular polls, a period may have no
+/// such reading or two.
+fn is_first(period: i64, reading: &AgentReading<'_>) -> bool {
+    let at = reading.observed_at.unix_micros();
+    let into = (at - period_offset(reading.observer)).rem_euclid(period);
+    reading.interval.is_some_and(|interval| into < interval)
 }
 
 #[cfg(test)]
@@ -142,8 +145,8 @@ mod tests {
 
     fn taken_at(at: f64, volume: f64, interval: Option<i64>) -> AgentReading<'static> {
         let order = ReadingOrder { epoch: 1, seq: 1 };
-        #[allow(clippy::cast_possible_truncation)] // some seconds
-        let observed_at = UtcTime::from_unix_micros(begin("n") + (at * 1e6) as i64);
+        #[allow(clippy::cast_possible_truncation)] // test times are small
+        let observed_at = UtcTime::from_unix_micros(period_offset("n") + (at * 1e6) as i64);
         AgentReading {
             observer: "n",
             order,
@@ -155,20 +158,20 @@ mod tests {
         }
     }
 
-    /// Goes through readings, each with its time and value, as the writer does; tells when those were taken that history gets.
+    /// Downsamples (time, value) readings as the writer does, and returns the times of those selected for history.
     fn history(every: u64, meter: &str, readings: &[(f64, f64)], interval: i64) -> Vec<f64> {
-        let thinning = Downsampling::from(Duration::from_secs(every));
+        let downsampling = Downsampling::from(Duration::from_secs(every));
         let mut newest = None;
         let mut taken = readings.to_vec();
         taken.retain(|(at, volume)| {
-            let ours = taken_at(*at, *volume, Some(interval));
-            thinning.takes(meter, &ours, &mut newest, &mut 1000)
+            let reading = taken_at(*at, *volume, Some(interval));
+            downsampling.selects(meter, &reading, &mut newest, &mut 1000)
         });
         taken.into_iter().map(|(at, _)| at).collect()
     }
 
     #[test]
-    fn a_fast_meter_has_one_reading_in_each_stretch_whatever_it_says() {
+    fn a_fast_meter_keeps_one_reading_per_period_regardless_of_value() {
         let rounds: Vec<(f64, f64)> = (0..95)
             .map(|n| (f64::from(n) + 0.4, f64::from(n / 10 % 2)))
             .collect();
@@ -176,26 +179,26 @@ mod tests {
         assert_eq!(history(30, meter, &rounds, 1), [0.4, 30.4, 60.4, 90.4]);
         assert_eq!(history(0, meter, &rounds, 1).len(), 95);
         assert_eq!(history(10, meter, &rounds, 1).len(), 10);
-        // The first ones of a stretch were lost, and rounds that jitter around its border.
+        // The first readings of a period are lost, and polls jitter around a period boundary.
         let odd = [29.999, 30.0, 31.0, 64.0, 65.0, 89.9999, 91.0].map(|at| (at, 1.0));
         assert_eq!(history(30, meter, &odd, 1), [29.999, 30.0, 64.0, 91.0]);
     }
 
     #[test]
-    fn a_slow_meter_loses_nothing() {
+    fn a_slow_meter_is_not_downsampled() {
         let rounds = [0.001, 29.999, 60.001, 89.999].map(|at| (at, 1.0));
         assert_eq!(history(30, "power.state", &rounds, 30).len(), 4);
-        let thinning = Downsampling::from(Duration::from_secs(30));
+        let downsampling = Downsampling::from(Duration::from_secs(30));
         let mut newest = None;
         for _ in 0..2 {
-            let ours = taken_at(1.5, 1.0, None);
-            assert!(thinning.takes("strange", &ours, &mut newest, &mut 1000));
+            let reading = taken_at(1.5, 1.0, None);
+            assert!(downsampling.selects("strange", &reading, &mut newest, &mut 1000));
         }
         assert_eq!(newest, None, "there is nothing to count");
     }
 
     #[test]
-    fn an_instance_is_in_history_when_it_changes_and_every_ten_minutes() {
+    fn an_instance_is_sampled_on_change_and_every_ten_minutes() {
         let value = |n| f64::from(u8::from((7..30).contains(&n)));
         let rounds: Vec<(f64, f64)> = (0..60).map(|n| (f64::from(n) * 30.0, value(n))).collect();
         let taken = history(30, "instance.state", &rounds, 30);
@@ -203,24 +206,24 @@ mod tests {
     }
 
     #[test]
-    fn without_room_the_next_reading_goes_unless_this_one_is_a_change_of_an_instance() {
-        let thinning = Downsampling::from(Duration::from_secs(30));
+    fn an_empty_budget_defers_samples_except_instance_changes() {
+        let downsampling = Downsampling::from(Duration::from_secs(30));
         let mut newest = None;
-        let mut takes = |meter, at, volume, room: &mut usize| {
-            thinning.takes(meter, &taken_at(at, volume, Some(1)), &mut newest, room)
+        let mut selects = |meter, at, volume, budget: &mut usize| {
+            downsampling.selects(meter, &taken_at(at, volume, Some(1)), &mut newest, budget)
         };
-        assert!(!takes("storage_connectivity", 0.4, 1.0, &mut 0));
-        let mut room = 1;
-        assert!(takes("storage_connectivity", 1.4, 1.0, &mut room));
-        assert_eq!(room, 0);
-        assert!(takes("instance.state", 2.4, 0.0, &mut room));
+        assert!(!selects("storage_connectivity", 0.4, 1.0, &mut 0));
+        let mut budget = 1;
+        assert!(selects("storage_connectivity", 1.4, 1.0, &mut budget));
+        assert_eq!(budget, 0);
+        assert!(selects("instance.state", 2.4, 0.0, &mut budget));
     }
 
     #[test]
-    fn the_instances_of_a_fleet_are_due_all_through_their_ten_minutes() {
+    fn instance_samples_are_staggered_over_ten_minutes() {
         let mut hosts_by_minute = [0; 10];
         for host in 0..1000 {
-            let minute = begin(&format!("compute-{host}")) / (60 * SECOND);
+            let minute = period_offset(&format!("compute-{host}")) / (60 * SECOND);
             hosts_by_minute[usize::try_from(minute).unwrap()] += 1;
         }
         assert!(
@@ -230,34 +233,34 @@ mod tests {
     }
 
     #[test]
-    fn a_slower_source_has_more_of_its_readings_in_history() {
-        let thinning = Downsampling::from(Duration::from_secs(30));
-        let of_a_thousand = |meter, interval| {
-            thinning.of_a_thousand(meter, taken_at(0.0, 1.0, Some(interval)).interval)
+    fn a_slower_source_keeps_a_larger_share_of_readings() {
+        let downsampling = Downsampling::from(Duration::from_secs(30));
+        let per_mille = |meter, interval| {
+            downsampling.per_mille(meter, taken_at(0.0, 1.0, Some(interval)).interval)
         };
         let meter = "storage_connectivity";
         assert_eq!(
-            [1, 10, 30].map(|every| of_a_thousand(meter, every)),
+            [1, 10, 30].map(|every| per_mille(meter, every)),
             [33, 333, 0]
         );
-        assert_eq!(of_a_thousand("instance.state", 30), 50);
+        assert_eq!(per_mille("instance.state", 30), 50);
     }
 
     #[test]
-    fn what_is_older_than_history_is_thinned_by_its_time_alone() {
-        let thinning = Downsampling::from(Duration::from_secs(30));
+    fn late_readings_are_downsampled_by_timestamp_alone() {
+        let downsampling = Downsampling::from(Duration::from_secs(30));
         let meter = "storage_connectivity";
-        let late = |at| thinning.takes_by_time(meter, &taken_at(at, 1.0, Some(1)));
+        let late = |at| downsampling.selects_by_time(meter, &taken_at(at, 1.0, Some(1)));
         let taken: Vec<u32> = (0..90).filter(|n| late(f64::from(*n) + 0.4)).collect();
         assert_eq!(taken, [0, 30, 60]);
-        // Also where newer ones are in history already, as after a clock was set back.
+        // The same holds if history already has newer samples, as after the clock was set back.
         let back = |n: &u32| {
-            let at = begin("n") + 1000 * SECOND;
+            let at = period_offset("n") + 1000 * SECOND;
             let mut newest = Some(NewestSample { at, volume: 1.0 });
-            let ours = taken_at(f64::from(*n) + 0.4, 1.0, Some(1));
-            thinning.takes(meter, &ours, &mut newest, &mut 1000)
+            let reading = taken_at(f64::from(*n) + 0.4, 1.0, Some(1));
+            downsampling.selects(meter, &reading, &mut newest, &mut 1000)
         };
         assert_eq!((0..90).filter(back).collect::<Vec<u32>>(), [0, 30, 60]);
-        assert!(Downsampling::default().takes_by_time(meter, &taken_at(7.0, 1.0, Some(1))));
+        assert!(Downsampling::default().selects_by_time(meter, &taken_at(7.0, 1.0, Some(1))));
     }
 }

@@ -1,8 +1,8 @@
 //! Paces the first history samples of a large fleet by the writer's idle time.
 //!
-//! A state's first sample usually needs a new resource with its metadata, which costs as much as
-//! fifty unchanged readings, and a new fleet has up to half a million. States that get no turn are
-//! in current state and `ha_change` at once, and reach history with a later poll.
+//! A state's first sample usually needs a new resource with its metadata, which costs as much as fifty unchanged
+//! readings, and a new fleet has up to half a million. Deferred states appear in current state and `ha_change` at once,
+//! and reach history with a later poll.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,16 +14,17 @@ pub(crate) const SMALL_FLEET: usize = 500;
 /// The idle time that one sample uses up: about its cost on SQLite.
 const COST: Duration = Duration::from_micros(200);
 
-/// Idle time counts only beyond one part in so many of the busy time, so a writer that is busy two thirds of the time
-/// earns nothing.
+/// The busy time divided by this number is deducted from the idle time, so a writer that is busy two thirds of the time
+/// earns no allowance.
 const RESERVE_SHARE: u32 = 2;
 
-/// What every transaction may store regardless, so that history always starts eventually.
+/// The number of first samples that every transaction may store, so that history always starts eventually.
 const PER_TRANSACTION: usize = 8;
-/// A large one may store one per so many decoded readings instead, which adds about a tenth to its cost.
+/// A large transaction may instead store one first sample per this many decoded readings, which adds about a tenth to
+/// its cost.
 const READINGS_PER_SAMPLE: usize = 100;
 
-/// The most that can be saved up. It bounds the delay that first samples add to one transaction.
+/// The maximum allowance that can accumulate. It bounds the delay that first samples add to one transaction.
 const SAVED_MAX: Duration = Duration::from_millis(100);
 
 /// The idle time that may be spent on first samples.
@@ -31,13 +32,13 @@ const SAVED_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct FirstSamples(Duration);
 
 impl FirstSamples {
-    /// The allowance after a transaction that took `busy` and the pause behind it.
+    /// The allowance after a transaction that took `busy` and was followed by a pause of `idle`.
     pub(crate) fn after(self, busy: Duration, idle: Duration) -> Self {
         let saved = self.0.saturating_add(idle);
         FirstSamples(saved.saturating_sub(busy / RESERVE_SHARE).min(SAVED_MAX))
     }
 
-    /// How many may be stored now in a fleet of this size, along with so many decoded readings.
+    /// The number of first samples allowed in a transaction with `decoded` readings, in a fleet of this size.
     pub(crate) fn limit(self, hosts: usize, decoded: usize) -> usize {
         let earned = usize::try_from(self.0.as_micros() / COST.as_micros()).unwrap_or_default();
         match hosts {
@@ -48,7 +49,7 @@ impl FirstSamples {
         }
     }
 
-    /// The allowance once this much of [`Self::limit`] is left.
+    /// The allowance when `left` samples of [`Self::limit`] remain unused.
     pub(crate) fn reduced_to(self, left: usize) -> Self {
         let left = COST.saturating_mul(u32::try_from(left).unwrap_or(u32::MAX));
         FirstSamples(self.0.min(left))
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_spare_time_earns_first_samples() {
+    fn the_first_sample_allowance_grows_with_idle_time() {
         let (millis, large) = (Duration::from_millis, SMALL_FLEET + 1);
         let after = |busy, idle| FirstSamples::default().after(millis(busy), millis(idle));
         assert_eq!(after(100, 50).limit(large, 0), PER_TRANSACTION);

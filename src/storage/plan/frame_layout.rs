@@ -11,11 +11,11 @@ use super::subject;
 use crate::model::{Received, UtcTime, meters};
 use crate::wire::RepeatedFrame;
 
-/// What the readings of a layout are about.
+/// Maps the readings of a frame layout to cached states.
 #[derive(Debug)]
 pub(crate) struct FrameLayout {
     pub(crate) slots: Box<[Slot]>,
-    /// The interval that all its readings declare, and their timeout, in microseconds.
+    /// The polling interval that all readings declare, and their timeout, in microseconds.
     pub(crate) interval: Option<i64>,
     believed_for: i64,
 }
@@ -23,12 +23,12 @@ pub(crate) struct FrameLayout {
 /// One reading of a layout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Slot {
-    /// The index of its state in the host's cache.
+    /// The index of the reading's state in the host's cache.
     pub(crate) state: usize,
     tags: u64,
     is_state: bool,
     pub(crate) is_heartbeat: bool,
-    /// Whether it is about another host than the reading before it.
+    /// Whether the reading concerns a different host than the previous reading.
     begins_subject: bool,
 }
 
@@ -40,29 +40,29 @@ impl FrameLayout {
         find: impl Fn(StateKey<'_>) -> Option<usize>,
     ) -> Option<Self> {
         let rows = rows::rows_of(&Vec::from_iter(readings), &mut Vec::new());
-        let first = rows.first()?.ours?;
+        let first = rows.first()?.reading?;
         let (mut slots, mut previous) = (Vec::<Slot>::with_capacity(rows.len()), None);
         for row in &rows {
-            let (ours, received) = (row.live()?, row.received);
+            let (reading, received) = (row.live()?, row.received);
             let (meter, resource_id) = (received.meter.name.as_str(), &*received.resource_id);
             let state = find(StateKey {
-                observer: ours.observer,
+                observer: reading.observer,
                 meter,
                 resource_id,
             })?;
-            let is_plain = ours.interval == first.interval
+            let is_plain = reading.interval == first.interval
                 && meter != meters::SHUTDOWN.name
                 && rows::is_finite(&received.metadata)
                 && slots.iter().all(|slot| slot.state != state);
             if !is_plain {
                 return None;
             }
-            let subject = subject::host_of(ours.observer, meter, resource_id);
+            let subject = subject::host_of(reading.observer, meter, resource_id);
             slots.push(Slot {
                 state,
                 tags: rows::tags(received),
                 is_state: meters::is_state(meter),
-                is_heartbeat: meter == meters::HEARTBEAT.name && resource_id == ours.observer,
+                is_heartbeat: meter == meters::HEARTBEAT.name && resource_id == reading.observer,
                 begins_subject: std::mem::replace(&mut previous, subject) != subject,
             });
         }
@@ -104,8 +104,8 @@ impl FrameLayout {
     /// The ranges of readings that were polled together and share a round.
     pub(crate) fn polls(&self, readings: &[AgentReading<'_>]) -> Vec<Range<usize>> {
         let (mut polls, mut previous): (Vec<Range<usize>>, _) = (Vec::new(), None);
-        for (index, (slot, ours)) in self.slots.iter().zip(readings).enumerate() {
-            let poll = Some((ours.observed_at, slot.is_heartbeat));
+        for (index, (slot, reading)) in self.slots.iter().zip(readings).enumerate() {
+            let poll = Some((reading.observed_at, slot.is_heartbeat));
             match polls.last_mut() {
                 Some(last) if poll == previous && !slot.begins_subject => last.end += 1,
                 _ => polls.push(index..index + 1),
@@ -118,11 +118,11 @@ impl FrameLayout {
 
 impl Slot {
     /// Whether a reading continues its state without anything that `ha_change` would record.
-    pub(crate) fn continues(&self, state: &KnownState, ours: &AgentReading<'_>) -> bool {
+    pub(crate) fn continues(&self, state: &KnownState, reading: &AgentReading<'_>) -> bool {
         let run = &state.run;
         state.tags == self.tags
-            && ours.order > run.order
-            && !run.is_overdue(ours)
-            && !(self.is_state && run.says_otherwise(ours))
+            && reading.order > run.order
+            && !run.is_overdue(reading)
+            && !(self.is_state && run.differs_from(reading))
     }
 }

@@ -5,12 +5,12 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::batch::{Sorted, grouped};
+use super::batch::{Deduplicated, grouped};
 use super::rows::{AgentReading, Row};
 
-/// How long after the first reading of a life one of an earlier life must have arrived to be a sign of a
-/// rival. What an agent sent before it was restarted arrives within moments; what waited longer is known by
-/// its clock to have done so, and counts as having arrived as much earlier.
+/// A reading of an older epoch indicates a second agent only if it arrives more than this long after the current
+/// epoch's first reading. Readings sent just before a restart arrive within moments. Readings that were delayed longer
+/// are recognised by their timestamps, and their arrival time is backdated by the delay.
 pub(crate) const RIVAL_SLACK_MICROS: i64 = 2_000_000;
 
 /// The `meter` of an `ha_change` row that spans a conflict, from `since` to `before_until`.
@@ -19,71 +19,78 @@ pub(crate) const CONFLICT: &str = "identity conflict";
 /// Two agents that use one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdentityConflict {
-    /// The name.
+    /// The shared host name.
     pub observer: String,
     /// The newest epoch.
     pub epoch: i64,
-    /// The earlier one that goes on.
+    /// The older epoch that is still reporting.
     pub rival_epoch: i64,
 }
 
-/// A life of an observer. Times are unix microseconds by the database's clock.
+/// One epoch (agent run) of an observer. Times are Unix microseconds by the database's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ObserverEpoch {
-    /// The epoch.
+    /// The epoch number.
     pub(crate) epoch: i64,
-    /// When its first reading arrived.
+    /// When the epoch's first reading arrived.
     pub(crate) began_at: i64,
-    /// When its newest one did.
-    pub(crate) heard_at: i64,
+    /// When the epoch's newest reading arrived.
+    pub(crate) last_seen_at: i64,
 }
 
-/// What new readings say about their observer.
+/// The effect of new readings on their observer's record.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ObserverChange<'a> {
-    /// Its newest life.
-    pub(crate) life: ObserverEpoch,
-    /// The newest of the new readings, which another batch's may exceed.
+    /// The observer's newest epoch.
+    pub(crate) current_epoch: ObserverEpoch,
+    /// The newest of the new readings. Another batch may already have stored a newer one.
     pub(crate) newest: AgentReading<'a>,
-    /// The newest earlier life that goes on beside it: its epoch, and when it was last heard.
+    /// The newest older epoch that is still reporting, and when it was last seen.
     pub(crate) rival: Option<(i64, i64)>,
 }
 
-/// The new readings of a batch that may move states, by observer.
-pub(crate) fn by_observer<'a>(sorted: &Sorted<'a>) -> Vec<(&'a str, Vec<AgentReading<'a>>)> {
-    grouped(sorted.new.iter().filter_map(Row::live), |ours| {
-        ours.observer
+/// Groups by observer the new readings of a batch that may update states.
+pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> Vec<(&'a str, Vec<AgentReading<'a>>)> {
+    grouped(sorted.new.iter().filter_map(Row::live), |reading| {
+        reading.observer
     })
 }
 
-/// Judges new readings of one observer by what is held of it. None if there are no readings.
-pub(crate) fn judge<'a>(
-    held: Option<ObserverEpoch>,
+/// Computes an observer's current epoch and any conflict from its stored epoch and new readings. None if there are no
+/// readings.
+pub(crate) fn after_readings<'a>(
+    stored: Option<ObserverEpoch>,
     new: &[AgentReading<'a>],
 ) -> Option<ObserverChange<'a>> {
-    let newest = new.iter().max_by_key(|ours| ours.order).copied()?;
-    let known = held.filter(|held| held.epoch >= newest.order.epoch);
+    let newest = new.iter().max_by_key(|reading| reading.order).copied()?;
+    let known = stored.filter(|stored| stored.epoch >= newest.order.epoch);
     let epoch = known.map_or(newest.order.epoch, |known| known.epoch);
-    let of_it = new.iter().filter(|ours| ours.order.epoch == epoch);
-    let arrivals = of_it.map(|ours| ours.received_at);
+    let of_epoch = new.iter().filter(|reading| reading.order.epoch == epoch);
+    let arrivals = of_epoch.map(|reading| reading.received_at);
     let began_at = known.map(|known| known.began_at);
-    let heard_at = known.map(|known| known.heard_at);
-    let life = ObserverEpoch {
+    let last_seen_at = known.map(|known| known.last_seen_at);
+    let current_epoch = ObserverEpoch {
         epoch,
         began_at: began_at
             .or_else(|| arrivals.clone().min())
             .unwrap_or(newest.received_at),
-        heard_at: arrivals.chain(heard_at).max().unwrap_or(newest.received_at),
+        last_seen_at: arrivals
+            .chain(last_seen_at)
+            .max()
+            .unwrap_or(newest.received_at),
     };
-    let lives = new.iter().map(|ours| (ours.order.epoch, ours.received_at));
-    let lives = lives.chain(held.map(|held| (held.epoch, held.heard_at)));
-    let goes_on = |(epoch, heard_at): &(i64, i64)| {
-        *epoch < life.epoch && *heard_at > life.began_at.saturating_add(RIVAL_SLACK_MICROS)
+    let sightings = new
+        .iter()
+        .map(|reading| (reading.order.epoch, reading.received_at));
+    let sightings = sightings.chain(stored.map(|stored| (stored.epoch, stored.last_seen_at)));
+    let is_rival = |(epoch, last_seen_at): &(i64, i64)| {
+        *epoch < current_epoch.epoch
+            && *last_seen_at > current_epoch.began_at.saturating_add(RIVAL_SLACK_MICROS)
     };
     Some(ObserverChange {
-        life,
+        current_epoch,
         newest,
-        rival: lives.filter(goes_on).max(),
+        rival: sightings.filter(is_rival).max(),
     })
 }
 
@@ -95,7 +102,7 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    /// A reading that arrived then, whatever its clock said.
+    /// A reading that arrived at `seconds`; its own timestamp is irrelevant.
     fn seen(epoch: i64, seq: i64, seconds: i64) -> AgentReading<'static> {
         AgentReading {
             observer: "n",
@@ -108,76 +115,81 @@ mod tests {
         }
     }
 
-    /// Epoch 7 began at 1,000 s and was last heard at 1,040 s.
-    const LIFE: ObserverEpoch = ObserverEpoch {
+    /// Epoch 7 began at 1,000 s and was last seen at 1,040 s.
+    const STORED: ObserverEpoch = ObserverEpoch {
         epoch: 7,
         began_at: 1000 * SECOND,
-        heard_at: 1040 * SECOND,
+        last_seen_at: 1040 * SECOND,
     };
 
     #[test]
-    fn the_table_of_rivals() {
+    fn an_older_epoch_that_keeps_reporting_is_a_conflict() {
         for (case, new, rival) in [
-            ("its own", vec![seen(7, 9, 1050)], None),
-            ("an earlier life goes on", vec![seen(6, 90, 1050)], Some(6)),
+            ("the current epoch", vec![seen(7, 9, 1050)], None),
+            (
+                "an older epoch keeps reporting",
+                vec![seen(6, 90, 1050)],
+                Some(6),
+            ),
             (
                 "both in one batch",
                 vec![seen(7, 9, 1050), seen(6, 90, 1050)],
                 Some(6),
             ),
             (
-                "two go on",
+                "two older epochs keep reporting",
                 vec![seen(5, 1, 1050), seen(6, 1, 1049)],
                 Some(6),
             ),
-            ("it came before the new life", vec![seen(6, 90, 999)], None),
-            ("on its way at the restart", vec![seen(6, 90, 1002)], None),
-            ("just behind that", vec![seen(6, 90, 1003)], Some(6)),
+            ("arrived before the new epoch", vec![seen(6, 90, 999)], None),
+            ("in flight at the restart", vec![seen(6, 90, 1002)], None),
             (
-                "a new life is no rival of the old one",
-                vec![seen(8, 1, 1050)],
-                None,
+                "just beyond the tolerance",
+                vec![seen(6, 90, 1003)],
+                Some(6),
             ),
+            ("a restart is not a conflict", vec![seen(8, 1, 1050)], None),
             (
-                "the life that was the newest goes on",
+                "the replaced epoch keeps reporting",
                 vec![seen(8, 1, 1050), seen(7, 99, 1053)],
                 Some(7),
             ),
             (
-                "it went on, and was stored before the new life was",
+                "the replaced epoch's later reading was stored first",
                 vec![seen(8, 1, 1037)],
                 Some(7),
             ),
         ] {
-            let change = judge(Some(LIFE), &new).unwrap();
+            let change = after_readings(Some(STORED), &new).unwrap();
             assert_eq!(change.rival.map(|(epoch, _)| epoch), rival, "{case}");
         }
     }
 
     #[test]
-    fn a_life_begins_with_its_first_reading_and_keeps_its_beginning() {
-        let life = |held, new: &[AgentReading<'_>]| judge(held, new).unwrap().life;
+    fn an_epoch_keeps_the_arrival_time_of_its_first_reading() {
+        let current_epoch =
+            |stored, new: &[AgentReading<'_>]| after_readings(stored, new).unwrap().current_epoch;
         let new = [seen(8, 3, 1053), seen(8, 2, 1051), seen(7, 99, 1049)];
         let expected = ObserverEpoch {
             epoch: 8,
             began_at: 1051 * SECOND,
-            heard_at: 1053 * SECOND,
+            last_seen_at: 1053 * SECOND,
         };
-        assert_eq!(life(None, &new), expected);
-        assert_eq!(life(Some(LIFE), &new), expected);
-        assert_eq!(life(Some(LIFE), &[seen(7, 1, 990)]), LIFE);
-        assert_eq!(life(Some(LIFE), &[seen(6, 1, 1090)]), LIFE);
-        assert_eq!(judge(Some(LIFE), &[]), None);
+        assert_eq!(current_epoch(None, &new), expected);
+        assert_eq!(current_epoch(Some(STORED), &new), expected);
+        assert_eq!(current_epoch(Some(STORED), &[seen(7, 1, 990)]), STORED);
+        assert_eq!(current_epoch(Some(STORED), &[seen(6, 1, 1090)]), STORED);
+        assert_eq!(after_readings(Some(STORED), &[]), None);
     }
 
     #[test]
-    fn no_time_overflows() {
-        let life = ObserverEpoch {
+    fn extreme_times_do_not_overflow() {
+        let current_epoch = ObserverEpoch {
             began_at: i64::MAX,
-            heard_at: i64::MAX,
-            ..LIFE
+            last_seen_at: i64::MAX,
+            ..STORED
         };
-        let change = judge(Some(life), &[seen(6, 1, 0)]).unwrap();
+        let change = after_readings(Some(current_epoch), &[seen(6, 1, 0)]).unwrap();
         assert_eq!(change.rival, None);
     }
 }

@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 
-use super::batch::{HistoryPart, KnownState, ReceivePaths, Sorted, StateKey, grouped};
+use super::batch::{Deduplicated, HistoryPart, KnownState, ReceivePaths, StateKey, grouped};
 use super::downsampling::{Downsampling, NewestSample};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row};
 use crate::model::{as_count, meters};
 
-/// A host's newest instance poll, which was complete and moved the state of all its readings.
+/// A host's newest instance poll, which was complete and updated the state of all its readings.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct InstanceList {
     /// A hash of the instances, their states and their metadata, in order.
@@ -28,7 +28,7 @@ pub(crate) struct InstanceList {
     order: ReadingOrder,
     observed_at: i64,
     received_at: i64,
-    /// The instances' oldest entry in history; None if one has none.
+    /// The oldest of the instances' latest history samples; None if an instance has none.
     instance_sample: Option<NewestSample>,
     round_sample: Option<NewestSample>,
 }
@@ -63,7 +63,7 @@ pub(crate) fn concerns_list(meter: &str, resource_id: &str) -> bool {
 /// exactly one for it, complete and new, and nothing else about its instances. Only `deduplicated`
 /// readings are known to be new.
 pub(crate) fn polls<'r, 'a>(
-    sorted: &'r Sorted<'a>,
+    sorted: &'r Deduplicated<'a>,
     deduplicated: bool,
 ) -> Vec<(&'a str, Option<InstancePoll<'r, 'a>>)> {
     let new = sorted.new.iter();
@@ -74,42 +74,43 @@ pub(crate) fn polls<'r, 'a>(
     let all = all.chain(copies.map(|row| (row, false)));
     let all = all.filter_map(|(row, is_new)| {
         let is_relevant = concerns_list(&row.received.meter.name, &row.received.resource_id);
-        Some((row, row.ours.as_ref().filter(|_| is_relevant)?, is_new))
+        Some((row, row.reading.as_ref().filter(|_| is_relevant)?, is_new))
     });
-    let hosts = grouped(all, |(_, ours, _)| ours.observer).into_iter();
+    let hosts = grouped(all, |(_, reading, _)| reading.observer).into_iter();
     let poll = |readings| deduplicated.then(|| InstancePoll::of(readings)).flatten();
     Vec::from_iter(hosts.map(|(host, readings)| (host, poll(readings))))
 }
 
-/// A reading, and whether it is new or a copy.
+/// A reading, and whether it is new rather than a duplicate.
 type Arrival<'r, 'a> = (&'r Row<'a>, &'r AgentReading<'a>, bool);
 
 impl<'r, 'a> InstancePoll<'r, 'a> {
     fn of(mut arrivals: Vec<Arrival<'r, 'a>>) -> Option<Self> {
-        arrivals.sort_by_key(|(_, ours, _)| ours.order);
+        arrivals.sort_by_key(|(_, reading, _)| reading.order);
         let (_, &round, _) = *arrivals.last()?;
         let first_seq = round.order.seq - i64::from(as_count(round.volume)?);
         let readings = arrivals.chunk_by(|a, b| a.1.order == b.1.order);
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
         let (mut rows, mut paths) = (Vec::with_capacity(arrivals.len()), None);
         for (copies, seq) in readings.zip(first_seq..=round.order.seq) {
-            let &(row, ours, is_new) = copies.first()?;
+            let &(row, reading, is_new) = copies.first()?;
             let (meter, resource) = (&row.received.meter.name, &row.received.resource_id);
             let is_in_place = match seq == round.order.seq {
-                true => *meter == meters::INSTANCE_ROUND.name && resource == ours.observer,
+                true => *meter == meters::INSTANCE_ROUND.name && resource == reading.observer,
                 false => *meter == meters::INSTANCE_STATE.name,
             };
-            let heard = BTreeSet::from_iter(copies.iter().flat_map(|it| &it.0.received.path));
+            let received_paths =
+                BTreeSet::from_iter(copies.iter().flat_map(|it| &it.0.received.path));
             let belongs = is_in_place
                 && is_new
                 && row.held_back.is_none()
-                && ours.order == ReadingOrder { seq, ..round.order }
-                && (ours.observed_at, ours.interval) == (round.observed_at, round.interval)
-                && *paths.get_or_insert_with(|| heard.clone()) == heard;
+                && reading.order == ReadingOrder { seq, ..round.order }
+                && (reading.observed_at, reading.interval) == (round.observed_at, round.interval)
+                && *paths.get_or_insert_with(|| received_paths.clone()) == received_paths;
             if !belongs {
                 return None;
             }
-            (resource, ours.volume.to_bits(), rows::tags(row.received)).hash(&mut hasher);
+            (resource, reading.volume.to_bits(), rows::tags(row.received)).hash(&mut hasher);
             rows.push(row);
         }
         Some(InstancePoll {
@@ -136,7 +137,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
                 meter: &row.received.meter.name,
                 resource_id: &row.received.resource_id,
             })?;
-            if state.run.order != row.ours?.order || state.paths != self.paths {
+            if state.run.order != row.reading?.order || state.paths != self.paths {
                 return None;
             }
             samples.push(state.in_history);
@@ -162,7 +163,7 @@ impl InstanceList {
     pub(crate) fn is_repeated_by(&self, poll: &InstancePoll<'_, '_>) -> bool {
         let round = &poll.round;
         let expires_at = self.received_at.saturating_add(round.believed_for);
-        let first = poll.rows.first().and_then(|row| row.ours);
+        let first = poll.rows.first().and_then(|row| row.reading);
         poll.digest == self.digest
             && poll.paths == self.paths
             && round.order.epoch == self.order.epoch
@@ -171,12 +172,12 @@ impl InstanceList {
             && (self.received_at..=expires_at).contains(&round.received_at)
     }
 
-    /// Takes a poll that repeats this list, unless history wants a sample that the states' rows would
-    /// have to record. Readings of meters that are not downsampled are added to `history`.
+    /// Records a poll that repeats this list. Returns None if a history sample is due that the states' rows would have
+    /// to record. Readings of meters that are not downsampled are added to `history`.
     pub(crate) fn repeat(
         &mut self,
         poll: &InstancePoll<'_, '_>,
-        thinning: Downsampling,
+        downsampling: Downsampling,
         history: &mut HistoryPart,
     ) -> Option<Repeat> {
         let round = &poll.round;
@@ -187,7 +188,7 @@ impl InstanceList {
         ];
         let mut kept = Vec::new();
         for (meter, rows, newest) in parts {
-            match thinning.is_due(&meter.name, round, newest) {
+            match downsampling.is_due(&meter.name, round, newest) {
                 None => kept.extend(rows.iter().map(|row| row.index)),
                 Some(true) if history.reserve(newest.is_none(), rows.len()) => return None,
                 Some(_) => {}

@@ -7,41 +7,40 @@
 
 use std::collections::BTreeMap;
 
-use super::batch::{Sorted, Windows};
+use super::batch::{Deduplicated, Windows};
 use super::rows::{ReadingOrder, Row};
 use super::seq_set::SeqSet;
 use crate::model::{as_count, meters};
 
-/// How many rounds of one observer are kept that readings are missing of. What is missing after four
-/// further rounds was lost on all paths; what is lost beyond is that an instance which is gone since
-/// was last seen by such a round.
+/// The maximum number of incomplete rounds kept per observer. A reading that is still missing after four further rounds
+/// was lost on all paths. A dropped round can no longer confirm when a since deleted instance was last seen.
 const ROUNDS_WAITING_MAX: usize = 4;
 
-/// A round of an observer.
+/// One instance polling round of an observer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InstanceRound {
-    /// The place of its `instance.round`.
+    /// The epoch and sequence number of the round's `instance.round` reading.
     pub(crate) order: ReadingOrder,
-    /// How many instances it saw.
+    /// The number of instances that the round found.
     pub(crate) instances: i64,
-    /// How many of their readings have not arrived.
+    /// The number of instance readings that have not arrived.
     pub(crate) missing: i64,
-    /// When it was made, by the database's clock.
+    /// When the round was received, by the database's clock.
     pub(crate) received_at: i64,
 }
 
-/// What becomes of an observer's rounds.
+/// An observer's rounds after a batch.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SettledRounds {
-    /// Those that are kept: the newest complete one, and the newest ones that wait.
+    /// The rounds to keep: the newest complete one and the newest incomplete ones.
     pub(crate) kept: Vec<InstanceRound>,
-    /// Those that this batch completed.
+    /// The rounds that this batch completed.
     pub(crate) completed: Vec<InstanceRound>,
 }
 
-/// The observers that the batch brings anything of that belongs to rounds, with the rounds that it
-/// brings. What waited somewhere may complete a round that is known already and brings none.
-pub(crate) fn by_observer<'a>(sorted: &Sorted<'a>) -> BTreeMap<&'a str, Vec<InstanceRound>> {
+/// The observers that have instance readings in the batch, each with its new rounds. Delayed readings can complete a
+/// known round but never add one.
+pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> BTreeMap<&'a str, Vec<InstanceRound>> {
     let mut rounds: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
     for row in &sorted.new {
         let meter = row.received.meter.name.as_str();
@@ -51,22 +50,22 @@ pub(crate) fn by_observer<'a>(sorted: &Sorted<'a>) -> BTreeMap<&'a str, Vec<Inst
                 rounds.extend(row.live().map(|_| round));
             }
         } else if meter == meters::INSTANCE_STATE.name
-            && let Some(ours) = row.ours
+            && let Some(reading) = row.reading
         {
-            rounds.entry(ours.observer).or_default();
+            rounds.entry(reading.observer).or_default();
         }
     }
     rounds
 }
 
-/// Settles the rounds of one observer: those that are kept of it, and those that the batch brings.
+/// Merges an observer's stored and new rounds, and determines which are complete and which to keep.
 pub(crate) fn settle(
     observer: &str,
-    held: &[InstanceRound],
+    stored: &[InstanceRound],
     new: &[InstanceRound],
     windows: &Windows<'_>,
 ) -> SettledRounds {
-    let all = new.iter().chain(held).map(|round| (round.order, *round));
+    let all = new.iter().chain(stored).map(|round| (round.order, *round));
     let all: BTreeMap<ReadingOrder, InstanceRound> = all.collect();
     let mut settled = SettledRounds::default();
     let (mut complete, mut waiting) = (None, Vec::new());
@@ -75,7 +74,7 @@ pub(crate) fn settle(
         if let Some(Some(window)) = window
             && round.missing > 0
         {
-            // Another one may have known of readings that are not stored yet.
+            // An earlier transaction may have counted readings that are not marked as seen yet.
             round.missing = missing(&window.seen, &round).min(round.missing);
             settled
                 .completed
@@ -94,34 +93,35 @@ pub(crate) fn settle(
 }
 
 impl InstanceRound {
-    /// The number of its first reading.
+    /// The sequence number of the round's first reading.
     pub(crate) fn first(&self) -> i64 {
         self.order.seq - self.instances
     }
 }
 
-/// How many of its readings were certainly not lost on their way, and are not there.
+/// Counts the round's instance readings that are not known to have arrived.
 fn missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
     let [first, end] = [round.first(), round.order.seq].map(i64::unsigned_abs);
-    let there = seen.count_within(first, end.saturating_sub(1));
+    let arrived = seen.count_within(first, end.saturating_sub(1));
     round.instances
-        - i64::try_from(there)
+        - i64::try_from(arrived)
             .unwrap_or(i64::MAX)
             .min(round.instances)
 }
 
-/// The round that a row ends; None if it is about another host, or its volume can't be its count.
+/// The round that an `instance.round` row ends; None if the row concerns another host or its volume is not a valid
+/// count.
 fn round_of<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
-    let ours = row.ours?;
-    let instances = i64::from(as_count(ours.volume)?);
-    let is_own = row.received.resource_id == ours.observer;
-    (is_own && instances <= ours.order.seq).then_some((
-        ours.observer,
+    let reading = row.reading?;
+    let instances = i64::from(as_count(reading.volume)?);
+    let is_own = row.received.resource_id == reading.observer;
+    (is_own && instances <= reading.order.seq).then_some((
+        reading.observer,
         InstanceRound {
-            order: ours.order,
+            order: reading.order,
             instances,
             missing: instances,
-            received_at: ours.received_at,
+            received_at: reading.received_at,
         },
     ))
 }
@@ -136,7 +136,7 @@ mod tests {
         Some(EpochWindow { seen, retired_seq })
     }
 
-    /// One that lacks so many readings.
+    /// A round of which `missing` readings have not arrived.
     fn round(seq: i64, instances: i64, missing: i64) -> InstanceRound {
         let order = ReadingOrder { epoch: 7, seq };
         InstanceRound {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     fn settled(
-        held: &[InstanceRound],
+        stored: &[InstanceRound],
         new: &[InstanceRound],
         seen: &[u64],
     ) -> (Vec<i64>, Vec<i64>) {
@@ -161,12 +161,12 @@ mod tests {
             set.insert(*seq);
         }
         let windows = Windows::from_iter([(("n", 7), window(set))]);
-        let settled = settle("n", held, new, &windows);
+        let settled = settle("n", stored, new, &windows);
         (seqs(&settled.kept), seqs(&settled.completed))
     }
 
     #[test]
-    fn the_table_of_rounds() {
+    fn rounds_complete_once_all_their_readings_arrive() {
         type Case<'a> = (
             &'a str,
             &'a [InstanceRound],
@@ -174,43 +174,49 @@ mod tests {
             &'a [u64],
             [&'a [i64]; 2],
         );
-        let waits = round(3, 2, 2);
+        let incomplete = round(3, 2, 2);
         let done = round(3, 2, 0);
         let cases: [Case<'_>; 9] = [
-            ("all are there", &[], &[waits], &[1, 2, 3], [&[3], &[3]]),
-            ("one is missing", &[], &[waits], &[1, 3], [&[3], &[]]),
-            ("it came later", &[waits], &[], &[1, 2, 3], [&[3], &[3]]),
+            ("all arrived", &[], &[incomplete], &[1, 2, 3], [&[3], &[3]]),
+            ("one is missing", &[], &[incomplete], &[1, 3], [&[3], &[]]),
             (
-                "it is complete once",
+                "the missing reading arrives later",
+                &[incomplete],
+                &[],
+                &[1, 2, 3],
+                [&[3], &[3]],
+            ),
+            (
+                "a round completes only once",
                 &[done],
                 &[],
                 &[1, 2, 3, 4],
                 [&[3], &[]],
             ),
-            ("none to see", &[], &[round(1, 0, 0)], &[1], [&[1], &[]]),
+            ("no instances", &[], &[round(1, 0, 0)], &[1], [&[1], &[]]),
             (
-                "a newer one takes its place",
+                "a newer round replaces it",
                 &[done],
                 &[round(4, 0, 0)],
                 &[1, 2, 3, 4],
                 [&[4], &[]],
             ),
             (
-                "an older one is completed after it",
-                &[waits, round(6, 0, 0)],
+                "an older round completes after a newer one",
+                &[incomplete, round(6, 0, 0)],
                 &[],
                 &[1, 2, 3, 6],
                 [&[6], &[3]],
             ),
             (
-                "a newer one waits beside it",
+                "a newer round is incomplete",
                 &[done],
                 &[round(6, 2, 2)],
                 &[1, 2, 3, 5, 6],
                 [&[3, 6], &[]],
             ),
             (
-                "more wait than are kept",
+                "too many incomplete rounds",
                 &[
                     done,
                     round(6, 2, 2),
@@ -223,25 +229,25 @@ mod tests {
                 [&[3, 9, 12, 15, 18], &[]],
             ),
         ];
-        for (case, held, new, seen, [kept, completed]) in cases {
+        for (case, stored, new, seen, [kept, completed]) in cases {
             let expected = (kept.to_vec(), completed.to_vec());
-            assert_eq!(settled(held, new, seen), expected, "{case}");
+            assert_eq!(settled(stored, new, seen), expected, "{case}");
         }
     }
 
     #[test]
-    fn what_a_closed_gap_swallowed_completes_nothing_and_neither_does_another_life() {
+    fn closed_gaps_and_other_epochs_complete_no_round() {
         let mut set = SeqSet::default();
         for seq in [1, 3, 5] {
             set.insert(seq);
         }
         set.close_gaps(0);
         let windows = Windows::from_iter([(("n", 7), window(set)), (("n", 8), None)]);
-        let other_life = InstanceRound {
+        let other_epoch = InstanceRound {
             order: ReadingOrder { epoch: 8, seq: 3 },
             ..round(3, 2, 2)
         };
-        for new in [round(3, 2, 2), other_life] {
+        for new in [round(3, 2, 2), other_epoch] {
             assert_eq!(settle("n", &[], &[new], &windows).completed, []);
         }
     }

@@ -28,11 +28,11 @@ const TOGETHER_MICROS: i64 = 60_000_000;
 /// The longest gap between two collector heartbeats, which are sent every 0.75 s.
 pub(crate) const HEARTBEAT_GAP_MICROS: i64 = 3_000_000;
 
-/// The most paths that are tracked; a collector normally has one per address and topic. Hosts that
-/// use only further paths are never reported as silent.
+/// The maximum number of tracked paths; a collector normally has one per address and topic. Hosts that use only further
+/// paths are never reported as silent.
 const PATHS_MAX: usize = 64;
 
-/// The most hosts remembered per path, far above any fleet. Further ones are never reported as silent.
+/// The maximum number of hosts recorded per path, far above any fleet. Further hosts are never reported as silent.
 const SERVED_MAX: usize = 65_536;
 
 /// How long a refused or delayed message is remembered: longer than any host's timeout.
@@ -52,7 +52,7 @@ impl Period {
         sent_at: i64,
         lost_at: Option<i64>,
     ) -> Self {
-        // A clock that was set back also restarts it.
+        // A clock that was set back also restarts the period.
         let is_unbroken = |it: &Period| (0..=HEARTBEAT_GAP_MICROS).contains(&(sent_at - it.until));
         let since = before.filter(is_unbroken).map_or(sent_at, |it| it.since);
         Period {
@@ -68,12 +68,12 @@ pub(crate) struct Listener {
     pub(crate) period: Period,
     /// When any reading last arrived.
     pub(crate) received_at: i64,
-    /// The shortest timeout among its hosts.
+    /// The shortest timeout among the path's hosts.
     pub(crate) timeout: i64,
-    /// How many hosts use it, or used it until it was interrupted.
+    /// How many hosts use the path, or used it until it was interrupted.
     pub(crate) hosts: i64,
-    /// Whether it has delivered readings from outside the collector's machine. If not, the same
-    /// URL may lead elsewhere from other hosts, as a loopback address does.
+    /// Whether the path has delivered readings from outside the collector's machine. If not, the same URL may lead
+    /// elsewhere from other hosts, as a loopback address does.
     pub(crate) is_remote: bool,
 }
 
@@ -83,7 +83,7 @@ impl Listener {
         sent_at - self.received_at > self.timeout
     }
 
-    /// For how long none of several hosts has reported on it, once that exceeds their timeout.
+    /// For how long none of several hosts has reported on the path, once that exceeds their timeout.
     pub(crate) fn interrupted_for(&self, sent_at: i64) -> Option<i64> {
         let lasted = sent_at - self.period.until;
         (self.hosts >= HOSTS_TOGETHER && lasted > self.timeout).then_some(lasted)
@@ -135,9 +135,9 @@ pub(crate) struct Traffic {
     received_at: i64,
     /// The latest period without a gap in the readings from other machines or through the broker.
     witnessed: Option<Period>,
-    /// How many hosts send those readings.
+    /// The number of hosts that send the readings counted in `witnessed`.
     hosts: i64,
-    /// The shortest timeout among them.
+    /// The shortest timeout among those hosts.
     timeout: i64,
 }
 
@@ -156,9 +156,9 @@ struct PathLog {
     traffic: Traffic,
     /// When the first reading arrived.
     began_at: i64,
-    /// The hosts that currently use it.
+    /// The hosts that currently use the path.
     hosts: HashMap<String, HostLog>,
-    /// All hosts that ever did.
+    /// All hosts that have ever used the path.
     served: HashSet<String>,
 }
 
@@ -217,8 +217,8 @@ impl Receptions {
         self.unusable.get(host).copied()
     }
 
-    /// Whether a host that last used a UDP path `at` reached another collector by it, although this one was
-    /// receiving on it. DNS or a load balancer can spread one URL over several collectors.
+    /// Whether a host's delivery over a UDP path at time `at` went to another collector, although this collector was
+    /// receiving on that path. DNS or a load balancer can spread one URL over several collectors.
     pub(crate) fn went_elsewhere(&self, host: &str, path: &str, at: i64) -> bool {
         let is_own = |own: &String| is_same_host(host, own);
         let log = self.paths.get(path).filter(|_| !is_broker(path));

@@ -9,23 +9,23 @@ use crate::model::{Identity, Received, ReceivedMeter, Value};
 use crate::storage::json::{self, NonFinite};
 use crate::storage::session::SqlColumn;
 
-/// How long a quarantined message may be as JSON, in bytes: every engine's TEXT holds it, and no
-/// datagram can carry much more. Of a longer one the beginning is kept, and that it was cut is said.
+/// The maximum size of a quarantined message as JSON, in bytes. It fits every engine's `TEXT`, and no datagram carries
+/// much more. A longer message is truncated and marked as such.
 pub(crate) const QUARANTINE_MESSAGE_BYTES_MAX: usize = 65_000;
 
-/// How many characters of an engine's own words are kept. They name a column and a value; the rest
-/// of a longer one is lost.
+/// The maximum length of the engine's error message, in characters. It names a column and a value; anything longer is
+/// truncated.
 const DETAIL_CHARS_MAX: usize = 1024;
 
-/// The row of a message that can't be stored, with the reason and what is to be said about it: the engine's own words
-/// where it refused.
+/// Builds the row for a message that cannot be stored. `detail` explains the reason, using the engine's error message
+/// if the engine rejected it.
 pub(crate) fn quarantine_row(
     received: &Received,
     reason: RowRefusal,
     detail: &str,
 ) -> Vec<SqlColumn> {
     let whole = json_of(received);
-    let observer = received.identity.as_ref().map(|who| who.observer.as_str());
+    let observer = received.identity.as_ref().map(|it| it.observer.as_str());
     vec![
         ("digest", digest(received, &whole).into()),
         ("reason", reason.as_str().into()),
@@ -41,8 +41,8 @@ pub(crate) fn quarantine_row(
     ]
 }
 
-/// Tells messages apart as storing does: a numbered one by its place in its observer's order, another
-/// by its id, one without an id by all of it.
+/// Identifies a message as deduplication does: by observer, epoch and sequence number, else by message ID, else by its
+/// whole content.
 fn digest(received: &Received, whole: &str) -> String {
     let mut hash = Md5::new();
     match &received.identity {
@@ -61,8 +61,7 @@ fn digest(received: &Received, whole: &str) -> String {
     format!("{:032x}", u128::from_be_bytes(hash.finalize().into()))
 }
 
-/// The message under the names of the wire, in plain ASCII. A number that JSON has no word for is
-/// written as text.
+/// Serializes a message as ASCII JSON with the field names of the wire format. NaN and infinity become strings.
 fn json_of(received: &Received) -> String {
     let Received {
         identity,
@@ -118,8 +117,8 @@ fn object(entries: Vec<(&str, Value)>) -> String {
     json::write_map(&entries, NonFinite::Quoted)
 }
 
-/// A message that is too long becomes an object that says so, with its beginning as text. Its JSON is
-/// plain ASCII; quoting it once more doubles it at most.
+/// Replaces an oversized message by an object with its length and its beginning as a string. The JSON is ASCII, so
+/// quoting it again at most doubles its size.
 fn bounded(whole: String) -> String {
     if whole.len() <= QUARANTINE_MESSAGE_BYTES_MAX {
         return whole;
@@ -170,7 +169,7 @@ mod tests {
         }
     }
 
-    /// The texts of its row, by column.
+    /// The text columns of a message's quarantine row.
     fn line(received: &Received, detail: &str) -> BTreeMap<&'static str, String> {
         let row = quarantine_row(received, RowRefusal::VolumeNotFinite, detail).into_iter();
         let text = |value| match value {
@@ -181,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_message_is_kept_as_json_that_everybody_reads() {
+    fn the_whole_message_is_kept_as_standard_json() {
         let metadata = Value::Map(vec![
             ("ż\u{1b}".into(), Value::Float(f64::NAN)),
             ("list".into(), Value::List(vec![Value::Int(1 << 80)])),
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn every_column_is_bounded_and_a_cut_message_says_so() {
+    fn columns_are_bounded_and_truncation_is_marked() {
         let mut long = message(1.0, Value::from("\"\u{7}".repeat(40_000)));
         long.message_id = "ż".repeat(500);
         long.resource_id = "ż".repeat(500);
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_told_from_another_as_storing_tells_them() {
+    fn the_digest_identifies_messages_like_deduplication() {
         let one = message(1.0, Value::Null);
         let digest = |received: &Received| line(received, "")["digest"].clone();
         let by_another_path = Received {
@@ -228,7 +227,11 @@ mod tests {
             message_id: "other".into(),
             ..one.clone()
         };
-        assert_eq!(digest(&one), digest(&by_another_path), "its place counts");
+        assert_eq!(
+            digest(&one),
+            digest(&by_another_path),
+            "identified by sequence number"
+        );
         assert_eq!(digest(&one).len(), 32);
         let old = |id: &str, volume| Received {
             identity: None,
@@ -239,13 +242,13 @@ mod tests {
         assert_eq!(
             digest(&old("a", 1.0)),
             digest(&old("a", 2.0)),
-            "its id counts"
+            "identified by message ID"
         );
         assert_ne!(digest(&old("a", 1.0)), digest(&old("b", 1.0)));
         assert_ne!(
             digest(&old("", 1.0)),
             digest(&old("", 2.0)),
-            "all of it counts"
+            "identified by content"
         );
         assert_ne!(digest(&one), digest(&old("m", 1.0)));
     }

@@ -16,27 +16,27 @@ use super::rows::{AgentReading, ReadingOrder};
 use super::value_run::ValueRun;
 use crate::model::{Meter, meters};
 
-/// How a round came last, and thereby each of its states.
+/// A row of `ha_round`: the latest poll of a group of states that are reported together.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SharedRound {
-    /// What a place is added to: the order of the reading there.
+    /// The epoch and base sequence number. A state's sequence number is the base plus its offset.
     pub(crate) first: ReadingOrder,
-    /// When it was seen, by the observer's clock.
+    /// When the poll was taken, by the observer's clock.
     pub(crate) observed_at: i64,
-    /// The same by the database's clock.
+    /// When the poll was received, by the database's clock.
     pub(crate) received_at: i64,
-    /// For how long it is believed, in microseconds.
+    /// How long the readings remain valid, in microseconds.
     pub(crate) believed_for: i64,
-    /// How often it has come.
+    /// The number of polls so far.
     pub(crate) count: i64,
-    /// The paths by which it was heard.
+    /// The paths over which the poll was received.
     pub(crate) paths: ReceivePaths,
-    /// What was measured, by place.
+    /// The values of measurements that changed, by offset.
     pub(crate) volumes: BTreeMap<i64, f64>,
 }
 
 impl SharedRound {
-    /// The state as this round shows it, where its own row is older.
+    /// The state as updated by this round; None unless the round is newer than the state's own row.
     pub(crate) fn shows(&self, own: &KnownState) -> Option<KnownState> {
         let at = own.place?;
         let order = self.order(at.place);
@@ -64,28 +64,28 @@ impl SharedRound {
         })
     }
 
-    /// Whether this row does for a state that stood there in the round before. If it was measured anew, its volume goes into
-    /// the row.
-    fn takes(&mut self, state: &Moved<'_>, before: &KnownState, at: RoundPlace) -> bool {
+    /// Whether this row can represent a state that was at `at` in the previous poll, so that its own row need not be
+    /// written. A new measurement is stored in `volumes`.
+    fn absorb(&mut self, state: &Moved<'_>, before: &KnownState, at: RoundPlace) -> bool {
         let run = state.after.run;
-        let goes_on = run.began == at.began
+        let is_unchanged = run.began == at.began
             && run.since == before.run.since
             && run.rounds == self.count - at.before;
         let is_measured = run.rounds == 1 && !meters::is_state(state.meter);
-        let does = (goes_on || is_measured)
+        let is_absorbed = (is_unchanged || is_measured)
             && run.order.seq == self.first.seq + at.place
-            && state.ours.believed_for == self.believed_for
+            && state.reading.believed_for == self.believed_for
             && state.after.paths == self.paths
             && !needs_refresh(state.meter, before.run, run)
             && state.after.tags == before.tags
             && state.after.in_history == before.in_history;
-        if does && !goes_on {
+        if is_absorbed && !is_unchanged {
             self.volumes.insert(at.place, run.volume);
         }
-        does
+        is_absorbed
     }
 
-    /// The reading at a place.
+    /// The epoch and sequence number of the reading at an offset.
     pub(crate) fn order(&self, place: i64) -> ReadingOrder {
         ReadingOrder {
             seq: self.first.seq + place,
@@ -93,7 +93,7 @@ impl SharedRound {
         }
     }
 
-    /// The place of a state that came with this round and has a row of its own.
+    /// The position in this round of a state whose own row is being written.
     fn place(&self, round: i64, state: &KnownState) -> RoundPlace {
         RoundPlace {
             round,
@@ -104,56 +104,56 @@ impl SharedRound {
     }
 }
 
-/// A state that a batch moves, by a reading that came together with others.
+/// A state that a batch updates with a reading from a group polled together.
 #[derive(Debug)]
 pub(crate) struct Moved<'s> {
-    /// What it was.
+    /// The state before the batch.
     pub(crate) before: Option<&'s KnownState>,
-    /// What it is now.
+    /// The state after the batch.
     pub(crate) after: &'s KnownState,
-    /// The reading.
-    pub(crate) ours: AgentReading<'s>,
-    /// What it is of.
+    /// The new reading.
+    pub(crate) reading: AgentReading<'s>,
+    /// The meter's name.
     pub(crate) meter: &'s str,
 }
 
-/// What a round does for a state that came with it.
+/// How a state of a polled group is stored.
 #[derive(Debug)]
 pub(crate) enum InRound {
-    /// Its row says all. The state is this from now on.
+    /// The round's row fully represents the state, which now has this content.
     Carried(KnownState),
-    /// The state needs a row of its own, in which it has this place.
+    /// The state's own row must be written, with this position in the round.
     Placed(RoundPlace),
 }
 
-/// How states that came together are written.
+/// The writes for a group of states that were polled together.
 #[derive(Debug)]
 pub(crate) struct RoundWrite {
-    /// Which round it is.
+    /// The round's number.
     pub(crate) round: i64,
-    /// Its row, if that does for some of them.
+    /// The round's row, if it must be written.
     pub(crate) row: Option<SharedRound>,
-    /// What becomes of each, in their order.
+    /// How each state is stored, in input order.
     pub(crate) states: Vec<InRound>,
 }
 
-/// The round of an observer's heartbeat. Its row is written with each, so that whoever asks whether the observer lives
-/// finds it there.
-pub(crate) const BEAT: i64 = 0;
+/// The number of the round that holds an observer's heartbeat. Its row is written on every heartbeat, so liveness
+/// checks can rely on it.
+pub(crate) const HEARTBEAT_ROUND: i64 = 0;
 
-/// The place of the first reading of a new round. Those that come before it later on have lower ones, and none is below 0:
-/// MariaDB finds no key in JSON that begins with a minus sign.
+/// The offset of a new round's first reading. Readings that later precede it get lower offsets, which must not be
+/// negative: MariaDB cannot look up a JSON key that begins with a minus sign.
 const FIRST_PLACE: i64 = 1_000_000;
 
-/// How far apart the numbers of readings may be that share a row. An agent numbers what it sees in one look in a row; whoever
-/// doesn't would make places that no column holds.
+/// The maximum distance between the sequence numbers of readings that share a row. An agent numbers a poll's readings
+/// consecutively; a sender that does not could produce offsets that overflow their column.
 const SPAN_MAX: i64 = 100_000;
-/// The highest of these numbers, for the same reason.
+/// The maximum sequence number in a shared row, which also prevents overflow.
 const SEQ_MAX: i64 = i64::MAX / 2;
 
-/// Meters whose states stand in no round: their own rows say all, where everybody finds it. They come seldom and are most of a
-/// fleet's states, so the writer doesn't remember them either, and looks them up when they come.
-pub(crate) static ALONE: [Meter; 5] = [
+/// Meters whose states never share a round, so that readers find everything in their own rows. They are polled rarely
+/// and make up most of a fleet's states, so the writer looks them up on demand instead of caching them.
+pub(crate) static UNSHARED_METERS: [Meter; 5] = [
     meters::INSTANCE_STATE,
     meters::INSTANCE_ROUND,
     meters::INSTANCE,
@@ -161,9 +161,11 @@ pub(crate) static ALONE: [Meter; 5] = [
     meters::POLLSTER_FAILED,
 ];
 
-/// Whether the rows of rounds do for states of a meter.
+/// Whether states of this meter may share a round.
 pub(crate) fn may_share(meter: &str) -> bool {
-    !ALONE.iter().any(|alone| alone.name == meter)
+    !UNSHARED_METERS
+        .iter()
+        .any(|unshared| unshared.name == meter)
 }
 
 /// Whether readings with sequence numbers from `first` to `last` can share a row.
@@ -171,72 +173,73 @@ pub(crate) fn may_span(first: i64, last: i64) -> bool {
     last - first <= SPAN_MAX && last <= SEQ_MAX
 }
 
-/// Decides how states that came together are written; `is_beat` says that it is the heartbeat alone. `rounds` are those of
-/// their observer, `members` says how many states stand in each, and `free` are numbers of those in which none does.
-/// None if they can't share a row.
+/// Decides how to write a group of states that were polled together. Returns None if they cannot share a row.
+/// `is_heartbeat` means that the group is only the heartbeat. `rounds` are the observer's rounds, `members` counts the
+/// states in each, and `free` yields the numbers of unused rounds.
 ///
-/// A round comes again with all of its states or not at all, for its row speaks of each. Those that come without the others
-/// go on as a round of their own.
+/// A round is reused only if all of its states are present, because its row applies to each of them. States that arrive
+/// without the others move to a new round.
 pub(crate) fn write_round(
-    came: &[Moved<'_>],
-    is_beat: bool,
+    group: &[Moved<'_>],
+    is_heartbeat: bool,
     rounds: &HashMap<i64, SharedRound>,
     members: &BTreeMap<i64, usize>,
     free: &mut impl Iterator<Item = i64>,
 ) -> Option<RoundWrite> {
-    let some = came.iter().min_by_key(|state| state.ours.order)?;
-    let last_seq = came.iter().map(|state| state.ours.order.seq).max()?;
-    if !may_span(some.ours.order.seq, last_seq) {
+    let earliest = group.iter().min_by_key(|state| state.reading.order)?;
+    let last_seq = group.iter().map(|state| state.reading.order.seq).max()?;
+    if !may_span(earliest.reading.order.seq, last_seq) {
         return None;
     }
-    let whole = usual_round(came).filter(|(round, came)| members.get(round) == Some(came));
-    let round = match (is_beat, whole) {
-        (true, _) => BEAT,
+    let whole = usual_round(group).filter(|(round, group)| members.get(round) == Some(group));
+    let round = match (is_heartbeat, whole) {
+        (true, _) => HEARTBEAT_ROUND,
         (false, Some((round, _))) => round,
-        // What an unused one still says mustn't be newer than those that get their place in it.
+        // An unused round's stale row must not be newer than the states that are assigned to it.
         (false, None) => free.find(|round| {
-            let held = rounds.get(round);
-            held.is_none_or(|held| held.order(FIRST_PLACE) < some.ours.order)
+            let stored = rounds.get(round);
+            stored.is_none_or(|stored| stored.order(FIRST_PLACE) < earliest.reading.order)
         })?,
     };
     let place_of = |state: &Moved<'_>| state.before?.place.filter(|place| place.round == round);
-    let mut standing = came
+    let mut positioned = group
         .iter()
         .filter_map(|state| Some((state, place_of(state)?)));
-    let (first, place) = standing
+    let (first, place) = positioned
         .next()
-        .map_or((some, FIRST_PLACE), |(state, at)| (state, at.place));
-    // A batch may hold several rounds, as where the database is slow.
+        .map_or((earliest, FIRST_PLACE), |(state, at)| (state, at.place));
+    // A batch may hold several polls, for example when the database is slow.
     let rounds_more = |state: &Moved<'_>| {
         let (before, after) = (state.before?.run, state.after.run);
         (before.began == after.began).then(|| after.rounds - before.rounds)
     };
-    let more = came.iter().find_map(rounds_more).unwrap_or(1);
-    let held_count = rounds.get(&round).map_or(0, |held| held.count);
-    let received = came.iter().map(|state| state.after.run.received_at);
+    let more = group.iter().find_map(rounds_more).unwrap_or(1);
+    let stored_count = rounds.get(&round).map_or(0, |stored| stored.count);
+    let received = group.iter().map(|state| state.after.run.received_at);
     let mut row = SharedRound {
         first: ReadingOrder {
-            seq: first.ours.order.seq - place,
-            ..first.ours.order
+            seq: first.reading.order.seq - place,
+            ..first.reading.order
         },
-        observed_at: first.ours.observed_at.unix_micros(),
-        // None may look younger than it is.
-        received_at: received.min().unwrap_or(first.ours.received_at),
-        believed_for: first.ours.believed_for,
-        count: held_count + more,
+        observed_at: first.reading.observed_at.unix_micros(),
+        // Use the earliest arrival, so that no state appears fresher than it is.
+        received_at: received.min().unwrap_or(first.reading.received_at),
+        believed_for: first.reading.believed_for,
+        count: stored_count + more,
         paths: Arc::clone(&first.after.paths),
         volumes: BTreeMap::new(),
     };
-    let carried = came.iter().map(|state| {
+    let carried = group.iter().map(|state| {
         let before = state.before?;
-        row.takes(state, before, place_of(state)?).then_some(before)
+        row.absorb(state, before, place_of(state)?)
+            .then_some(before)
     });
     let carried: Vec<Option<&KnownState>> = carried.collect();
-    let is_written = is_beat || carried.iter().any(Option::is_some);
+    let is_written = is_heartbeat || carried.iter().any(Option::is_some);
     if !is_written {
-        row.count = held_count;
+        row.count = stored_count;
     }
-    let states = came.iter().zip(carried).map(|(state, before)| {
+    let states = group.iter().zip(carried).map(|(state, before)| {
         match before.and_then(|before| row.shows(before)) {
             Some(shown) => InRound::Carried(shown),
             None => InRound::Placed(row.place(round, state.after)),
@@ -249,8 +252,8 @@ pub(crate) fn write_round(
     })
 }
 
-/// Whether an unchanged state's own row must be rewritten. The `present` query documented by release
-/// 3bc7489 reads `storage_connectivity` from `ha_state` and ignores rows older than 15 s.
+/// Whether an unchanged state's own row must be rewritten. The `present` query documented by release 0.1 reads
+/// `storage_connectivity` from `ha_state` and ignores rows older than 15 s.
 fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
     const PERIOD_MICROS: i64 = 10_000_000;
     let period = |run: ValueRun| (run.received_at - run.since) / PERIOD_MICROS;
@@ -258,10 +261,10 @@ fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
     meter == meters::STORAGE_CONNECTIVITY.name && (is_slow || period(before) != period(after))
 }
 
-/// The round that most of these states stand in, and how many these are.
-fn usual_round(came: &[Moved<'_>]) -> Option<(i64, usize)> {
+/// The round to which most of these states belong, and how many of them do.
+fn usual_round(group: &[Moved<'_>]) -> Option<(i64, usize)> {
     let mut votes: BTreeMap<i64, usize> = BTreeMap::new();
-    for place in came.iter().filter_map(|state| state.before?.place) {
+    for place in group.iter().filter_map(|state| state.before?.place) {
         *votes.entry(place.round).or_default() += 1;
     }
     votes.into_iter().max_by_key(|(_, votes)| *votes)

@@ -17,101 +17,102 @@ use crate::model::{
 use crate::storage::json::{self, NonFinite};
 use crate::storage::session::{Engine, SqlValue};
 
-/// How deep metadata may nest. Real ones are two or three deep; deeper than this is a sender gone
-/// wrong, and its message is refused rather than walked.
+/// The maximum nesting depth of metadata. Real metadata is two or three levels deep. A deeper message indicates a
+/// faulty sender, and is rejected without being traversed further.
 pub(crate) const MAX_METADATA_DEPTH: usize = 32;
 
-/// How many values the metadata of one message may hold, since each becomes a row. A Nova instance
-/// has about fifty. A message with more is refused.
+/// The maximum number of values in a message's metadata, since each becomes a row. A Nova instance has about fifty. A
+/// message with more is rejected.
 pub(crate) const MAX_METADATA_VALUES: usize = 4096;
 
-/// How long the metadata of one message may be as JSON, in bytes: what MySQL's TEXT holds. SQLite would
-/// hold more, but what is refused by one engine is refused by all. A longer message is refused.
+/// The maximum size of a message's metadata as JSON, in bytes: the capacity of MySQL's `TEXT`. SQLite could hold more,
+/// but all engines apply the same limit. A larger message is rejected.
 const MAX_METADATA_BYTES: usize = 65_535;
 
-/// The width of Ceilometer's VARCHAR columns, in characters. A longer text would be cut, refused
-/// or kept by the engine's mood, so the message is refused.
+/// The width of Ceilometer's `VARCHAR` columns, in characters. Engines differ in whether they truncate, reject or keep
+/// a longer string, so the message is rejected.
 pub(crate) const MAX_TEXT: usize = 255;
 /// The width of `sample.message_id`.
 pub(crate) const MAX_MESSAGE_ID: usize = 128;
 /// The width of `sample.message_signature`.
 const MAX_SIGNATURE: usize = 64;
 
-/// 0001-01-01T00:00:00, the first moment that a DATETIME can hold.
+/// 0001-01-01T00:00:00, the earliest time that a `DATETIME` can hold.
 const FIRST_MICROS: i64 = -62_135_596_800_000_000;
-/// 9999-12-31T23:59:59.999999, the last one.
+/// 9999-12-31T23:59:59.999999, the latest time that a `DATETIME` can hold.
 const LAST_MICROS: i64 = 253_402_300_799_999_999;
 
 closed_list! {
-    /// Why one message could not be stored. It costs itself alone, never its batch.
+    /// Why a message could not be stored. The rest of its batch is unaffected.
     pub RowRefusal {
-        /// An epoch or a sequence number above what a BIGINT holds.
+        /// The epoch or sequence number exceeds the range of `BIGINT`.
         OrderOutOfRange = "order_out_of_range", "the epoch or sequence number is out of range for BIGINT";
-        /// A numbered reading without a volume can't be a state.
+        /// An agent's reading has no volume, which current state requires.
         VolumeMissing = "volume_missing", "the agent's sample has no volume";
-        /// A volume that is NaN or infinite can't be a state, and MySQL can't hold it at all.
+        /// The volume is NaN or infinite, which neither current state nor MySQL can hold.
         VolumeNotFinite = "volume_not_finite", "the sample volume is NaN or infinite";
-        /// A numbered reading without a time can't be a state.
+        /// An agent's reading has no timestamp, which current state requires.
         TimestampMissing = "timestamp_missing", "the agent's sample has no timestamp";
-        /// A time that no calendar of a database has.
+        /// The timestamp is outside the range of `DATETIME`.
         TimestampOutOfRange = "timestamp_out_of_range", "the timestamp is outside the years 1 to 9999";
         /// A name, an id or a signature longer than its column.
         TextTooLong = "text_too_long", "a name, ID or signature is too long for its database column";
-        /// An integer in the metadata above what a BIGINT holds.
+        /// An integer in the metadata exceeds the range of `BIGINT`.
         MetadataOutOfRange = "metadata_out_of_range", "a metadata integer is out of range for BIGINT";
-        /// A number in the metadata that is NaN or infinite, for which MySQL has no room.
+        /// A number in the metadata is NaN or infinite, which MySQL cannot store.
         MetadataNotFinite = "metadata_not_finite", "a metadata number is NaN or infinite, which the database cannot store";
-        /// A key of the metadata, with those above it, is longer than its column.
+        /// A flattened metadata key is longer than its column.
         MetadataKeyTooLong = "metadata_key_too_long", "a flattened metadata key is too long for its database column";
         /// Metadata nested too deep.
         MetadataTooDeep = "metadata_too_deep", "the metadata is nested too deeply";
-        /// Metadata with too many values, or too long as text.
+        /// The metadata has too many values or is too long as JSON.
         MetadataTooLarge = "metadata_too_large", "the metadata is too large or has too many values";
-        /// It belongs to a life of its observer so long ago that what was seen of it is forgotten.
+        /// The reading's epoch is so old that its deduplication record was deleted.
         EpochForgotten = "epoch_forgotten", "the sample predates too many agent restarts to be checked for duplicates";
-        /// A sample of a plain Ceilometer sender, and a host that has an agent of ours. It enters no table, not even the quarantine.
+        /// A plain Ceilometer sample concerns a host that has an authenticated agent. It is not stored anywhere, not
+        /// even in quarantine.
         AboutProvenHost = "about_proven_host", "plain Ceilometer samples are not accepted for a host that has an authenticated agent";
-        /// It passed every check of ours, and the database's engine refuses it all the same.
+        /// The message passed validation, but the database engine rejected it.
         DatabaseRefused = "database_refused", "the database rejected the sample's data";
     }
 }
 
-/// One message, ready for the tables.
+/// A validated message, ready to be stored.
 #[derive(Debug)]
 pub(crate) struct Row<'a> {
-    /// Its place in the batch.
+    /// The message's index in the batch.
     pub(crate) index: usize,
     /// The message.
     pub(crate) received: &'a Received,
-    /// What makes it one of ours; None for a plain Ceilometer sender's.
-    pub(crate) ours: Option<AgentReading<'a>>,
-    /// Why it moves no state, if it is one of ours and mayn't.
+    /// The agent's reading; None for a message from a plain Ceilometer sender.
+    pub(crate) reading: Option<AgentReading<'a>>,
+    /// Why the agent's reading must not update current state, if that is so.
     pub(crate) held_back: Option<HeldBack>,
 }
 
 impl<'a> Row<'a> {
-    /// What makes it one of ours, if it may move a state.
+    /// The agent's reading, if it may update current state.
     pub(crate) fn live(&self) -> Option<AgentReading<'a>> {
-        self.ours.filter(|_| self.held_back.is_none())
+        self.reading.filter(|_| self.held_back.is_none())
     }
 }
 
-/// The cluster that a message says it belongs to, if that fits its column.
+/// The cluster named in a message's metadata, if it fits its column.
 pub(crate) fn cluster(received: &Received) -> Option<&str> {
     let cluster = entry(&received.metadata, "cluster")?.as_str()?;
     (!cluster.is_empty() && is_within(cluster, MAX_TEXT)).then_some(cluster)
 }
 
 closed_list! {
-    /// Why a reading is history alone, however new it is.
+    /// Why a reading is stored only as history, even if it is the newest.
     pub HeldBack {
-        /// It waited somewhere for nobody knows how long.
+        /// The reading was queued for an unknown time.
         Backlog = "backlog";
-        /// Its time is too long ago.
+        /// The reading's timestamp is too far in the past.
         Ancient = "ancient";
-        /// Its time is too far ahead.
+        /// The reading's timestamp is too far in the future.
         Future = "future";
-        /// It is of a life of its observer that an operator ended.
+        /// The reading was retired by an operator's `forget` or `reset-identity`.
         Retired = "retired";
     }
 }
@@ -127,7 +128,7 @@ impl HeldBack {
     }
 }
 
-/// The rows of messages; by index among these, it is told what can't be one.
+/// Validates messages and converts them to rows. The indexes of invalid messages are added to `refused`.
 pub(crate) fn rows_of<'a>(
     messages: &[&'a Received],
     refused: &mut Vec<(usize, RowRefusal)>,
@@ -139,7 +140,7 @@ pub(crate) fn rows_of<'a>(
     rows.collect()
 }
 
-/// The rows of readings of which only states are stored. What moves none has no row.
+/// Converts readings to rows for a state-only update, omitting those that cannot update current state.
 pub(crate) fn states_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
     let rows = readings.iter().enumerate().filter_map(|(index, received)| {
         check(received).ok()?;
@@ -149,39 +150,39 @@ pub(crate) fn states_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
     rows.collect()
 }
 
-/// The part of a message that state is made of, checked to be storable.
+/// The validated fields of an agent's message from which current state is built.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct AgentReading<'a> {
-    /// Who saw it.
+    /// The reporting host.
     pub(crate) observer: &'a str,
-    /// Which life of the observer, and which reading of that life.
+    /// The epoch and sequence number.
     pub(crate) order: ReadingOrder,
     /// The volume, finite.
     pub(crate) volume: f64,
-    /// When, by the observer's clock.
+    /// When the reading was taken, by the observer's clock.
     pub(crate) observed_at: UtcTime,
-    /// When it arrived, by the database's clock, less what it is known to have waited on its way; unix
-    /// microseconds. Known once the database has been asked for the time.
+    /// The arrival time minus any known delay in transit, in Unix microseconds by the database's clock. It is set once
+    /// the transaction has read that clock.
     pub(crate) received_at: i64,
-    /// How long it is until the next one, if it says so, in microseconds.
+    /// The polling interval in microseconds, if the reading declares one.
     pub(crate) interval: Option<i64>,
-    /// For how long it is believed, in microseconds.
+    /// How long the reading remains valid, in microseconds.
     pub(crate) believed_for: i64,
 }
 
-/// A place in an observer's order, as BIGINTs hold it: never negative.
+/// A reading's position in its observer's stream. Both fields are non-negative `BIGINT` values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReadingOrder {
-    /// Which life of the observer.
+    /// The agent's run.
     pub(crate) epoch: i64,
-    /// Which reading of that life.
+    /// The sequence number within the epoch.
     pub(crate) seq: i64,
 }
 
-/// What makes a row of `resource` distinct.
+/// The columns that identify a row of `resource`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ResourceKey {
-    /// `resource_id`, the sender's.
+    /// `resource_id`, as given by the sender.
     pub(crate) resource_id: String,
     /// `user_id`.
     pub(crate) user_id: Option<String>,
@@ -189,7 +190,7 @@ pub(crate) struct ResourceKey {
     pub(crate) project_id: Option<String>,
     /// `source_id`.
     pub(crate) source: String,
-    /// MD5 of the metadata's text.
+    /// The MD5 hash of the serialized metadata.
     pub(crate) metadata_md5: [u8; 16],
 }
 
@@ -200,8 +201,8 @@ impl ResourceKey {
     }
 }
 
-/// The message that a row of `resource` is made of, to be hashed. Two whose metadata come in another order differ here,
-/// and have the same row.
+/// Hashes the fields of a message that determine its `resource` row. Messages whose metadata differs only in key order
+/// hash differently, although they share a row.
 pub(crate) struct ResourceOf<'a>(pub(crate) &'a Received);
 
 impl Hash for ResourceOf<'_> {
@@ -219,7 +220,7 @@ impl Hash for ResourceOf<'_> {
     }
 }
 
-/// Takes out what an engine that has no NaN and no infinity can't hold.
+/// Rejects the rows that contain NaN or infinity, for an engine that cannot store them.
 pub(crate) fn retain_finite(rows: &mut Vec<Row<'_>>, refused: &mut Vec<(usize, RowRefusal)>) {
     rows.retain(|row| {
         let refusal = if row.received.volume.is_some_and(|it| !it.is_finite()) {
@@ -234,12 +235,12 @@ pub(crate) fn retain_finite(rows: &mut Vec<Row<'_>>, refused: &mut Vec<(usize, R
     });
 }
 
-/// Spreads metadata over the `metadata_*` tables, sorted by key at each level: table, `meta_key`, value. A key is `a.b`
-/// in a map and `c[0]` in a list. Two paths that read the same, as `{"a.b": 1, "a": {"b": 2}}` has them, are both
-/// given; the tables keep the first.
+/// Flattens metadata into (table, `meta_key`, value) rows for the `metadata_*` tables, sorted by key at each level.
+/// Keys are `a.b` for a map and `c[0]` for a list. If two flattened keys collide, as in `{"a.b": 1, "a": {"b": 2}}`,
+/// both are returned and the tables keep the first.
 pub(crate) fn flatten(metadata: &Value, engine: Engine) -> Vec<(&'static str, String, SqlValue)> {
     let mut rows = Vec::new();
-    // What is no map has no keys: it stands in `resource` alone, as with the original.
+    // Metadata that is not a map has no keys and is stored only in `resource`, as in Ceilometer.
     if metadata.as_map().is_some() {
         flatten_value("", metadata, engine, &mut rows);
     }
@@ -250,12 +251,12 @@ fn row_of(index: usize, received: &Received) -> Result<Row<'_>, RowRefusal> {
     Ok(Row {
         index,
         received,
-        ours: ours_of(received)?,
+        reading: agent_reading(received)?,
         held_back: HeldBack::of(received.evidence.standing),
     })
 }
 
-/// The row of `resource` that a message needs, and its `resource_metadata`; None where the sender's was Python's None.
+/// The key of a message's `resource` row, and its `resource_metadata`, which is None if the sender's metadata was null.
 pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>) {
     let metadata = json::write(&received.metadata, NonFinite::AsPython);
     let key = ResourceKey {
@@ -271,7 +272,7 @@ pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>
     )
 }
 
-fn ours_of(received: &Received) -> Result<Option<AgentReading<'_>>, RowRefusal> {
+fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRefusal> {
     let Some(identity) = &received.identity else {
         return Ok(None);
     };
@@ -297,7 +298,7 @@ fn ours_of(received: &Received) -> Result<Option<AgentReading<'_>>, RowRefusal> 
     }))
 }
 
-/// The value of a key of metadata.
+/// Looks up a top-level metadata key.
 fn entry<'v>(metadata: &'v Value, key: &str) -> Option<&'v Value> {
     let mut entries = metadata.as_map()?.iter();
     entries
@@ -305,12 +306,12 @@ fn entry<'v>(metadata: &'v Value, key: &str) -> Option<&'v Value> {
         .map(|(_, value)| value)
 }
 
-/// Whether the databases' calendars have this time.
+/// Whether a time is within the range of `DATETIME`.
 pub(crate) fn is_in_calendar(at: UtcTime) -> bool {
     (FIRST_MICROS..=LAST_MICROS).contains(&at.unix_micros())
 }
 
-/// Checks what every table needs.
+/// Checks that a message fits the tables' columns.
 fn check(received: &Received) -> Result<(), RowRefusal> {
     check_texts(received)?;
     if received.timestamp.is_some_and(|at| !is_in_calendar(at)) {
@@ -365,7 +366,7 @@ fn is_within(text: &str, characters: usize) -> bool {
     text.len() <= characters || text.chars().nth(characters).is_none()
 }
 
-/// Checks a value of metadata whose `meta_key` has so many characters.
+/// Checks a metadata value whose flattened key is `key` characters long.
 fn check_value(
     value: &Value,
     key: usize,
@@ -402,7 +403,8 @@ fn check_value(
     }
 }
 
-/// A hash of all that a state's row says beside its value, its place and its times.
+/// Hashes a message's authentication method and metadata, to detect changes to a state's row other than its value,
+/// sequence number and times.
 pub(crate) fn tags(received: &Received) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     received.evidence.proof.hash(&mut hasher);
@@ -432,7 +434,7 @@ fn hash(value: &Value, hasher: &mut impl Hasher) {
     }
 }
 
-/// Whether no number in it is NaN or infinite.
+/// Whether a value contains no NaN or infinity.
 pub(crate) fn is_finite(value: &Value) -> bool {
     match value {
         Value::Float(number) => number.is_finite(),
@@ -466,7 +468,7 @@ fn flatten_value(
         Value::Text(text) => ("metadata_text", engine.text(text).into()),
         Value::Bool(truth) => ("metadata_bool", (*truth).into()),
         Value::Float(number) => ("metadata_float", (*number).into()),
-        // One that is out of range was refused before.
+        // Validation has already rejected integers that are out of range.
         Value::Int(number) => ("metadata_int", i64::try_from(*number).ok().into()),
     };
     rows.push((table, engine.text(key).into_owned(), value));
@@ -504,7 +506,7 @@ mod tests {
         }
     }
 
-    fn taken(received: &Received) -> Result<(), RowRefusal> {
+    fn validate(received: &Received) -> Result<(), RowRefusal> {
         check(received)?;
         row_of(0, received).map(|_| ())
     }
@@ -520,9 +522,9 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_has_its_cause() {
-        type Spoil = fn(&mut Received);
-        let causes: [(RowRefusal, Spoil); 15] = [
+    fn each_invalid_field_yields_its_refusal() {
+        type Corrupt = fn(&mut Received);
+        let causes: [(RowRefusal, Corrupt); 15] = [
             (RowRefusal::OrderOutOfRange, |r| {
                 r.identity.as_mut().unwrap().epoch = 1 << 63;
             }),
@@ -567,26 +569,26 @@ mod tests {
                 .into();
             }),
         ];
-        assert!(taken(&reading()).is_ok());
-        for (refusal, spoil) in causes {
-            let mut spoiled = reading();
-            spoil(&mut spoiled);
-            assert_eq!(taken(&spoiled), Err(refusal), "{}", refusal.words());
+        assert!(validate(&reading()).is_ok());
+        for (refusal, corrupt) in causes {
+            let mut corrupted = reading();
+            corrupt(&mut corrupted);
+            assert_eq!(validate(&corrupted), Err(refusal), "{}", refusal.words());
         }
     }
 
     #[test]
-    fn the_widest_that_fit_are_taken() {
+    fn values_at_the_limits_are_accepted() {
         let mut widest = reading();
         widest.resource_id = "ż".repeat(255);
         widest.timestamp = Some(UtcTime::from_unix_micros(LAST_MICROS));
         widest.identity.as_mut().unwrap().seq = i64::MAX.unsigned_abs();
         widest.metadata = Value::Map(vec![("k".into(), nested(MAX_METADATA_DEPTH - 1))]).into();
-        assert!(taken(&widest).is_ok());
+        assert!(validate(&widest).is_ok());
     }
 
     #[test]
-    fn an_old_sender_may_leave_things_out_or_say_infinity() {
+    fn plain_samples_may_omit_fields_or_be_non_finite() {
         for volume in [None, Some(f64::NAN), Some(f64::INFINITY)] {
             let old = Received {
                 identity: None,
@@ -594,13 +596,13 @@ mod tests {
                 timestamp: None,
                 ..reading()
             };
-            assert!(taken(&old).is_ok(), "{volume:?}");
+            assert!(validate(&old).is_ok(), "{volume:?}");
         }
     }
 
     #[test]
-    fn an_empty_key_is_no_base() {
-        // Ceilometer's `dict_to_keyval` joins with a dot only where there is something to join to.
+    fn an_empty_parent_key_adds_no_dot() {
+        // Ceilometer's `dict_to_keyval` adds a dot only after a non-empty prefix.
         let inner = Value::Map(vec![("a".into(), Value::Int(1))]);
         assert_eq!(
             flatten(&Value::Map(vec![(String::new(), inner)]), Engine::Sqlite),

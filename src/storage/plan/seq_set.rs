@@ -10,20 +10,20 @@ use thiserror::Error;
 
 use crate::model::leb128;
 
-/// How many gaps one epoch of one observer may have before the oldest is closed.
+/// The maximum number of gaps per epoch. Beyond it, the oldest gap is closed.
 ///
-/// A gap is what is lost or late on all paths at once; a thousand of them are an hour of a 1 s
-/// source that loses every fourth reading. At two to four bytes each the list stays below the
-/// size of one database page. What is lost beyond: late readings older than a thousand gaps.
+/// A gap consists of readings that are lost or late on all paths. A 1 s source that loses every fourth reading makes a
+/// thousand gaps in an hour. At two to four bytes per gap, the list fits in one database page. Late readings that are
+/// more than a thousand gaps old are dropped.
 pub(crate) const MAX_GAPS: usize = 1024;
 
-/// Sequence numbers begin here, so that an observer heard from its first reading on has no gap.
+/// The first sequence number. An observer whose readings were all received has no gap.
 const FIRST_SEQ: u64 = 1;
 
-/// The first byte of an encoded list, to be changed with the encoding.
+/// The format version, which is the first byte of an encoded set.
 const FORMAT: u8 = 1;
 
-/// A list of runs in the database that no version of this code wrote.
+/// An encoded set in the database is corrupt.
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error("the list of received sequence numbers is corrupt")]
 pub(crate) struct DamagedRuns;
@@ -31,7 +31,7 @@ pub(crate) struct DamagedRuns;
 /// A set of sequence numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SeqSet {
-    /// Ascending, and never adjacent: between any two there is at least one number not seen.
+    /// Ascending ranges, with at least one missing number between any two.
     runs: Vec<SeqRun>,
 }
 
@@ -42,7 +42,7 @@ struct SeqRun {
 }
 
 impl SeqSet {
-    /// Puts a number in; false if it was there already.
+    /// Inserts a number; returns false if it was already present.
     pub(crate) fn insert(&mut self, seq: u64) -> bool {
         let at = self.runs.partition_point(|run| run.first <= seq);
         let (before, after) = self.runs.split_at_mut(at);
@@ -77,19 +77,19 @@ impl SeqSet {
         self.runs.get(at).is_some_and(|run| run.first <= seq)
     }
 
-    /// The greatest number; 0 if there is none.
+    /// The highest number; 0 if the set is empty.
     pub(crate) fn last(&self) -> u64 {
         self.runs.last().map_or(0, |run| run.last)
     }
 
-    /// How much room it takes, in runs.
+    /// The set's approximate memory use, in ranges.
     pub(crate) fn weight(&self) -> usize {
         self.runs.len() + 1
     }
 
-    /// How many stretches of numbers below the greatest have not been seen.
+    /// The number of missing ranges below the highest number.
     pub(crate) fn gaps(&self) -> usize {
-        self.runs.len() - usize::from(self.begins_at_the_beginning())
+        self.runs.len() - usize::from(self.starts_at_first_seq())
     }
 
     /// Closes the oldest gaps until at most `max` are left; returns how many were closed.
@@ -98,8 +98,8 @@ impl SeqSet {
         if excess == 0 {
             return 0;
         }
-        // Closing the gap before the first run, if there is one, joins nothing.
-        let joined = excess - usize::from(!self.begins_at_the_beginning());
+        // Closing the gap before the first range, if there is one, merges no ranges.
+        let joined = excess - usize::from(!self.starts_at_first_seq());
         self.runs.drain(..joined);
         if let Some(run) = self.runs.first_mut() {
             run.first = 0;
@@ -107,8 +107,8 @@ impl SeqSet {
         excess
     }
 
-    /// How many numbers from `first` to `last` have certainly been seen. What a closed gap has
-    /// swallowed begins at 0, and nothing in that run is certain.
+    /// Counts the numbers from `first` to `last` that have certainly been seen. The range that absorbed closed gaps
+    /// begins at 0, and none of its numbers count.
     pub(crate) fn count_within(&self, first: u64, last: u64) -> u64 {
         let certain = self.runs.iter().filter(|run| run.first >= FIRST_SEQ);
         let overlaps = certain.filter_map(|run| {
@@ -118,8 +118,8 @@ impl SeqSet {
         overlaps.sum()
     }
 
-    /// As kept in the database: the format, then for each run the distance from the end of the
-    /// one before and its length less one, as LEB128.
+    /// Encodes the set for the database: the format byte, then for each range its distance from the end of the previous
+    /// one and its length minus one, as LEB128.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![FORMAT];
         let mut end = 0;
@@ -144,7 +144,7 @@ impl SeqSet {
         Ok(SeqSet { runs })
     }
 
-    fn begins_at_the_beginning(&self) -> bool {
+    fn starts_at_first_seq(&self) -> bool {
         self.runs.first().is_some_and(|run| run.first <= FIRST_SEQ)
     }
 }
@@ -176,7 +176,7 @@ mod tests {
         set
     }
 
-    /// Numbers that crowd together, so that runs meet, and a few at the ends of the range.
+    /// Densely packed numbers, so that ranges merge, and a few at the extremes.
     fn seqs() -> impl Strategy<Value = Vec<u64>> {
         let one = prop_oneof![
             20 => 0..60u64,
@@ -188,7 +188,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(seqs in seqs()) {
+        fn insertion_matches_a_hash_set(seqs in seqs()) {
             let mut set = SeqSet::default();
             let mut model = HashSet::new();
             for seq in seqs {
@@ -199,9 +199,9 @@ mod tests {
             }
         }
 
-        /// Zero is no number of ours: a run that begins there has swallowed gaps.
+        /// Zero is excluded, because a range that begins at 0 marks closed gaps.
         #[test]
-        fn it_counts_what_it_holds(seqs in seqs(), first in 0..70u64, width in 0..70u64) {
+        fn count_within_matches_a_hash_set(seqs in seqs(), first in 0..70u64, width in 0..70u64) {
             let seqs: Vec<u64> = seqs.into_iter().filter(|seq| *seq > 0).collect();
             let model: HashSet<u64> = seqs.iter().copied().collect();
             let last = first + width;
@@ -210,13 +210,13 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read(seqs in seqs()) {
+        fn encoding_round_trips(seqs in seqs()) {
             let set = set_of(&seqs);
             prop_assert_eq!(SeqSet::decode(&set.encode()), Ok(set));
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             if let Ok(mut set) = SeqSet::decode(&bytes) {
                 set.insert(7);
                 set.close_gaps(1);
@@ -225,7 +225,7 @@ mod tests {
         }
 
         #[test]
-        fn closing_only_ever_adds_the_oldest(seqs in seqs(), max in 0..6usize) {
+        fn gaps_are_closed_oldest_first(seqs in seqs(), max in 0..6usize) {
             let mut set = set_of(&seqs);
             let gaps = set.gaps();
             let closed = set.close_gaps(max);
@@ -238,7 +238,7 @@ mod tests {
                 let inserted = set.clone().insert(seq);
                 prop_assert!(!(inserted && seen.contains(&seq)), "{} was forgotten", seq);
                 unseen_met += usize::from(inserted);
-                // Once a number is open, every later unseen one is open too.
+                // After the first open gap, every unseen number must still be insertable.
                 if unseen_met > 0 && !seen.contains(&seq) {
                     prop_assert!(inserted, "{} was closed before an older one", seq);
                 }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_closed_gap_swallowed_is_not_certain() {
+    fn numbers_merged_by_a_closed_gap_are_not_counted() {
         let mut set = set_of(&[1, 2, 5, 6, 9]);
         assert_eq!(set.count_within(1, 6), 4);
         set.close_gaps(1);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_without_loss_is_one_run() {
+    fn a_stream_without_loss_is_one_range() {
         assert_eq!(SeqSet::default().gaps(), 0);
         let set = set_of(&(1..=5000).collect::<Vec<_>>());
         assert_eq!(set.gaps(), 0);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn starting_in_the_middle_is_one_gap_and_far_ahead_another() {
+    fn a_late_start_and_a_jump_each_count_as_a_gap() {
         let mut set = set_of(&[500, 501, 9_000_000]);
         assert_eq!(set.gaps(), 2);
         assert_eq!(set.close_gaps(1), 1);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_refused() {
+    fn corrupt_encodings_are_rejected() {
         for bytes in [
             &[][..],
             &[2, 1, 1],

@@ -28,10 +28,10 @@ pub(crate) struct Silence {
 /// A host whose readings are overdue.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OverdueHost {
-    /// When any collector last received a message from it, usable or not.
+    /// When any collector last received a message from the host, usable or not.
     pub(crate) last_seen: i64,
     pub(crate) timeout: i64,
-    /// The proof in the database, by any collector.
+    /// The stored proof of silence, from any collector.
     pub(crate) proof: Option<Silence>,
 }
 

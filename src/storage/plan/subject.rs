@@ -4,13 +4,14 @@
 
 use crate::model::meters;
 
-/// Meters by which others tell of a host as a whole: the resource is the host.
+/// External probe meters for a whole host, whose resource is the host name.
 const OF_HOSTS: [&str; 2] = ["host.connectivity", "host.power"];
 
-/// Meters by which others tell of a host on one of its networks: the resource is `HOST/NETWORK`.
+/// External probe meters for one network of a host, whose resource is `HOST/NETWORK`.
 const OF_NETWORKS: [&str; 2] = ["host_network.connectivity", "host_network.status"];
 
-/// All of them, and the one that says why nothing can be told; as the query of `forget` lists them.
+/// All external probe meters, plus the meter that reports a failed probe. The query in `forget_host` has one
+/// placeholder for each.
 pub(crate) const METERS: [&str; 5] = [
     OF_HOSTS[0],
     OF_HOSTS[1],
@@ -19,7 +20,7 @@ pub(crate) const METERS: [&str; 5] = [
     "pollster.failed",
 ];
 
-/// The host that a state of an observer is about, if it is about one as others see it.
+/// The probed host, if this state is the result of an external probe.
 pub(crate) fn host_of<'r>(observer: &str, meter: &str, resource_id: &'r str) -> Option<&'r str> {
     if OF_HOSTS.contains(&meter) {
         return Some(resource_id);
@@ -40,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_of_what_is_about_whom() {
+    fn external_probe_states_map_to_the_probed_host() {
         for (meter, resource_id, expected) in [
             ("host.connectivity", "n", Some("n")),
             ("host.power", "n", Some("n")),
@@ -63,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_meters_are_those_of_the_looks_from_outside() {
+    fn all_external_probe_meters_are_listed() {
         let known = [
             meters::HOST_CONNECTIVITY,
             meters::HOST_NETWORK_CONNECTIVITY,

@@ -10,22 +10,22 @@ use super::rows::{AgentReading, ReadingOrder};
 /// The newest reading of a state, and for how long its value has held.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ValueRun {
-    /// The newest reading.
+    /// The epoch and sequence number of the newest reading.
     pub(crate) order: ReadingOrder,
-    /// Its value.
+    /// The newest reading's value.
     pub(crate) volume: f64,
-    /// When it was seen, by the database's clock.
+    /// When the newest reading was received, by the database's clock.
     pub(crate) received_at: i64,
-    /// When the first reading with this value was seen, by the database's clock.
+    /// When the first reading with this value was received, by the database's clock.
     pub(crate) since: i64,
-    /// The place of that one.
+    /// The epoch and sequence number of the first reading with this value.
     pub(crate) began: ReadingOrder,
-    /// How many readings there were.
+    /// The number of consecutive readings with this value.
     pub(crate) rounds: i64,
 }
 
 impl ValueRun {
-    /// One that begins with this reading.
+    /// Starts a run with this reading.
     pub(crate) fn of(first: &AgentReading<'_>) -> Self {
         ValueRun {
             order: first.order,
@@ -37,25 +37,25 @@ impl ValueRun {
         }
     }
 
-    /// After a newer reading.
+    /// The run after a newer reading.
     pub(crate) fn after(self, next: &AgentReading<'_>) -> Self {
-        if self.says_otherwise(next) || self.is_overdue(next) {
+        if self.differs_from(next) || self.is_overdue(next) {
             return ValueRun::of(next);
         }
         ValueRun {
             order: next.order,
             received_at: next.received_at,
-            // Nothing holds since a moment that is still to come, where the database's clock was set back.
+            // Keep `since` out of the future if the database's clock was set back.
             since: self.since.min(next.received_at),
             rounds: self.rounds.saturating_add(1),
             ..self
         }
     }
 
-    /// After an older reading came late. If it says otherwise and was made within the run, all that is certain is
-    /// the newest reading.
-    pub(crate) fn despite(self, late: &AgentReading<'_>) -> Self {
-        if late.order > self.began && self.says_otherwise(late) {
+    /// The run after an older reading arrived late. If that reading lies within the run and has a different value, the
+    /// run restarts at the newest reading.
+    pub(crate) fn after_late(self, late: &AgentReading<'_>) -> Self {
+        if late.order > self.began && self.differs_from(late) {
             return ValueRun {
                 since: self.received_at,
                 began: self.order,
@@ -66,13 +66,13 @@ impl ValueRun {
         self
     }
 
-    /// Whether nobody knew the value any more when this newer reading came.
+    /// Whether the value had expired by the time this newer reading arrived.
     pub(crate) fn is_overdue(&self, next: &AgentReading<'_>) -> bool {
         next.received_at > self.received_at.saturating_add(next.believed_for)
     }
 
-    /// Whether a reading has another value.
-    pub(crate) fn says_otherwise(&self, other: &AgentReading<'_>) -> bool {
+    /// Whether a reading has a different value.
+    pub(crate) fn differs_from(&self, other: &AgentReading<'_>) -> bool {
         self.volume.total_cmp(&other.volume).is_ne()
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     use crate::model::UtcTime;
     use proptest::prelude::*;
 
-    /// Seen each second, and believed for three.
+    /// A reading received at `second` that is valid for three seconds.
     fn reading(epoch: i64, seq: i64, volume: f64, second: i64) -> AgentReading<'static> {
         AgentReading {
             observer: "n",
@@ -102,14 +102,14 @@ mod tests {
             if next.order > run.order {
                 run.after(next)
             } else {
-                run.despite(next)
+                run.after_late(next)
             }
         });
         (run.since, run.rounds)
     }
 
     #[test]
-    fn the_table_of_runs() {
+    fn runs_restart_on_a_new_value_expiry_or_late_contradiction() {
         let [a, b, c] = [1, 2, 3].map(|seq| reading(1, seq, 0.0, seq));
         let up = |seq| reading(1, seq, 1.0, seq);
         for (case, readings, expected) in [
@@ -125,16 +125,16 @@ mod tests {
                 vec![a, b, reading(1, 9, 0.0, 6)],
                 (6, 1),
             ),
-            ("late, and the same", vec![a, c, b], (1, 2)),
-            ("late, and otherwise", vec![a, c, up(2)], (3, 1)),
+            ("late with the same value", vec![a, c, b], (1, 2)),
+            ("late with a different value", vec![a, c, up(2)], (3, 1)),
             ("late from before the run", vec![b, c, up(1)], (2, 2)),
             (
-                "late of this life, and the run is older",
+                "late in this epoch, with a run from the previous one",
                 vec![a, reading(2, 2, 0.0, 4), reading(2, 1, 1.0, 3)],
                 (4, 1),
             ),
             (
-                "late of an earlier life, within the run",
+                "late from an earlier epoch, within the run",
                 vec![a, reading(2, 1, 0.0, 3), up(2)],
                 (3, 1),
             ),
@@ -144,9 +144,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever order they come in: no more is claimed than all of them together say, and in order it is that.
+        /// In any arrival order, the run is never longer than the received readings support. In order, it is exact.
         #[test]
-        fn a_run_never_claims_more_than_was_heard(
+        fn a_run_never_exceeds_the_received_readings(
             volumes in prop::collection::vec(0..2_u8, 1..12),
             order in prop::collection::vec(any::<prop::sample::Index>(), 12),
         ) {
@@ -167,9 +167,9 @@ mod tests {
                 }
                 known.push(rest.swap_remove(pick.index(rest.len())));
                 let (since, rounds) = run(&known);
-                let said = trailing(&known);
-                prop_assert!(said.contains(&since), "{since} {said:?}");
-                prop_assert!(usize::try_from(rounds).unwrap() <= said.len(), "{rounds} {said:?}");
+                let supported = trailing(&known);
+                prop_assert!(supported.contains(&since), "{since} {supported:?}");
+                prop_assert!(usize::try_from(rounds).unwrap() <= supported.len(), "{rounds} {supported:?}");
             }
         }
     }

@@ -10,7 +10,7 @@ use super::fleet::{self, PATH_TIMEOUT};
 use crate::model::{CollectorRow, ObserverRow, UtcTime};
 use crate::storage::database::{Database, with_reader};
 use crate::storage::error::StoreError;
-use crate::storage::plan::rounds::BEAT;
+use crate::storage::plan::rounds::HEARTBEAT_ROUND;
 use crate::storage::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
 use crate::storage::session::{DbSession, Engine, values};
 
@@ -77,7 +77,7 @@ impl ChangeFeed {
     async fn read_changes(&mut self, session: &mut DbSession) -> Result<ChangedHosts, StoreError> {
         let operation = "failed to list hosts whose state changed";
         let text = "SELECT now, (SELECT coalesce(max(id), 0) FROM ha_change) FROM ha_clock";
-        let (now, newest): (i64, i64) = session.ask_one(operation, text, vec![]).await?;
+        let (now, newest): (i64, i64) = session.fetch_one(operation, text, vec![]).await?;
         let mut changed = ChangedHosts::default();
         let floor = self.floor.filter(|floor| *floor <= newest);
         let floor = floor.unwrap_or_else(|| {
@@ -86,7 +86,7 @@ impl ChangeFeed {
             newest
         });
         let rows = match floor < newest {
-            true => (session.ask(operation, CHANGES, values![floor, newest])).await?,
+            true => (session.fetch_all(operation, CHANGES, values![floor, newest])).await?,
             false => Vec::new(),
         };
         self.compare_changes(rows, &mut changed);
@@ -97,7 +97,9 @@ impl ChangeFeed {
             }
         });
 
-        let rows = session.ask(operation, conditions(), values![now]).await?;
+        let rows = session
+            .fetch_all(operation, conditions(), values![now])
+            .await?;
         let before = std::mem::replace(&mut self.conditions, BTreeMap::from_iter(rows));
         let all = before.keys().chain(self.conditions.keys());
         let different = all.filter(|host| before.get(*host) != self.conditions.get(*host));
@@ -133,14 +135,14 @@ impl ChangeFeed {
         let collectors = fleet::collectors(session).await?;
         let text = AssertSqlSafe(format!(
             "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ? \
-             UNION SELECT path.observer FROM ha_path AS path LEFT JOIN ha_round AS beat \
-             ON beat.observer = path.observer AND beat.round = {BEAT} \
+             UNION SELECT path.observer FROM ha_path AS path LEFT JOIN ha_round AS heartbeat \
+             ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
              WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
         ));
         let since = self.listed_at.replace(now).unwrap_or(now);
         let (from, to) = (since.unix_micros(), now.unix_micros());
         let operation = "failed to list hosts with overdue readings";
-        let expired = session.ask(operation, text, values![from, to, to, from, to]);
+        let expired = session.fetch_all(operation, text, values![from, to, to, from, to]);
         Ok(Roster {
             now,
             agents,
@@ -158,12 +160,13 @@ fn conditions() -> AssertSqlSafe<String> {
         "SELECT observer, kind FROM (SELECT who.observer AS observer, CASE WHEN {is_shared} THEN 1 \
          WHEN who.received_at > clock.now THEN 2 WHEN who.received_at >= clock.now - {TIMEOUT} THEN 0 \
          WHEN live.silent_until >= clock.now AND live.silent_since >= who.received_at THEN 3 \
-         WHEN ear.listened_until > who.received_at + {TIMEOUT} AND ear.listened_until > ear.listened_since + {TIMEOUT} \
+         WHEN collector.listened_until > who.received_at + {TIMEOUT} \
+         AND collector.listened_until > collector.listened_since + {TIMEOUT} \
          THEN 4 ELSE 0 END AS kind \
          FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS who {JOINS} \
-         LEFT JOIN ha_collector AS ear ON ear.collector = who.collector \
+         LEFT JOIN ha_collector AS collector ON collector.collector = who.collector \
          WHERE who.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
-         OR {is_shared}) AS judged WHERE kind <> 0"
+         OR {is_shared}) AS classified WHERE kind <> 0"
     ))
 }
 
@@ -181,7 +184,7 @@ mod tests {
             (changed.urgent.concat(), changed.others.concat())
         };
         assert_eq!(poll(&[("a", 3, 3)]), ("a".into(), String::new()));
-        // The change of b became visible late.
+        // Host b's change became visible late.
         let rows = [("a", 4, 3), ("b", 2, 2)];
         assert_eq!(poll(&rows), ("b".into(), "a".into()));
         assert_eq!(poll(&[("a", 4, 0)]), Default::default());

@@ -6,24 +6,24 @@ use crate::model::UtcTime;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, FromRow, SqlRow, values};
 
-/// A sample as Gnocchi is told of it.
+/// A stored sample with the fields that are exported to Gnocchi.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StoredSample {
-    /// Its number.
+    /// The sample's ID.
     pub id: i64,
-    /// What it is about.
+    /// The resource ID.
     pub resource: String,
-    /// Who owns that.
+    /// The user who owns the resource.
     pub user: Option<String>,
-    /// Which project owns that.
+    /// The project that owns the resource.
     pub project: Option<String>,
-    /// What was measured.
+    /// The meter's name.
     pub meter: String,
-    /// In which unit.
+    /// The meter's unit.
     pub unit: Option<String>,
-    /// What came of it.
+    /// The measured value.
     pub volume: Option<f64>,
-    /// When it was taken, or else recorded.
+    /// When the sample was taken, or when it was recorded if it has no timestamp.
     pub taken_at: Option<UtcTime>,
 }
 
@@ -37,24 +37,24 @@ impl FromRow for StoredSample {
             meter: row.read()?,
             unit: row.read()?,
             volume: row.read()?,
-            taken_at: row.read_moment()?,
+            taken_at: row.read_timestamp()?,
         })
     }
 }
 
-/// The numbers of the first and the last sample that there are; 0 if there is none.
+/// Reads the lowest and highest sample ID; 0 if there are no samples.
 pub(crate) async fn sample_range(session: &mut DbSession) -> Result<(i64, i64), StoreError> {
     let text = "SELECT coalesce(min(id), 0), coalesce(max(id), 0) FROM sample";
     session
-        .ask_one("failed to read the sample ID range", text, values![])
+        .fetch_one("failed to read the sample ID range", text, values![])
         .await
 }
 
-/// The next samples behind a number, up to another one.
+/// Reads up to `limit` samples with `after < id <= until`, in ID order.
 pub(crate) async fn samples_between(
     session: &mut DbSession,
     (after, until): (i64, i64),
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<StoredSample>, StoreError> {
     let select = session.engine().select_samples_first();
     let text = format!(
@@ -64,9 +64,9 @@ pub(crate) async fn samples_between(
          JOIN resource ON resource.internal_id = sample.resource_id \
          WHERE sample.id > ? AND sample.id <= ? ORDER BY sample.id LIMIT ?"
     );
-    let values = values![after, until, i64::try_from(most).unwrap_or(i64::MAX)];
+    let values = values![after, until, i64::try_from(limit).unwrap_or(i64::MAX)];
     session
-        .ask(
+        .fetch_all(
             "failed to read samples for export to Gnocchi",
             AssertSqlSafe(text),
             values,

@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
 
-use super::name_lists::ask_for;
+use super::name_lists::fetch_for_names;
 use crate::model::{
     CollectorRow, Fleet, ObserverRow, PathRow, Place, Rival, RoundRow, StateRow, UtcTime, Verdict,
 };
 use crate::storage::error::StoreError;
 use crate::storage::json;
-use crate::storage::plan::rounds::BEAT;
+use crate::storage::plan::rounds::HEARTBEAT_ROUND;
 use crate::storage::schema::conditions::{FUTURE_MICROS_MAX, is_shared};
 use crate::storage::session::{DbSession, FromRow, SqlRow, intact, values};
 
-/// How much of the present is read.
+/// How much of the current state is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// All of it.
+    /// All states.
     Whole,
-    /// The part that says which hosts live and reach their storage: two or three states of each, without metadata. Of
-    /// ten thousand hosts the others are a quarter of a million.
+    /// Only liveness and storage connectivity: two or three states per host, without metadata. With ten thousand hosts,
+    /// this skips a quarter of a million states.
     Brief,
 }
 
@@ -29,19 +29,19 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
     session
         .begin_read("failed to start a transaction to read host states")
         .await?;
-    // Ages are counted from when a question is asked, and of a large fleet the states take seconds: they come last.
+    // Ages are computed when each query runs. The states of a large fleet take seconds to read, so they come last.
     let mut fleet = Fleet {
         now: UtcTime::from_unix_micros(session.now().await?),
         paths: session
-            .ask("failed to read the hosts' publisher URLs", paths(), vec![])
+            .fetch_all("failed to read the hosts' publisher URLs", paths(), vec![])
             .await?,
         rounds: session
-            .ask("failed to read instance polling rounds", ROUNDS, vec![])
+            .fetch_all("failed to read instance polling rounds", ROUNDS, vec![])
             .await?,
         observers: agents(session).await?,
         collectors: collectors(session).await?,
         states: session
-            .ask("failed to read current host states", states(extent), vec![])
+            .fetch_all("failed to read current host states", states(extent), vec![])
             .await?,
     };
     session
@@ -52,7 +52,7 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
 }
 
 fn sort(fleet: &mut Fleet) {
-    // Mostly they are in this order, and an engine that was asked for it would sort them all the same.
+    // The rows usually arrive in this order, but `ORDER BY` would make the engine sort them anyway.
     fleet.states.sort_by(|a, b| {
         let [a, b] = [a, b].map(|row| (&row.observer, &row.meter, &row.resource_id));
         a.cmp(&b)
@@ -67,45 +67,45 @@ fn sort(fleet: &mut Fleet) {
 /// The position of a fleet snapshot, from which later changes can be read.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeCursor {
-    /// The newest change that it has seen.
+    /// The ID of the newest change that the snapshot includes.
     change: i64,
-    /// When it was, by the database's clock.
+    /// When the snapshot was taken, by the database's clock.
     at: UtcTime,
 }
 
 /// The changes since a fleet snapshot.
 #[derive(Debug)]
 pub struct FleetChanges {
-    /// All that those say who have news, and every collector.
+    /// All rows of the hosts that changed, and every collector.
     pub fleet: Fleet,
-    /// Where the next question begins.
+    /// The cursor for the next call.
     pub mark: ChangeCursor,
 }
 
-/// How long after it is overdue a host may still turn out to be silent, in microseconds: first its collector has to have
-/// listened for long enough.
+/// How long after becoming overdue a host may still turn silent, in microseconds. Its collector must first have been
+/// listening for long enough.
 const SILENT_WITHIN: i64 = 3_000_000;
 
-/// The most changes that are read at once to find out who has news. A host that loses its storage makes some ten.
-const NEWS_ROWS_MAX: i64 = 4096;
+/// The maximum number of changes read at once to find the changed hosts. A host that loses its storage makes about ten.
+const CHANGE_ROWS_MAX: i64 = 4096;
 
-/// Where a look that begins now is.
-pub(crate) async fn news_mark(session: &mut DbSession) -> Result<ChangeCursor, StoreError> {
+/// Reads the cursor for a snapshot that starts now.
+pub(crate) async fn change_cursor(session: &mut DbSession) -> Result<ChangeCursor, StoreError> {
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
     Ok(ChangeCursor {
         change: session
-            .ask_one("failed to read the latest state change", text, vec![])
+            .fetch_one("failed to read the latest state change", text, vec![])
             .await?,
         at: UtcTime::from_unix_micros(session.now().await?),
     })
 }
 
-/// Reads those alone who say something else than before, or whose heartbeat is overdue since, but no more than so many. Of
-/// further changes the next question learns; further silent hosts are left to the next look at the whole fleet.
-pub(crate) async fn news(
+/// Reads up to `limit` hosts that changed or whose heartbeat became overdue since the cursor. Further changes are
+/// returned by the next call; further silent hosts appear only in the next full snapshot.
+pub(crate) async fn changes_since(
     session: &mut DbSession,
     since: ChangeCursor,
-    most: usize,
+    limit: usize,
 ) -> Result<FleetChanges, StoreError> {
     session
         .begin_read("failed to start a transaction to read state changes")
@@ -115,13 +115,13 @@ pub(crate) async fn news(
         ..since
     };
     let text = "SELECT id, observer FROM ha_change WHERE id > ? ORDER BY id LIMIT ?";
-    let values = values![since.change, NEWS_ROWS_MAX];
+    let values = values![since.change, CHANGE_ROWS_MAX];
     let changes: Vec<(i64, String)> = session
-        .ask("failed to list hosts whose state changed", text, values)
+        .fetch_all("failed to list hosts whose state changed", text, values)
         .await?;
     let mut observers = BTreeSet::new();
     for (id, observer) in changes {
-        if observers.len() == most && !observers.contains(&observer) {
+        if observers.len() == limit && !observers.contains(&observer) {
             break;
         }
         observers.insert(observer);
@@ -130,10 +130,10 @@ pub(crate) async fn news(
     let text = "SELECT observer FROM ha_round WHERE round = ? \
          AND received_at + believed_for >= ? AND received_at + believed_for < ? LIMIT ?";
     let from = since.at.unix_micros().saturating_sub(SILENT_WITHIN);
-    let room = i64::try_from(most - observers.len()).unwrap_or(0);
-    let values = values![BEAT, from, mark.at.unix_micros(), room];
+    let remaining = i64::try_from(limit - observers.len()).unwrap_or(0);
+    let values = values![HEARTBEAT_ROUND, from, mark.at.unix_micros(), remaining];
     let overdue: Vec<String> = session
-        .ask("failed to list hosts with overdue readings", text, values)
+        .fetch_all("failed to list hosts with overdue readings", text, values)
         .await?;
     observers.extend(overdue);
     let fleet = read_some(session, mark.at, &Vec::from_iter(observers)).await?;
@@ -168,11 +168,11 @@ async fn read_some(
     let operation = "failed to read current host states";
     let mut fleet = Fleet {
         now,
-        paths: ask_for(session, operation, &paths, names).await?,
-        rounds: ask_for(session, operation, &rounds, names).await?,
-        observers: ask_for(session, operation, &observers, names).await?,
+        paths: fetch_for_names(session, operation, &paths, names).await?,
+        rounds: fetch_for_names(session, operation, &rounds, names).await?,
+        observers: fetch_for_names(session, operation, &observers, names).await?,
         collectors: collectors(session).await?,
-        states: ask_for(session, operation, &states, names).await?,
+        states: fetch_for_names(session, operation, &states, names).await?,
     };
     sort(&mut fleet);
     Ok(fleet)
@@ -191,25 +191,25 @@ fn of_names() -> [String; 4] {
 
 pub(super) async fn collectors(session: &mut DbSession) -> Result<Vec<CollectorRow>, StoreError> {
     session
-        .ask("failed to list collectors", COLLECTORS, vec![])
+        .fetch_all("failed to list collectors", COLLECTORS, vec![])
         .await
 }
 
 /// Reads every agent's record.
 pub(super) async fn agents(session: &mut DbSession) -> Result<Vec<ObserverRow>, StoreError> {
     session
-        .ask("failed to list reporting hosts", observers(), vec![])
+        .fetch_all("failed to list reporting hosts", observers(), vec![])
         .await
 }
 
-/// Reads all that one observer says.
+/// Reads all states of one observer.
 pub(crate) async fn states_of(
     session: &mut DbSession,
     observer: &str,
 ) -> Result<Vec<StateRow>, StoreError> {
     let text = states_where("metadata, paths", "observer = ?");
     session
-        .ask(
+        .fetch_all(
             "failed to read the host's current state",
             text,
             values![observer],
@@ -219,7 +219,7 @@ pub(crate) async fn states_of(
 
 fn states(extent: Extent) -> SqlStr {
     let (metadata, which) = match extent {
-        // The condition keeps SQLite on the table itself, which is in the order of observers.
+        // This condition makes SQLite use the primary key, which is ordered by observer.
         Extent::Whole => ("metadata, paths", "observer >= ''"),
         Extent::Brief => (
             "'{}', '[]'",
@@ -274,17 +274,17 @@ impl FromRow for StateRow {
     }
 }
 
-/// How long after its last delivery a path is overdue, given the heartbeat's round as `beat`.
-pub(super) const PATH_TIMEOUT: &str = "coalesce(beat.believed_for, 90000000)";
+/// How long after its last delivery a path is overdue, given the heartbeat's round as `heartbeat`.
+pub(super) const PATH_TIMEOUT: &str = "coalesce(heartbeat.believed_for, 90000000)";
 
-/// When each path was last heard, and whether that is within the time for which the observer's heartbeat is believed, or
-/// without one a reading that declares no interval.
+/// The query for each path's age and freshness. A path is fresh within the timeout of the observer's heartbeat, or
+/// without a heartbeat, that of a reading that declares no interval.
 fn paths() -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
          BETWEEN clock.now - {PATH_TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} \
-         FROM ha_clock AS clock CROSS JOIN ha_path AS path LEFT JOIN ha_round AS beat \
-         ON beat.observer = path.observer AND beat.round = {BEAT}"
+         FROM ha_clock AS clock CROSS JOIN ha_path AS path LEFT JOIN ha_round AS heartbeat \
+         ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND}"
     ))
     .into_sql_str()
 }
@@ -349,9 +349,9 @@ impl FromRow for ObserverRow {
     }
 }
 
-const COLLECTORS: &str = "SELECT ear.collector, (clock.now - ear.sent_at) / 1e6, ear.hosts, \
-     (ear.stored_at - ear.sent_at) / 1e6, ear.refused \
-     FROM ha_clock AS clock CROSS JOIN ha_collector AS ear ORDER BY ear.collector";
+const COLLECTORS: &str = "SELECT collector.collector, (clock.now - collector.sent_at) / 1e6, collector.hosts, \
+     (collector.stored_at - collector.sent_at) / 1e6, collector.refused \
+     FROM ha_clock AS clock CROSS JOIN ha_collector AS collector ORDER BY collector.collector";
 
 impl FromRow for CollectorRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
@@ -369,15 +369,15 @@ impl FromRow for CollectorRow {
     }
 }
 
-/// How many of the newest samples are looked at for clocks that are off: some seconds of a large fleet, and
-/// minutes of a small one.
+/// How many of the newest samples are checked for clock skew: seconds' worth in a large fleet, minutes' worth in a
+/// small one.
 const NEWEST_SAMPLES: i64 = 50_000;
 
-/// How old such a sample may be, in seconds: two intervals of the original deployment, and a batch.
+/// The maximum age of a sample used for clock skew, in seconds: two intervals of the original deployment, plus a batch.
 const RECENT_SECONDS: f64 = 90.0;
 
-/// By how many seconds the clock of each host that was heard just now seems to be behind the database's, as
-/// history has it. A host whose clock is off by minutes moves no state, and is nowhere else.
+/// Estimates from history how many seconds each recently seen host's clock lags the database's. A host whose clock is
+/// off by minutes updates no state, so it appears only in history.
 pub(crate) async fn clocks_in_history(
     session: &mut DbSession,
 ) -> Result<BTreeMap<String, f64>, StoreError> {
@@ -386,21 +386,21 @@ pub(crate) async fn clocks_in_history(
          JOIN resource ON resource.internal_id = sample.resource_id \
          WHERE sample.id > (SELECT max(id) FROM sample) - ? \
          AND meter.name IN ('compute.heartbeat', 'storage_connectivity') ORDER BY sample.id";
-    let ask = session.ask(
+    let fetch = session.fetch_all(
         "failed to read the latest samples",
         text,
         values![NEWEST_SAMPLES],
     );
-    let found: Vec<(String, Option<String>, Option<String>)> = ask.await?;
+    let found: Vec<(String, Option<String>, Option<String>)> = fetch.await?;
     let now = UtcTime::from_unix_micros(session.now().await?);
     let engine = session.engine();
     let behind = found.into_iter().filter_map(|(host, taken, recorded)| {
-        let taken = engine.read_moment(&taken?)?;
-        let recorded = engine.read_moment(&recorded?)?;
+        let taken = engine.read_timestamp(&taken?)?;
+        let recorded = engine.read_timestamp(&recorded?)?;
         let is_recent = now.seconds_since(recorded) < RECENT_SECONDS;
         is_recent.then(|| (host, recorded.seconds_since(taken)))
     });
-    // In the order of their numbers, so that the last one of each stays.
+    // The rows are in ID order, so each host's newest sample wins.
     Ok(behind.collect())
 }
 
@@ -410,9 +410,9 @@ mod tests {
     use crate::storage::schema::view::views;
     use crate::storage::session::Engine;
 
-    /// The present of hosts is found by the index of meters, and what is read beside each row is looked up.
+    /// States are found through an index, and every joined row is a key lookup.
     #[tokio::test]
-    async fn the_present_is_read_by_its_indexes() {
+    async fn current_state_queries_use_indexes() {
         use sqlx::{Connection, Row, raw_sql};
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await

@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, FromRow, SqlRow};
 
-/// For how long a key counts as used, in seconds: an agent that is down for a night has no new one yet.
+/// How long a key counts as in use, in seconds. An agent that is down overnight has not switched to a new key yet.
 const USED_SECONDS: f64 = 24.0 * 3600.0;
 
-/// That a host proved itself by a key.
+/// A record that a host authenticated with a key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HostKeyUse {
     /// The host.
     pub host: String,
     /// The key's number.
     pub number: u32,
-    /// How long ago it first did.
+    /// How long ago the host first used the key.
     pub first_seconds_ago: f64,
-    /// How long ago it last did, to a minute.
+    /// How long ago the host last used the key, accurate to a minute.
     pub last_seconds_ago: f64,
 }
 
@@ -34,16 +34,16 @@ impl FromRow for HostKeyUse {
     }
 }
 
-/// All of them but those of number 0, which is the key that the fleet's secret yields.
+/// Reads all key uses, except those of key 0, which is derived from the shared secret.
 pub(crate) async fn uses(session: &mut DbSession) -> Result<Vec<HostKeyUse>, StoreError> {
     let text = "SELECT observer, number, (now - first_used_at) / 1e6, (now - last_used_at) / 1e6 \
          FROM ha_host_key CROSS JOIN ha_clock WHERE number > 0 ORDER BY observer, number";
     session
-        .ask("failed to read host key usage", text, vec![])
+        .fetch_all("failed to read host key usage", text, vec![])
         .await
 }
 
-/// Who needs each key: every host has need of the newest alone that it uses.
+/// Lists the hosts that need each key. A host needs only the newest key that it recently used.
 pub fn users(uses: Vec<HostKeyUse>) -> BTreeMap<u32, Vec<String>> {
     let uses = uses.into_iter();
     let uses = uses.filter(|used| used.last_seconds_ago < USED_SECONDS);

@@ -59,7 +59,7 @@ impl Database {
 
     /// The cursor from which [`Database::news`] reports later changes.
     pub async fn news_mark(&self) -> Result<ChangeCursor, StoreError> {
-        with_reader!(self, |session| fleet::news_mark(session))
+        with_reader!(self, |session| fleet::change_cursor(session))
     }
 
     /// The state of up to `limit` hosts that changed since the cursor. On a large fleet this is far
@@ -69,7 +69,7 @@ impl Database {
         since: ChangeCursor,
         limit: usize,
     ) -> Result<FleetChanges, StoreError> {
-        with_reader!(self, |session| fleet::news(session, since, limit))
+        with_reader!(self, |session| fleet::changes_since(session, since, limit))
     }
 
     /// All states reported by one observer, as in [`Database::fleet`].
@@ -83,8 +83,8 @@ impl Database {
         with_reader!(self, |session| fleet::clocks_in_history(session))
     }
 
-    /// State changes in a time range, oldest first, optionally for one observer. At limit the newest
-    /// [`CHANGES_MAX`] are returned.
+    /// State changes in a time range, oldest first, optionally for one observer. At most the newest [`CHANGES_MAX`] are
+    /// returned.
     pub async fn changes(
         &self,
         range: (UtcTime, UtcTime),

@@ -7,13 +7,13 @@ use sqlx::AssertSqlSafe;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, FromRow, SqlValue};
 
-/// The most names in one statement. It is a power of two, and below the length at which MariaDB turns a list into a
-/// subquery.
+/// The maximum number of names in one statement. It is a power of two, and below the length at which MariaDB turns a
+/// list into a subquery.
 pub(in crate::storage) const NAMES_MAX: usize = 256;
 
 /// Runs a query in which `(*)` stands for a list of names. Lists are padded to a power of two, so that few
 /// statements are prepared.
-pub(in crate::storage) async fn ask_for<T: FromRow>(
+pub(in crate::storage) async fn fetch_for_names<T: FromRow>(
     session: &mut DbSession,
     operation: &'static str,
     text: &str,
@@ -25,7 +25,7 @@ pub(in crate::storage) async fn ask_for<T: FromRow>(
         let marks = Vec::from_iter(iter::repeat_n("?", count)).join(",");
         let text = AssertSqlSafe(text.replace("(*)", &format!("({marks})")));
         let values = chunk.iter().cycle().take(count).map(SqlValue::from);
-        rows.extend(session.ask(operation, text, values.collect()).await?);
+        rows.extend(session.fetch_all(operation, text, values.collect()).await?);
     }
     Ok(rows)
 }

@@ -4,10 +4,11 @@ use crate::model::{NovaEvent, NovaNotification, UtcTime};
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, FromRow, SqlRow, values};
 
-/// The most that are read at once: the evacuation of a hundred full hosts. Of more the newest are read.
+/// The maximum number of notifications read at once: enough for the evacuation of a hundred full hosts. Beyond it, the
+/// newest are returned.
 const NOTIFICATIONS_MAX: i64 = 10_000;
 
-/// Reads those that were sent from one moment to another.
+/// Reads the notifications sent in a time range, newest first.
 pub(crate) async fn read(
     session: &mut DbSession,
     (from, to): (UtcTime, UtcTime),
@@ -15,12 +16,12 @@ pub(crate) async fn read(
     let text = "SELECT event, message_id, sent_at, host, destination, instance_id, display_name, reason \
          FROM ha_notification WHERE sent_at >= ? AND sent_at < ? ORDER BY sent_at DESC LIMIT ?";
     let values = values![from.unix_micros(), to.unix_micros(), NOTIFICATIONS_MAX];
-    let ask = session.ask("failed to read Nova notifications", text, values);
-    let found: Vec<Option<NovaNotification>> = ask.await?;
+    let fetch = session.fetch_all("failed to read Nova notifications", text, values);
+    let found: Vec<Option<NovaNotification>> = fetch.await?;
     Ok(found.into_iter().flatten().collect())
 }
 
-/// None for what a later version keeps.
+/// Yields None for an event type that only a later version knows.
 impl FromRow for Option<NovaNotification> {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let name: String = row.read()?;

@@ -31,11 +31,11 @@ async fn reported_addresses(
     session: &mut DbSession,
 ) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
     // Starting from ha_observer makes this one primary key lookup per host.
-    let text = "SELECT who.observer, state.metadata FROM ha_observer AS who CROSS JOIN ha_state AS state \
-         WHERE state.observer = who.observer AND state.meter = 'compute.host' \
-         AND state.resource_id = who.observer";
-    let ask = session.ask("failed to read the hosts' addresses", text, vec![]);
-    let rows: Vec<(String, String)> = ask.await?;
+    let text = "SELECT agent.observer, state.metadata FROM ha_observer AS agent CROSS JOIN ha_state AS state \
+         WHERE state.observer = agent.observer AND state.meter = 'compute.host' \
+         AND state.resource_id = agent.observer";
+    let fetch = session.fetch_all("failed to read the hosts' addresses", text, vec![]);
+    let rows: Vec<(String, String)> = fetch.await?;
     let hosts = rows.into_iter().map(|(host, metadata)| {
         let metadata: HostMetadata = serde_json::from_str(&metadata).unwrap_or_default();
         (host, metadata.addresses)
@@ -46,9 +46,9 @@ async fn reported_addresses(
 async fn keyed_controllers(session: &mut DbSession) -> Result<BTreeSet<String>, StoreError> {
     let what = "failed to read the collectors' hosts";
     let text = "SELECT collector FROM ha_collector";
-    let collectors: Vec<String> = session.ask(what, text, vec![]).await?;
+    let collectors: Vec<String> = session.fetch_all(what, text, vec![]).await?;
     let text = "SELECT observer FROM ha_host_key WHERE number > 0";
-    let keyed: Vec<String> = session.ask(what, text, vec![]).await?;
+    let keyed: Vec<String> = session.fetch_all(what, text, vec![]).await?;
     // A collector's name is HOST or HOST:PORT.
     let hosts = collectors.iter().filter_map(|name| name.split(':').next());
     let hosts: BTreeSet<&str> = hosts.collect();

@@ -12,17 +12,17 @@ use crate::query::{Comparison, Condition, Field, Filter, GROUPS, Literal, Row};
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, Engine, FromRow, SqlRow, SqlValue, values};
 
-/// How many samples are read at a time.
+/// The maximum number of samples per page.
 const SAMPLES_MAX: u64 = 1000;
 
-/// How many resources are looked at together. Each may have some rows and dozens of meters.
+/// The maximum number of resources per page. Each may have several rows and dozens of meters.
 const RESOURCES_MAX: i64 = 256;
 
-/// Samples with their meters and resources; conditions follow.
+/// Joins samples with their meters and resources. Callers append conditions.
 const JOINED: &str = "FROM sample JOIN meter ON meter.id = sample.meter_id \
      JOIN resource ON resource.internal_id = sample.resource_id WHERE 1 = 1";
 
-/// How far the reading of samples has come.
+/// A pagination cursor for samples.
 #[derive(Debug, Clone)]
 pub struct Samples {
     left: u64,
@@ -31,18 +31,18 @@ pub struct Samples {
 
 #[derive(Debug, Clone)]
 enum Position {
-    /// At the newest one.
+    /// Before the newest sample.
     Newest,
-    /// Behind a sample of that moment, as its table holds it, and with that id.
-    Behind(String, i64),
-    /// Among those that were never dated, behind an id.
+    /// After the sample with this timestamp, in the table's format, and this ID.
+    After(String, i64),
+    /// Among the samples without a timestamp, after this ID.
     Undated(i64),
-    /// Behind the last one.
+    /// After the last sample.
     End,
 }
 
 impl Samples {
-    /// From the newest one on, so many at most.
+    /// Creates a cursor that yields up to `limit` samples, newest first.
     pub fn newest(limit: u64) -> Self {
         Samples {
             left: limit,
@@ -51,10 +51,10 @@ impl Samples {
     }
 }
 
-/// How far the reading of resources has come, in the order of their ids.
+/// A pagination cursor for resources, in ID order.
 #[derive(Debug, Clone, Default)]
 pub struct Resources {
-    behind: Option<String>,
+    after: Option<String>,
 }
 
 /// Reads the next page of samples.
@@ -71,9 +71,9 @@ pub(crate) async fn samples(
     };
     while page.left > 0 {
         let (conditions, mut values) = conditions(filter, session.engine());
-        let behind = match &page.position {
+        let after = match &page.position {
             Position::Newest => "sample.timestamp IS NOT NULL",
-            Position::Behind(moment, id) => {
+            Position::After(moment, id) => {
                 values.extend(values![moment, moment, *id]);
                 "sample.timestamp <= ? AND (sample.timestamp < ? OR sample.id < ?)"
             }
@@ -89,18 +89,18 @@ pub(crate) async fn samples(
             "{select} sample.id, sample.timestamp, resource.resource_id, meter.name, meter.type, \
              sample.volume, meter.unit, sample.timestamp, sample.recorded_at, resource.user_id, \
              resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
-             {JOINED}{conditions} AND {behind} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
+             {JOINED}{conditions} AND {after} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
         );
-        let ask = session.ask("failed to query samples", AssertSqlSafe(text), values);
-        let found: Vec<SampleRow> = ask.await?;
+        let fetch = session.fetch_all("failed to query samples", AssertSqlSafe(text), values);
+        let found: Vec<SampleRow> = fetch.await?;
         let count = u64::try_from(found.len()).unwrap_or(u64::MAX);
         page.left -= count.min(page.left);
         page.position = match (found.last(), &page.position) {
             (Some(last), _) if count == size => match &last.timestamp {
-                Some(timestamp) => Position::Behind(timestamp.clone(), last.id),
+                Some(timestamp) => Position::After(timestamp.clone(), last.id),
                 None => Position::Undated(last.id),
             },
-            (_, Position::Newest | Position::Behind(..)) => Position::Undated(i64::MAX),
+            (_, Position::Newest | Position::After(..)) => Position::Undated(i64::MAX),
             (_, Position::Undated(_) | Position::End) => Position::End,
         };
         if !found.is_empty() {
@@ -122,7 +122,7 @@ impl FromRow for SampleRow {
         let (id, timestamp) = (row.read()?, row.read()?);
         let mut cells = TextRow::<3>::from_row(row)?.0.to_vec();
         cells.extend([row.read::<Option<f64>>()?.into(), text(row)?]);
-        cells.extend([row.read_moment()?.into(), row.read_moment()?.into()]);
+        cells.extend([row.read_timestamp()?.into(), row.read_timestamp()?.into()]);
         cells.extend(TextRow::<5>::from_row(row)?.0);
         Ok(SampleRow {
             id,
@@ -136,7 +136,7 @@ fn text(row: &mut SqlRow<'_>) -> Result<Value, StoreError> {
     row.read::<Option<String>>().map(Value::from)
 }
 
-/// A row of texts.
+/// A row of text columns.
 struct TextRow<const N: usize>([Value; N]);
 
 impl<const N: usize> FromRow for TextRow<N> {
@@ -149,13 +149,13 @@ impl<const N: usize> FromRow for TextRow<N> {
     }
 }
 
-/// Reads the meters of the next resources, each as its newest sample has it, if the filter means that.
+/// Reads the meters of the next page of resources whose newest sample matches the filter.
 pub(crate) async fn meters(
     session: &mut DbSession,
     filter: &Filter,
     page: &mut Resources,
 ) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some([behind, until]) = next_resources(session, page).await? else {
+    let Some([after, until]) = next_resources(session, page).await? else {
         return Ok(None);
     };
     let (conditions, more) = conditions(filter, session.engine());
@@ -175,36 +175,37 @@ pub(crate) async fn meters(
          JOIN resource ON resource.internal_id = sample.resource_id WHERE ranked.nth = 1{conditions} \
          ORDER BY resource.resource_id, meter.name, meter.id"
     );
-    let values = [values![behind, until], more].concat();
+    let values = [values![after, until], more].concat();
     let found: Vec<TextRow<7>> = session
-        .ask("failed to query meters", AssertSqlSafe(text), values)
+        .fetch_all("failed to query meters", AssertSqlSafe(text), values)
         .await?;
     Ok(Some(found.into_iter().map(|row| row.0.into()).collect()))
 }
 
-/// Reads the next resources.
+/// Reads the next page of resources.
 pub(crate) async fn resources(
     session: &mut DbSession,
     filter: &Filter,
     page: &mut Resources,
 ) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some([behind, until]) = next_resources(session, page).await? else {
+    let Some([after, until]) = next_resources(session, page).await? else {
         return Ok(None);
     };
     let engine = session.engine();
     let (conditions, mut values) = conditions(filter, engine);
-    values.extend(values![behind, until]);
+    values.extend(values![after, until]);
     let text = format!(
         "SELECT resource.resource_id, min(sample.timestamp), max(sample.timestamp) {JOINED}{conditions} \
          AND resource.resource_id > ? AND resource.resource_id <= ? \
          GROUP BY resource.resource_id ORDER BY resource.resource_id"
     );
     let operation = "failed to query resources";
-    let found: Vec<(String, Option<String>, Option<String>)> =
-        session.ask(operation, AssertSqlSafe(text), values).await?;
+    let found: Vec<(String, Option<String>, Option<String>)> = session
+        .fetch_all(operation, AssertSqlSafe(text), values)
+        .await?;
     let mut rows = Vec::with_capacity(found.len());
     for (resource, first, last) in found {
-        // What its newest sample says of it; none may have a date.
+        // Take the attributes from the resource's newest sample. Its samples may all lack a timestamp.
         let of_last = last.as_ref().map_or("", |_| " AND sample.timestamp = ?");
         let text = format!(
             "SELECT resource.source_id, resource.user_id, resource.project_id, \
@@ -213,12 +214,13 @@ pub(crate) async fn resources(
         );
         let mut values = values![&resource];
         values.extend(last.as_deref().map(SqlValue::from));
-        let ask = session.ask(operation, AssertSqlSafe(text), values);
-        let found: Vec<TextRow<4>> = ask.await?;
+        let fetch = session.fetch_all(operation, AssertSqlSafe(text), values);
+        let found: Vec<TextRow<4>> = fetch.await?;
         let Some(TextRow([source, user, project, metadata])) = found.into_iter().next() else {
             continue;
         };
-        let moment = |text: Option<String>| text.and_then(|text| engine.read_moment(&text)).into();
+        let moment =
+            |text: Option<String>| text.and_then(|text| engine.read_timestamp(&text)).into();
         let resource = Value::from(resource);
         rows.push(vec![
             resource,
@@ -233,21 +235,21 @@ pub(crate) async fn resources(
     Ok(Some(rows))
 }
 
-/// The next resources: the id behind which they come and the last one.
+/// Advances the cursor and returns the next page's resource ID range, which excludes its start and includes its end.
 async fn next_resources(
     session: &mut DbSession,
     page: &mut Resources,
 ) -> Result<Option<[String; 2]>, StoreError> {
-    let behind = page.behind.clone().unwrap_or_default();
+    let after = page.after.clone().unwrap_or_default();
     let text = "SELECT max(resource_id) FROM (SELECT DISTINCT resource_id FROM resource \
          WHERE resource_id > ? ORDER BY resource_id LIMIT ?) AS span";
-    let values = values![&behind, RESOURCES_MAX];
+    let values = values![&after, RESOURCES_MAX];
     let until: Option<String> = session
-        .ask_one("failed to list resources", text, values)
+        .fetch_one("failed to list resources", text, values)
         .await?;
     Ok(until.map(|until| {
-        page.behind = Some(until.clone());
-        [behind, until]
+        page.after = Some(until.clone());
+        [after, until]
     }))
 }
 
@@ -270,7 +272,7 @@ pub(crate) async fn statistics(
     let (conditions, more) = conditions(filter, engine);
     let (period, dated, values) = match periods {
         Some((start, length)) => {
-            // In whole numbers: julianday() would round a moment into the wrong period.
+            // Use integer arithmetic: `julianday()` could round a timestamp into the wrong period.
             let period = engine.choose(
                 "(CAST(strftime('%s', substr(sample.timestamp, 1, 19)) AS INTEGER) * 1000000 \
                  + CAST(substr(sample.timestamp || '000000', 21, 6) AS INTEGER) - ?) / ?",
@@ -286,7 +288,7 @@ pub(crate) async fn statistics(
             true => column(field),
             false => "''",
         });
-    // Without a volume there is nothing to say.
+    // Groups without any volume are omitted.
     let text = format!(
         "SELECT {period} AS nth, meter.unit AS unit, {resource} AS by_resource, {user} AS by_user, \
          {project} AS by_project, {source} AS by_source, \
@@ -296,17 +298,17 @@ pub(crate) async fn statistics(
          HAVING count(sample.volume) > 0 \
          ORDER BY nth, by_resource, by_user, by_project, by_source, unit"
     );
-    let ask = session.ask(
+    let fetch = session.fetch_all(
         "failed to query sample statistics",
         AssertSqlSafe(text),
         values,
     );
-    let found: Vec<Sums> = ask.await?;
+    let found: Vec<Sums> = fetch.await?;
     let rows = found.into_iter().map(|sums| sums.cells(periods, groups));
     Ok(rows.collect())
 }
 
-/// When the first period begins: where the filter does, or else with the first sample.
+/// The start of the first period: the filter's lower time bound, or else the first sample's timestamp.
 async fn first_period(
     session: &mut DbSession,
     filter: &Filter,
@@ -321,13 +323,13 @@ async fn first_period(
     let engine = session.engine();
     let (conditions, values) = conditions(filter, engine);
     let text = format!("SELECT min(sample.timestamp) {JOINED}{conditions}");
-    let ask = session.ask_one(
+    let fetch = session.fetch_one(
         "failed to query sample statistics",
         AssertSqlSafe(text),
         values,
     );
-    let first: Option<String> = ask.await?;
-    Ok(first.and_then(|first| engine.read_moment(&first)))
+    let first: Option<String> = fetch.await?;
+    Ok(first.and_then(|first| engine.read_timestamp(&first)))
 }
 
 /// Statistics of a group in a period.
@@ -335,7 +337,7 @@ struct Sums {
     nth: i64,
     unit: Value,
     by: [Value; 4],
-    /// The greatest and the least volume, the average and the sum.
+    /// The maximum, minimum, average and sum of the volumes.
     volumes: [Option<f64>; 4],
     count: i64,
     first: Option<UtcTime>,
@@ -350,14 +352,14 @@ impl FromRow for Sums {
             by: TextRow::from_row(row)?.0,
             volumes: [row.read()?, row.read()?, row.read()?, row.read()?],
             count: row.read()?,
-            first: row.read_moment()?,
-            last: row.read_moment()?,
+            first: row.read_timestamp()?,
+            last: row.read_timestamp()?,
         })
     }
 }
 
 impl Sums {
-    /// In the order of [`crate::query::STATISTICS`].
+    /// Returns the cells in the order of [`crate::query::STATISTICS`].
     fn cells(self, periods: Option<(i64, i64)>, groups: &[Field]) -> Row {
         let Sums { first, last, .. } = self;
         let (period, start, end) = match periods {
@@ -386,7 +388,8 @@ impl Sums {
     }
 }
 
-/// A filter as conditions on `sample`, `meter` and `resource`, each of which begins with AND, and their values.
+/// Translates a filter into SQL conditions on `sample`, `meter` and `resource`, each beginning with `AND`, and their
+/// parameters.
 fn conditions(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
     let (mut text, mut values) = (String::new(), Vec::new());
     for condition in &filter.conditions {
@@ -398,7 +401,7 @@ fn conditions(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
             }
             Condition::Taken(comparison, at) => {
                 text.push_str(&format!("sample.timestamp {} ?", operator(*comparison)));
-                values.push(engine.moment(*at).into());
+                values.push(engine.format_time(*at).into());
             }
             Condition::Metadata(key, comparison, value) => {
                 let (table, value): (_, Option<SqlValue>) = match value {

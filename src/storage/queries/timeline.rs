@@ -8,23 +8,25 @@ use crate::storage::error::StoreError;
 use crate::storage::plan::identity::CONFLICT;
 use crate::storage::session::{DbSession, FromRow, SqlRow, values};
 
-/// The most changes that are read at once: those of a fleet of a thousand hosts that lost its storage and got it back. Of more the
-/// newest are read.
+/// The maximum number of changes read at once: enough for a thousand hosts that lose and regain their storage. Beyond
+/// it, the newest are returned.
 pub const CHANGES_MAX: i64 = 50_000;
 
-/// How much earlier a loss may have begun that is told with its beginning, in seconds: history is kept for so long by default.
+/// How far before the requested range to search for the start of a loss, in seconds: the default history retention.
 const LOSSES_SECONDS: f64 = 604_800.0;
 
-/// Reads what came to be known from one moment to another and how instances changed, the oldest first; of one observer if one is named.
-/// What each host said again after a pause would be most of it, and is left out. Before, after and among them come those by
-/// which something was lost or came back, so that what lasted then has its beginning and its end.
+/// Reads the changes for a timeline, oldest first, optionally for one observer.
+///
+/// Within the range, these are new states and instance state changes. Unchanged values that were reported again after a
+/// gap would dominate, and are omitted. Losses and recoveries are also read from before and after the range, so that an
+/// overlapping outage has its start and end.
 pub(crate) async fn read(
     session: &mut DbSession,
     (from, to): (UtcTime, UtcTime),
     observer: Option<&str>,
 ) -> Result<Vec<ChangeRow>, StoreError> {
-    // Each has an index that leads to its rows alone.
-    let (whose, mut values) = match observer {
+    // Both variants of the query have a matching index.
+    let (observer_condition, mut values) = match observer {
         Some(observer) => ("observer = ? AND ", values![observer]),
         None => ("", values![]),
     };
@@ -37,19 +39,19 @@ pub(crate) async fn read(
     ]);
     let text = format!(
         "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
-         WHERE {whose}since >= ? AND (since >= ? AND since < ? \
+         WHERE {observer_condition}since >= ? AND (since >= ? AND since < ? \
          AND (before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume) \
          OR meter IN ('compute.heartbeat', '{CONFLICT}', '{LOST_STORAGE}') \
          OR meter IN ('storage_connectivity', 'hypervisor.connectivity') AND (volume = 0 OR before_volume = 0) \
          OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
          ORDER BY since DESC, id DESC LIMIT ?"
     );
-    let ask = session.ask(
+    let fetch = session.fetch_all(
         "failed to read state changes",
         sqlx::AssertSqlSafe(text),
         values,
     );
-    let mut changes: Vec<ChangeRow> = ask.await?;
+    let mut changes: Vec<ChangeRow> = fetch.await?;
     changes.reverse();
     Ok(without_contested(changes))
 }
@@ -104,34 +106,35 @@ impl FromRow for ChangeRow {
     }
 }
 
-/// The most figures that are read at once: those of four gateways over a day.
+/// The maximum number of measurements read at once: one day's worth for four gateways.
 const FIGURES_MAX: i64 = 25_000;
 
-/// Reads loss and round trip of each gateway of a host from history, the oldest first: of so many samples one.
+/// Reads the loss ratio and round-trip time of each of a host's gateways from history, oldest first, keeping one sample
+/// in `step`.
 pub(crate) async fn figures(
     session: &mut DbSession,
     host: &str,
     (from, to): (UtcTime, UtcTime),
-    of: i64,
+    step: i64,
 ) -> Result<Vec<FigureRow>, StoreError> {
     let engine = session.engine();
     let text = "SELECT meter.name, resource.resource_id, sample.timestamp, sample.volume \
          FROM resource JOIN sample ON sample.resource_id = resource.internal_id JOIN meter ON meter.id = sample.meter_id \
          WHERE resource.resource_id >= ? AND resource.resource_id < ? AND meter.name IN (?, ?) \
          AND sample.timestamp >= ? AND sample.timestamp < ? AND sample.id % ? = 0 ORDER BY sample.timestamp LIMIT ?";
-    // In ASCII a zero follows the slash.
+    // `0` follows `/` in ASCII, so this range matches the prefix `HOST/`.
     let values = values![
         format!("{host}/"),
         format!("{host}0"),
         &*meters::GATEWAY_RTT.name,
         &*meters::GATEWAY_LOSS_RATIO.name,
-        engine.moment(from),
-        engine.moment(to),
-        of,
+        engine.format_time(from),
+        engine.format_time(to),
+        step,
         FIGURES_MAX
     ];
     session
-        .ask(
+        .fetch_all(
             "failed to read gateway loss ratios and round-trip times",
             text,
             values,
@@ -144,7 +147,7 @@ impl FromRow for FigureRow {
         Ok(FigureRow {
             meter: row.read()?,
             resource_id: row.read()?,
-            at: row.read_moment()?,
+            at: row.read_timestamp()?,
             volume: row.read()?,
         })
     }

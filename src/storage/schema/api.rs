@@ -22,7 +22,7 @@ impl Database {
         schema::upgrade(&DbTarget::of(connection)?).await
     }
 
-    /// The hosts of a migrated 3bc7489 database that have not authenticated since.
+    /// The hosts of a database migrated from release 0.1 that have not authenticated since.
     pub(crate) async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
         with_reader!(self, |session| schema::legacy::hosts(session))
     }
@@ -36,7 +36,7 @@ impl Database {
         schema::widen(&DbTarget::of(connection)?, progress).await
     }
 
-    /// Whether the database was adopted from Ceilometer or migrated from release 3bc7489.
+    /// Whether the database was adopted from Ceilometer or migrated from release 0.1.
     pub async fn is_taken_over(&self) -> Result<bool, StoreError> {
         with_reader!(self, |session| schema::is_taken_over(session))
     }

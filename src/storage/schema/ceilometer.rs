@@ -4,10 +4,10 @@ use super::versions::{Installed, SCHEMA_LOG, TAKEN_OVER, columns};
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, values};
 
-/// The version of Ceilometer's schema that a fresh database has and a taken-over one must have.
+/// The Ceilometer schema version of a new database, which an adopted database must have too.
 pub(super) const MIGRATE_VERSION: i64 = 45;
 
-/// The columns that we write or that deciders read; a database without one can't be taken over.
+/// The columns that the collector writes or that consumers read. A database that lacks one cannot be adopted.
 const NEEDED_COLUMNS: &[(&str, &str)] = &[
     ("meter", "id name type unit"),
     (
@@ -35,12 +35,12 @@ pub(super) async fn create_or_adopt(
     if has("migrate_version") {
         let text = "SELECT version FROM migrate_version WHERE repository_id = 'ceilometer'";
         versions = session
-            .ask("failed to read migrate_version", text, vec![])
+            .fetch_all("failed to read migrate_version", text, vec![])
             .await?;
     }
     let has_any = has("migrate_version") || NEEDED_COLUMNS.iter().any(|(table, _)| has(table));
-    // An earlier run was ended while it made Ceilometer's tables, which some engines can't undo: its first act was
-    // done, its last one wasn't.
+    // An earlier run was interrupted while creating Ceilometer's tables, which MySQL cannot roll back: `ha_schema`
+    // exists, but `migrate_version` has no row yet.
     let was_interrupted = version.is_none() && has("ha_schema") && versions.is_empty();
     if !has_any || was_interrupted {
         SCHEMA_LOG.create(session).await?;

@@ -1,6 +1,8 @@
 //! Defines the SQL conditions on hosts and collectors that the views and queries share.
 //!
-//! They expect the aliases `clock` for `ha_clock` and `who` for `ha_observer`.
+//! They use the aliases `clock` for `ha_clock`, `who` for `ha_observer`, `beat` for the heartbeat's row in `ha_round`,
+//! `live` for `ha_liveness` and `ear` for `ha_collector`. The aliases are part of the stored view definitions, so
+//! renaming one needs a migration.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,7 +16,7 @@ pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
 /// usual 30 s interval.
 const CONFLICT_MICROS: i64 = 60_000_000;
 
-/// How old a collector's newest heartbeat may be, in microseconds. It sends one every 0.75 s.
+/// The maximum age of a running collector's newest heartbeat, in microseconds. Collectors send one every 0.75 s.
 pub(crate) const SIGN_MICROS_MAX: i64 = VALID_MICROS;
 
 /// Joins a host's heartbeat (round 0) and what the collectors concluded about it.
@@ -59,22 +61,25 @@ pub(super) fn is_collector_silent() -> String {
 }
 
 /// Whether the host's collector has been receiving for less than `timeout` since `last`.
-pub(super) fn is_unheard(last: &str, timeout: &str) -> String {
+pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
     format!(
         "ear.listened_until <= {timeout} + {}",
         later("ear.listened_since", last)
     )
 }
 
-/// Why an overdue host is unknown; `silent` is the SQL result if it is silent. The last case keeps
-/// the rule of release f54a2a6 for the hosts of its collectors.
+/// Why an overdue host is unknown; `silent` is the SQL result if it is silent. The last case keeps the rule of release
+/// 0.2 for hosts whose collector runs that release.
 pub(super) fn overdue_reason(silent: &str) -> String {
     let (is_proven, is_collector_silent) = (is_proven(), is_collector_silent());
-    let (is_unheard, is_unusable) = (is_unheard("who.received_at", TIMEOUT), is_unusable());
+    let (is_listening_too_briefly, is_unusable) = (
+        is_listening_too_briefly("who.received_at", TIMEOUT),
+        is_unusable(),
+    );
     format!(
         "CASE WHEN {is_proven} THEN {silent}
                 WHEN {is_collector_silent} THEN 'collector_silent'
-                WHEN {is_unheard} THEN 'collector_deaf'
+                WHEN {is_listening_too_briefly} THEN 'collector_deaf'
                 WHEN who.clock_off_at >= clock.now - {TIMEOUT} THEN 'clock_off'
                 WHEN {is_unusable} THEN 'stale'
                 WHEN own.collector IS NOT NULL THEN 'collector_deaf'

@@ -5,32 +5,31 @@ use crate::model::UtcTime;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, values};
 
-/// A database that answers and has the tables of this build.
+/// A description of a reachable database with a compatible schema.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DatabaseInfo {
-    /// The engine and its version, in its own words.
+    /// The engine's name and version, as it reports them.
     pub engine: String,
-    /// The version of our tables.
+    /// The schema version of the `ha_*` tables.
     pub schema: i64,
-    /// Its clock.
+    /// The database's current time.
     pub now: UtcTime,
-    /// The share of the numbers of samples that is still free.
+    /// The fraction of sample IDs that is still unused.
     pub sample_ids_free: f64,
-    /// Whether these numbers have 64 bits; those of a database that was taken over have fewer until
-    /// they are widened.
+    /// Whether sample IDs have 64 bits. An adopted database has 32 until it is widened.
     pub has_wide_sample_ids: bool,
-    /// Whether its history was started by Ceilometer or by release 3bc7489.
+    /// Whether the history was started by Ceilometer or by release 0.1.
     pub is_taken_over: bool,
 }
 
-/// Asks short questions, its clock last.
+/// Describes the database with a few cheap queries, reading its clock last.
 pub(crate) async fn info(session: &mut DbSession) -> Result<DatabaseInfo, StoreError> {
     let text = session.engine().choose(
         "SELECT 'SQLite ' || sqlite_version()",
         "SELECT concat(@@version_comment, ' ', version())",
     );
     let engine = session
-        .ask_one("failed to read the server version", text, vec![])
+        .fetch_one("failed to read the server version", text, vec![])
         .await?;
     let ids = sample_ids(session).await?;
     Ok(DatabaseInfo {
@@ -43,12 +42,12 @@ pub(crate) async fn info(session: &mut DbSession) -> Result<DatabaseInfo, StoreE
     })
 }
 
-/// Whether the history was started by Ceilometer or by release 3bc7489.
+/// Whether the history was started by Ceilometer or by release 0.1.
 pub(crate) async fn is_taken_over(session: &mut DbSession) -> Result<bool, StoreError> {
     let text = "SELECT count(*) FROM ha_schema WHERE version = ?";
     let operation = "failed to read ha_schema";
     let found: i64 = session
-        .ask_one(operation, text, values![TAKEN_OVER])
+        .fetch_one(operation, text, values![TAKEN_OVER])
         .await?;
     Ok(found > 0)
 }
@@ -61,8 +60,8 @@ pub(crate) struct SampleIds {
 }
 
 impl SampleIds {
-    /// The share of all numbers that is still free.
-    #[allow(clippy::cast_precision_loss)] // a share needs no more than three digits
+    /// The fraction of IDs that is still unused.
+    #[allow(clippy::cast_precision_loss)] // three significant digits suffice
     pub(crate) fn headroom(self) -> f64 {
         (self.limit - self.highest) as f64 / self.limit as f64
     }
@@ -81,6 +80,6 @@ pub(crate) async fn sample_ids(session: &mut DbSession) -> Result<SampleIds, Sto
          WHEN 'bigint' THEN 9223372036854775807 ELSE 2147483647 END FROM sample",
     );
     let operation = "failed to read the highest sample ID";
-    let (highest, limit) = session.ask_one(operation, text, vec![]).await?;
+    let (highest, limit) = session.fetch_one(operation, text, vec![]).await?;
     Ok(SampleIds { highest, limit })
 }

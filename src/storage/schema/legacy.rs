@@ -1,4 +1,4 @@
-//! Migrates a database of release 3bc7489.
+//! Migrates a database of release 0.1, which table names and messages identify by its commit, `3bc7489`.
 //!
 //! 1. Tables whose layout has changed are renamed to `NAME_3bc7489`.
 //! 2. The current tables are created as in a new database.
@@ -15,7 +15,7 @@ use crate::model::{INTERVAL, Value, believed_for, declared_interval};
 use crate::storage::error::StoreError;
 use crate::storage::json;
 use crate::storage::plan::rows::MAX_TEXT;
-use crate::storage::session::{DbSession, Engine, Existing, SqlColumn, SqlTable, table};
+use crate::storage::session::{DbSession, Engine, OnConflict, SqlColumn, SqlTable, table};
 
 const OPERATION: &str = "failed to migrate the schema of release 3bc7489";
 
@@ -28,7 +28,7 @@ const REBUILT: [&str; 5] = [
     "ha_host_key",
 ];
 
-/// That release's own migrations, for a database that stopped short of version 3.
+/// The migrations of release 0.1, for a database that has not reached its version 3.
 const OLD_MIGRATIONS: [(i64, &str, &str); 2] = [
     (
         2,
@@ -42,7 +42,7 @@ const OLD_MIGRATIONS: [(i64, &str, &str); 2] = [
     ),
 ];
 
-/// Migrates from the given version of 3bc7489, or resumes doing so. Returns what was done.
+/// Migrates from the given schema version of release 0.1, or resumes doing so. Returns what was done.
 pub(super) async fn migrate(
     session: &mut DbSession,
     installed: &Installed,
@@ -81,12 +81,12 @@ pub(super) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreE
     let operation = "failed to list hosts with legacy agents";
     let text = "SELECT observer FROM ha_legacy_host AS legacy \
          WHERE EXISTS (SELECT 1 FROM ha_state WHERE ha_state.observer = legacy.observer)";
-    let mut hosts: Vec<String> = session.ask(operation, text, vec![]).await?;
+    let mut hosts: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
     if !hosts.is_empty() {
         // Not a join: on MySQL the two tables have different collations.
         let text = "SELECT lower(observer) FROM ha_host_key \
              WHERE number = 0 OR last_used_at > (SELECT max(keys_used_until) FROM ha_legacy_host)";
-        let upgraded: Vec<String> = session.ask(operation, text, vec![]).await?;
+        let upgraded: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
         let upgraded: HashSet<String> = upgraded.into_iter().collect();
         hosts.retain(|host| !upgraded.contains(&host.to_ascii_lowercase()));
     }
@@ -138,7 +138,7 @@ async fn copy_rows(session: &mut DbSession) -> Result<(), StoreError> {
     session.run_all(OPERATION, text).await?;
     derive_columns(session).await?;
     session.run_all(OPERATION, "DELETE FROM ha_schema").await?;
-    // 3bc7489 kept all history by default. Without this row, today's default would delete most of it.
+    // Release 0.1 kept all history by default. Without this row, the default retention would delete most of it.
     let origin = "migrated from release 3bc7489 with its history";
     SCHEMA_LOG.record(session, TAKEN_OVER, origin).await?;
     let baseline = migrations::BASELINE.description;
@@ -152,13 +152,13 @@ async fn copy_rows(session: &mut DbSession) -> Result<(), StoreError> {
 /// Fills the columns that the writer derives from metadata. SQL's JSON functions would fail the
 /// whole migration on one damaged row.
 async fn derive_columns(session: &mut DbSession) -> Result<(), StoreError> {
-    const STATES: SqlTable = table("ha_state", OPERATION, Existing::Never);
+    const STATES: SqlTable = table("ha_state", OPERATION, OnConflict::Fail);
     let text = "SELECT observer, meter, resource_id, metadata FROM ha_state";
-    let states = session.ask(OPERATION, text, vec![]).await?;
+    let states = session.fetch_all(OPERATION, text, vec![]).await?;
     let rows = states.into_iter().map(derived_row).collect();
     let set = "believed_for = wanted.validity, cluster = NULLIF(wanted.tag, '')";
-    let on = "ha_state.observer = wanted.who AND ha_state.meter = wanted.what \
-         AND ha_state.resource_id = wanted.about";
+    let on = "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
+         AND ha_state.resource_id = wanted.key_resource";
     session.change(&STATES, (set, on), rows).await?;
     let text = "UPDATE ha_observer SET believed_for = coalesce((SELECT state.believed_for FROM ha_state AS state \
          WHERE state.observer = ha_observer.observer ORDER BY state.epoch DESC, state.seq DESC LIMIT 1), 0)";
@@ -174,9 +174,9 @@ fn derived_row(
     let cluster = metadata.get("cluster").and_then(Value::as_str);
     let cluster = cluster.filter(|name| name.chars().count() <= MAX_TEXT);
     vec![
-        ("who", observer.into()),
-        ("what", meter.into()),
-        ("about", resource.into()),
+        ("key_observer", observer.into()),
+        ("key_meter", meter.into()),
+        ("key_resource", resource.into()),
         ("validity", validity.into()),
         ("tag", cluster.unwrap_or_default().into()),
     ]

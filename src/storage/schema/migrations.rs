@@ -12,7 +12,7 @@ pub(super) struct Migration {
     mysql: &'static str,
 }
 
-/// The tables of release f54a2a6.
+/// The tables of release 0.2.
 pub(super) const BASELINE: Migration = Migration {
     description: "the present, what was seen, and the quarantine",
     sqlite: include_str!("../sql/ha_sqlite.sql"),
@@ -55,7 +55,7 @@ pub(super) async fn pending(
     if installed.has_table("ha_migration") {
         let text = "SELECT coalesce(max(version), 0) FROM ha_migration";
         applied = session
-            .ask_one("failed to read ha_migration", text, vec![])
+            .fetch_one("failed to read ha_migration", text, vec![])
             .await?;
     }
     let numbered = (1..).zip(MIGRATIONS);
@@ -109,7 +109,7 @@ async fn mysql_baseline(session: &mut DbSession) -> Result<String, StoreError> {
     let text = "SELECT collation_name FROM information_schema.columns \
          WHERE table_schema = DATABASE() AND table_name = 'resource' AND column_name = 'resource_id'";
     let operation = "failed to read the collation of resource.resource_id";
-    let collation: String = session.ask_one(operation, text, vec![]).await?;
+    let collation: String = session.fetch_one(operation, text, vec![]).await?;
     let host_key = format!(
         "CREATE TABLE ha_host_key (observer VARCHAR(255) COLLATE {collation} NOT NULL, \
          number BIGINT NOT NULL, first_used_at BIGINT NOT NULL, last_used_at BIGINT NOT NULL, \

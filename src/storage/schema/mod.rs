@@ -117,16 +117,16 @@ async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
 /// Widens `sample.id` to 64 bits if necessary, reporting progress.
 pub(crate) async fn widen(
     target: &DbTarget,
-    tell: &(dyn Fn(String) + Send + Sync),
+    progress: &(dyn Fn(String) + Send + Sync),
 ) -> Result<(), StoreError> {
     let mut session = target.connect(Access::Migrate).await?;
     check(&mut session, target).await?;
     let ids = sample_ids(&mut session).await?;
     if ids.is_wide() {
-        tell("nothing to do: sample.id has 64 bits".to_owned());
+        progress("nothing to do: sample.id has 64 bits".to_owned());
     } else {
         session.begin_write("failed to lock the schema").await?;
-        tell(format!(
+        progress(format!(
             "widening sample.id to BIGINT: copying up to {} rows; \
              collectors buffer readings until this finishes",
             ids.highest
@@ -134,7 +134,7 @@ pub(crate) async fn widen(
         let text = "ALTER TABLE sample MODIFY id BIGINT NOT NULL AUTO_INCREMENT";
         session.run_all("failed to widen sample.id", text).await?;
         session.commit("failed to unlock the schema").await?;
-        tell("sample.id is BIGINT now".to_owned());
+        progress("sample.id is BIGINT now".to_owned());
     }
     session.close().await;
     Ok(())

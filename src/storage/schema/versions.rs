@@ -6,15 +6,15 @@ use super::view;
 use crate::storage::error::StoreError;
 use crate::storage::session::{DbSession, values};
 
-/// The compatibility version. Raising it locks out all older programs. The next value is 4, because
-/// release 3bc7489 would take 2 and 3 for its own.
+/// The compatibility version. Raising it locks out all older programs. The next value is 4, because release 0.1 would
+/// mistake 2 and 3 for its own versions.
 pub(super) const SCHEMA_VERSION: i64 = 1;
 
-/// The `ha_schema` row of a database whose history is by default neither thinned nor expired.
+/// The `ha_schema` row that marks an adopted database, whose history is by default neither downsampled nor expired.
 pub(super) const TAKEN_OVER: i64 = -1;
 
-/// The rows that release 3bc7489 wrote to `ha_schema`. Numbering restarted after that release, so
-/// only the descriptions identify them.
+/// The rows that release 0.1 wrote to `ha_schema`. Numbering restarted after that release, so only the descriptions
+/// identify them.
 const LEGACY_ROWS: [(i64, &str); 3] = [
     (1, "current state, paths, and what was seen"),
     (
@@ -32,10 +32,10 @@ pub(super) const MIGRATION_LOG: VersionLog = VersionLog("ha_migration");
 /// The schema found in a database.
 pub(super) struct Installed {
     tables: Vec<String>,
-    /// The compatibility version: None without our tables, 0 for release 3bc7489.
+    /// The compatibility version: None without the `ha_*` tables, 0 for release 0.1.
     pub(super) version: Option<i64>,
-    /// The highest version recorded by release 3bc7489. Its `dbsync`, run by mistake, also adds
-    /// such rows to a current schema.
+    /// The highest version recorded by release 0.1. Its `dbsync`, run by mistake, also adds such rows to a current
+    /// schema.
     pub(super) legacy_version: Option<i64>,
 }
 
@@ -47,7 +47,7 @@ impl Installed {
         if tables.iter().any(|table| table == "ha_schema") {
             let text = "SELECT version, what FROM ha_schema ORDER BY version";
             rows = session
-                .ask("failed to read ha_schema", text, vec![])
+                .fetch_all("failed to read ha_schema", text, vec![])
                 .await?;
         }
         let (mut version, mut legacy_version) = (None, None);
@@ -124,7 +124,7 @@ pub(super) async fn columns(
          WHERE table_schema = DATABASE() AND table_name = ?",
     );
     session
-        .ask("failed to list table columns", text, values![table])
+        .fetch_all("failed to list table columns", text, values![table])
         .await
 }
 
@@ -134,6 +134,6 @@ async fn tables(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
         "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()",
     );
     session
-        .ask("failed to list the database's tables", text, vec![])
+        .fetch_all("failed to list the database's tables", text, vec![])
         .await
 }

@@ -3,14 +3,16 @@
 //! Pure: no I/O and no clock.
 
 use super::conditions::{
-    self, COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared, is_unheard, overdue_reason,
+    self, COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_listening_too_briefly, is_shared,
+    overdue_reason,
 };
 use super::host_view;
 use crate::storage::plan::identity::RIVAL_SLACK_MICROS;
 use crate::storage::session::Engine;
 
-/// The database's clock in unix microseconds. SQLite's has the resolution of a millisecond. MySQL's doesn't go by the
-/// session's time zone: in the hour that the end of summer time repeats, `now()` is one hour off.
+/// The SQL expression for the database's clock in Unix microseconds. SQLite's has millisecond resolution. MySQL's
+/// avoids the session time zone, because `now()` is off by an hour during the hour that repeats when daylight saving
+/// time ends.
 pub(crate) fn clock(engine: Engine) -> &'static str {
     engine.choose(
         "CAST(round((julianday('now') - 2440587.5) * 86400000.0) AS INTEGER) * 1000",
@@ -30,12 +32,12 @@ fn is_contested() -> String {
 /// Creates or replaces all views. Readers never find one missing: MySQL replaces a view atomically,
 /// and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
 ///
-/// Only rows migrated from release 3bc7489 have no `tags`.
+/// Only rows migrated from release 0.1 have no `tags`.
 ///
-/// Of the reasons for `unknown` the first that holds is given. Whether an instance is there is said by the newest
-/// round of its host, and so is its age: the row of one that is gone stays as it is.
+/// The first applicable reason for `unknown` is reported. An instance's presence and validity come from its host's
+/// newest instance round, because the row of a removed instance is never updated.
 pub(crate) fn views(engine: Engine) -> String {
-    // Who reads a view of MySQL's needs the right to read its tables, so that it outlives the user who made it.
+    // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view outlives the user who created it.
     let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");
     let drop = engine.choose(
         "DROP VIEW IF EXISTS ha_host;\nDROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
@@ -47,11 +49,11 @@ pub(crate) fn views(engine: Engine) -> String {
     };
     let now = clock(engine);
     let is_shared = is_shared();
-    // Whether the meter says 1 or 0 and nothing else.
+    // Whether the meter is boolean.
     let is_switch = "state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', \
          'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power')";
-    // Where the round that a state shares came again since its own row was written, that says when it was last seen.
-    // The same holds for the instances of a poll that was repeated; see `plan::instance_lists`.
+    // If a state's shared round is newer than its own row, the round determines when it was last seen. The same holds
+    // for the instances of a repeated poll; see `plan::instance_lists`.
     let repeated = |column: &str| {
         format!(
             "CASE WHEN round.round_place IS NOT NULL AND state.epoch = round.epoch
@@ -75,7 +77,7 @@ pub(crate) fn views(engine: Engine) -> String {
     let is_contested = is_contested();
     let quoted_path = joined(&["'\"'", "path.path", "'\"'"]);
     let hosts = host_view::definition(engine);
-    let is_state_unheard = is_unheard(seen_at, believed_for);
+    let is_state_unmonitored = is_listening_too_briefly(seen_at, believed_for);
     let of_gateway = joined(&[
         "'storage_gateway'",
         "substr(state.resource_id, instr(state.resource_id, '/'))",
@@ -126,7 +128,7 @@ FROM (
             WHEN {seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
             WHEN {seen_at} < clock.now - {believed_for}
                 THEN CASE WHEN {is_overdue} THEN {stale_reason}
-                    WHEN {is_state_unheard} THEN 'collector_deaf'
+                    WHEN {is_state_unmonitored} THEN 'collector_deaf'
                     WHEN who.clock_off_at >= clock.now - {believed_for} THEN 'clock_off' ELSE 'stale' END
             WHEN {is_contested} THEN 'earlier_life'
             WHEN {is_switch} AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,

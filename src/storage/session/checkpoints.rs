@@ -4,7 +4,7 @@
 //! copies only what it committed during the background checkpoint. That last step is needed because
 //! SQLite restarts the log only if all of it has been copied when a transaction begins.
 //!
-//! Checkpoints beside a writer need SQLite 3.51.3, before which they could corrupt the database.
+//! Checkpoints concurrent with a writer need SQLite 3.51.3; in earlier versions they could corrupt the database.
 
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _};
@@ -14,13 +14,13 @@ use tokio::task::JoinHandle;
 /// changes many times in between is copied once.
 const BACKGROUND_PAGES: i64 = 24_576;
 
-/// The length at which SQLite runs its own checkpoint, in case those here fail: 256 MiB.
+/// The log length in pages at which SQLite runs its own checkpoint, in case the background ones fail: 256 MiB.
 pub(super) const AUTOMATIC_PAGES: &str = "65536";
 
-/// What the log file is cut back to, so that one long reader does not leave gigabytes behind: 128 MiB.
+/// The size to which the log file is truncated, so that one long reader does not leave gigabytes behind: 128 MiB.
 pub(super) const LOG_BYTES_KEPT: &str = "134217728";
 
-/// Copies what no reader needs in the log, without waiting for any lock.
+/// Copies the log pages that no reader needs, without waiting for any lock.
 const COPY: &str = "PRAGMA wal_checkpoint(PASSIVE)";
 
 /// The checkpoints of one writer.

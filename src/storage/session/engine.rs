@@ -6,17 +6,17 @@ use std::borrow::Cow;
 
 use crate::model::UtcTime;
 
-/// Whose language is spoken.
+/// The SQL dialect of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Engine {
-    /// SQLite's.
+    /// SQLite.
     Sqlite,
-    /// MySQL's and MariaDB's.
+    /// MySQL or MariaDB.
     Mysql,
 }
 
 impl Engine {
-    /// The one of two that this engine understands.
+    /// Returns the alternative for this engine.
     pub(crate) fn choose<T>(self, sqlite: T, mysql: T) -> T {
         match self {
             Engine::Sqlite => sqlite,
@@ -30,8 +30,8 @@ impl Engine {
         self.choose("SELECT", "SELECT STRAIGHT_JOIN")
     }
 
-    /// A moment as Ceilometer's tables hold it: ISO 8601, or unix seconds with six digits.
-    pub(crate) fn moment(self, at: UtcTime) -> String {
+    /// Formats a time for Ceilometer's tables: ISO 8601 on SQLite, Unix seconds with six decimals on MySQL.
+    pub(crate) fn format_time(self, at: UtcTime) -> String {
         if self == Engine::Sqlite {
             return at.to_sql_text();
         }
@@ -41,8 +41,8 @@ impl Engine {
         format!("{sign}{}.{:06}", micros / 1_000_000, micros % 1_000_000)
     }
 
-    /// The moment that Ceilometer's tables hold, read as text; None if it is none.
-    pub(crate) fn read_moment(self, text: &str) -> Option<UtcTime> {
+    /// Parses a time from Ceilometer's tables; None if the text is invalid.
+    pub(crate) fn read_timestamp(self, text: &str) -> Option<UtcTime> {
         if self == Engine::Sqlite {
             return UtcTime::parse(text).ok();
         }
@@ -51,8 +51,8 @@ impl Engine {
         micros.parse().ok().map(UtcTime::from_unix_micros)
     }
 
-    /// What Ceilometer's tables can hold of a text. MySQL's have UTF-8 of three bytes at most: what takes four
-    /// becomes U+FFFD.
+    /// Makes a string storable in Ceilometer's tables. On MySQL they use three-byte UTF-8, so four-byte characters
+    /// become U+FFFD.
     pub(crate) fn text(self, text: &str) -> Cow<'_, str> {
         let is_wide = |c: char| c > '\u{ffff}';
         if self == Engine::Mysql && text.contains(is_wide) {
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_unix_seconds() {
+    fn mysql_timestamps_are_unix_seconds() {
         for (micros, expected) in [
             (0, "0.000000"),
             (1_462_330_921_123_456, "1462330921.123456"),
@@ -76,16 +76,16 @@ mod tests {
             (-62_135_596_800_000_000, "-62135596800.000000"),
         ] {
             let at = UtcTime::from_unix_micros(micros);
-            assert_eq!(Engine::Mysql.moment(at), expected);
-            assert_eq!(Engine::Mysql.read_moment(expected), Some(at));
+            assert_eq!(Engine::Mysql.format_time(at), expected);
+            assert_eq!(Engine::Mysql.read_timestamp(expected), Some(at));
         }
         let seven = UtcTime::from_unix_micros(7_000_000);
-        assert_eq!(Engine::Mysql.read_moment("7"), Some(seven));
-        assert_eq!(Engine::Mysql.read_moment("2016-05-04"), None);
+        assert_eq!(Engine::Mysql.read_timestamp("7"), Some(seven));
+        assert_eq!(Engine::Mysql.read_timestamp("2016-05-04"), None);
     }
 
     #[test]
-    fn text_of_four_bytes_is_replaced_and_nothing_else() {
+    fn only_four_byte_characters_are_replaced_for_mysql() {
         let text = |text| Engine::Mysql.text(text).into_owned();
         assert_eq!(text("wezeł \u{ffff}"), "wezeł \u{ffff}");
         assert_eq!(text("a😀b\u{10000}"), "a\u{fffd}b\u{fffd}");

@@ -12,13 +12,13 @@ use tokio::task::JoinHandle;
 /// Device and inode.
 type Id = (u64, u64);
 
-/// What SQLite puts beside a database's file and knows by its name alone.
+/// The suffixes of SQLite's log and index files, which it finds by name alone.
 const LOG: &str = "-wal";
 const INDEX: &str = "-shm";
-/// What is added to the name of the log of a file that was replaced.
-const ASIDE: &str = ".replaced";
+/// The suffix appended to the log of a database file that was replaced.
+const REPLACED_SUFFIX: &str = ".replaced";
 
-/// A file that is open.
+/// The identity of an open database file and of its log and index.
 #[derive(Debug, Clone)]
 pub(super) struct OpenFile {
     path: PathBuf,
@@ -28,24 +28,24 @@ pub(super) struct OpenFile {
 }
 
 impl OpenFile {
-    /// The file that a path leads to, before it is opened.
+    /// Records the identity of the file at a path, before it is opened.
     pub(super) async fn at(path: &Path) -> Self {
         let path = path.to_owned();
-        let look = move || OpenFile {
+        let inspect = move || OpenFile {
             own: id_of(&path),
             log: None,
             index: None,
             path,
         };
-        in_thread(look).await
+        in_thread(inspect).await
     }
 
-    /// Whether its path still leads to it. If not, its log is put aside: SQLite would take that for the log of
-    /// the file that is there now, and undo by it what was restored.
+    /// Whether the path still refers to the open file. If not, the old log is renamed, because SQLite would apply it to
+    /// the new file and undo the restore.
     pub(super) async fn is_in_place(&mut self) -> bool {
         let mut file = self.clone();
         let (file, is_in_place) = in_thread(move || {
-            let is_in_place = file.look();
+            let is_in_place = file.inspect();
             (file, is_in_place)
         })
         .await;
@@ -53,23 +53,24 @@ impl OpenFile {
         is_in_place
     }
 
-    /// Starts writing its log to the disk. Errors are left to the next synchronous commit.
+    /// Starts syncing the log to disk. Errors are left to the next synchronous commit.
     ///
     /// Closing a file releases the process's locks on it, but SQLite takes none on the log.
     pub(super) fn start_log_sync(&self) -> JoinHandle<io::Result<()>> {
-        let log = self.beside(LOG);
+        let log = self.with_suffix(LOG);
         tokio::task::spawn_blocking(move || fs::File::open(log)?.sync_data())
     }
 
-    fn look(&mut self) -> bool {
-        let (log, index) = (self.beside(LOG), self.beside(INDEX));
+    fn inspect(&mut self) -> bool {
+        let (log, index) = (self.with_suffix(LOG), self.with_suffix(INDEX));
         if self.own.is_some() && id_of(&self.path) == self.own {
             (self.log, self.index) = (id_of(&log), id_of(&index));
             return true;
         }
-        // Whoever comes first has done it, and what is there now may belong to the new file.
+        // Compare inodes first: another connection may have cleaned up already, and these names may belong to the new
+        // database.
         if self.log.is_some() && id_of(&log) == self.log {
-            let _ = fs::rename(&log, self.beside(&format!("{LOG}{ASIDE}")));
+            let _ = fs::rename(&log, self.with_suffix(&format!("{LOG}{REPLACED_SUFFIX}")));
         }
         if self.index.is_some() && id_of(&index) == self.index {
             let _ = fs::remove_file(&index);
@@ -77,14 +78,14 @@ impl OpenFile {
         false
     }
 
-    fn beside(&self, suffix: &str) -> PathBuf {
+    fn with_suffix(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(suffix);
         name.into()
     }
 }
 
-/// What is said of a transaction that went into a file which isn't there any more.
+/// The error for a transaction that was committed to a file that has since been replaced.
 pub(super) fn replaced() -> sqlx::Error {
     sqlx::Error::Io(io::Error::new(
         io::ErrorKind::NotFound,
@@ -97,11 +98,11 @@ fn id_of(path: &Path) -> Option<Id> {
     Some((found.dev(), found.ino()))
 }
 
-/// Disks may hang.
-async fn in_thread<T: Send + 'static>(look: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(look).await {
+/// Runs file system calls on a blocking thread, because a disk can hang.
+async fn in_thread<T: Send + 'static>(inspect: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(inspect).await {
         Ok(found) => found,
-        // It has not panicked, so the runtime ends, and with it whoever waits.
+        // The task cannot panic, so the runtime is shutting down and will drop the caller.
         Err(_) => std::future::pending().await,
     }
 }

@@ -19,8 +19,10 @@ use sqlx::{AssertSqlSafe, SqlSafeStr};
 pub(crate) use self::engine::Engine;
 use self::mysql::{MysqlServers, MysqlSession};
 use self::sqlite::SqliteSession;
-use self::statements::{Again, ROWS_PER_STATEMENT, SAME, change, insert, lookup, statements};
-pub(crate) use self::statements::{Existing, SqlColumn, SqlTable, table};
+pub(crate) use self::statements::{OnConflict, SqlColumn, SqlTable, table};
+use self::statements::{
+    Padding, REPEAT_ROW, ROWS_PER_STATEMENT, change, insert, lookup, statements,
+};
 use self::value::{EngineRow, arguments};
 pub(crate) use self::value::{FromRow, SqlRow, SqlValue, intact, values};
 use super::error::{StoreError, during};
@@ -30,34 +32,34 @@ use crate::model::Secret;
 /// A database that can be connected to.
 #[derive(Debug, Clone)]
 pub(crate) enum DbTarget {
-    /// SQLite's file.
+    /// An SQLite file.
     Sqlite(PathBuf),
-    /// A database of MySQL or MariaDB.
+    /// A MySQL or MariaDB database.
     Mysql(MysqlServers),
 }
 
 /// What a session is opened for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Making and changing tables.
+    /// Creating and altering tables.
     Migrate,
-    /// Storing.
+    /// Writing rows.
     Write,
-    /// Reading alone.
+    /// Reading only.
     Read,
 }
 
 /// When a commit reaches the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
-    /// Before it returns.
+    /// Before the commit returns.
     Synchronous,
     /// On SQLite, with the next synchronous commit at the latest. A power loss can undo it until then.
     Deferred,
 }
 
 impl DbTarget {
-    /// Reads a SQLAlchemy URL.
+    /// Parses a SQLAlchemy URL.
     pub(crate) fn of(connection: &Secret) -> Result<DbTarget, StoreError> {
         match Connection::parse(connection.expose()).map_err(StoreError::Connection)? {
             Connection::Sqlite(file) => Ok(DbTarget::Sqlite(file)),
@@ -65,7 +67,7 @@ impl DbTarget {
         }
     }
 
-    /// Its name for people, without a password.
+    /// The database's display name, without the password.
     pub(crate) fn shown(&self) -> String {
         match self {
             DbTarget::Sqlite(file) => file.display().to_string(),
@@ -73,7 +75,7 @@ impl DbTarget {
         }
     }
 
-    /// Makes SQLite's file if it is missing; says so then.
+    /// Creates the SQLite file if it is missing, and then returns a message for the operator.
     pub(crate) async fn create(&self) -> Result<Option<String>, StoreError> {
         match self {
             DbTarget::Sqlite(file) => sqlite::create(file).await,
@@ -81,7 +83,7 @@ impl DbTarget {
         }
     }
 
-    /// Connects.
+    /// Opens a session.
     pub(crate) async fn connect(&self, access: Access) -> Result<DbSession, StoreError> {
         Ok(match self {
             DbTarget::Sqlite(file) => {
@@ -92,22 +94,22 @@ impl DbTarget {
     }
 }
 
-/// One connection. Every wait in it ends: where an engine can hang, the session has a deadline.
+/// One database connection. No call blocks forever: where an engine can hang, the session applies a timeout.
 ///
-/// A session that returned an error may have a transaction open: [`DbSession::rollback`] ends it, and
-/// if that fails too, the session is dropped. One whose future was dropped is dropped as well.
+/// After an error, a transaction may still be open. Call [`DbSession::rollback`], and drop the session if that fails
+/// too. Also drop the session after cancelling one of its futures.
 #[derive(Debug)]
 pub(crate) enum DbSession {
     Sqlite(SqliteSession),
     Mysql(Box<MysqlSession>),
 }
 
-/// What a statement did.
+/// The result of a statement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SqlDone {
-    /// Rows that it changed.
+    /// The number of affected rows.
     pub(crate) changed: u64,
-    /// The id that the last inserted row was given.
+    /// The ID of the last inserted row.
     pub(crate) last_id: i64,
 }
 
@@ -122,7 +124,7 @@ macro_rules! either {
 }
 
 impl DbSession {
-    /// Whose language it speaks.
+    /// The session's SQL dialect.
     pub(crate) fn engine(&self) -> Engine {
         match self {
             DbSession::Sqlite(_) => Engine::Sqlite,
@@ -147,8 +149,8 @@ impl DbSession {
         .map_err(during("failed to start a write transaction"))
     }
 
-    /// Begins a transaction that no other collector writes beside, and tells whether anybody else
-    /// has written since this session's last one: then rows may have changed, and ids may mean other rows.
+    /// Begins a transaction that excludes other collectors' writes. Returns whether another connection has written
+    /// since this session's last transaction, in which case cached rows and IDs may be stale.
     pub(crate) async fn begin_write(
         &mut self,
         operation: &'static str,
@@ -156,7 +158,8 @@ impl DbSession {
         either!(self.begin_write()).map_err(during(operation))
     }
 
-    /// Begins a write transaction on tables that collectors do not use. Except on SQLite, it runs beside theirs.
+    /// Begins a write transaction on tables that collectors do not use. Except on SQLite, it runs concurrently with
+    /// their transactions.
     #[cfg(feature = "decider")]
     pub(crate) async fn begin_concurrent_write(
         &mut self,
@@ -169,7 +172,7 @@ impl DbSession {
         begun.map_err(during(operation))
     }
 
-    /// Begins a transaction that sees one moment.
+    /// Begins a read transaction with a consistent snapshot.
     pub(crate) async fn begin_read(&mut self, operation: &'static str) -> Result<(), StoreError> {
         let text = self.engine().choose(
             "BEGIN",
@@ -179,17 +182,17 @@ impl DbSession {
         self.run_all(operation, text).await
     }
 
-    /// Ends the transaction. See [`Durability`].
+    /// Commits the transaction. See [`Durability`].
     pub(crate) async fn commit(&mut self, operation: &'static str) -> Result<(), StoreError> {
         either!(self.commit()).map_err(during(operation))
     }
 
-    /// Gives the transaction up, if one is open.
+    /// Rolls back the transaction, if one is open.
     pub(crate) async fn rollback(&mut self, operation: &'static str) -> Result<(), StoreError> {
         either!(self.rollback()).map_err(during(operation))
     }
 
-    /// Closes it. What was committed is safe already, so an error here has nothing to say.
+    /// Closes the connection. Errors are ignored, because committed data is already safe.
     pub(crate) async fn close(self) {
         match self {
             DbSession::Sqlite(session) => session.close().await,
@@ -197,7 +200,7 @@ impl DbSession {
         }
     }
 
-    /// Runs several statements without values, such as those that make tables.
+    /// Runs several statements without parameters, such as DDL.
     pub(crate) async fn run_all(
         &mut self,
         operation: &'static str,
@@ -217,8 +220,8 @@ impl DbSession {
         either!(self.run(text, values)).map_err(during(operation))
     }
 
-    /// Asks one question; returns its answers.
-    pub(crate) async fn ask<T: FromRow>(
+    /// Runs a query and returns all its rows.
+    pub(crate) async fn fetch_all<T: FromRow>(
         &mut self,
         operation: &'static str,
         text: impl SqlSafeStr,
@@ -233,39 +236,40 @@ impl DbSession {
                 operation,
             })
         };
-        let answers: Result<Vec<Result<T, StoreError>>, sqlx::Error> = match self {
+        let rows: Result<Vec<Result<T, StoreError>>, sqlx::Error> = match self {
             DbSession::Sqlite(session) => {
                 let read = |row: &SqliteRow| read(EngineRow::Sqlite(row));
-                session.ask(text, values, read).await
+                session.fetch_all(text, values, read).await
             }
             DbSession::Mysql(session) => {
                 let read = |row: &MySqlRow| read(EngineRow::Mysql(row));
-                session.ask(text, values, read).await
+                session.fetch_all(text, values, read).await
             }
         };
-        answers.map_err(during(operation))?.into_iter().collect()
+        rows.map_err(during(operation))?.into_iter().collect()
     }
 
-    /// Asks a question that has one answer.
-    pub(crate) async fn ask_one<T: FromRow>(
+    /// Runs a query and returns its first row, which must exist.
+    pub(crate) async fn fetch_one<T: FromRow>(
         &mut self,
         operation: &'static str,
         text: impl SqlSafeStr,
         values: Vec<SqlValue>,
     ) -> Result<T, StoreError> {
-        let answers = self.ask(operation, text, values).await?;
-        let answer = answers.into_iter().next();
-        answer.ok_or_else(|| during(operation)(sqlx::Error::RowNotFound))
+        let rows = self.fetch_all(operation, text, values).await?;
+        let first_row = rows.into_iter().next();
+        first_row.ok_or_else(|| during(operation)(sqlx::Error::RowNotFound))
     }
 
-    /// The database's clock, in unix microseconds.
+    /// Reads the database's clock, in Unix microseconds.
     pub(crate) async fn now(&mut self) -> Result<i64, StoreError> {
         let text = "SELECT now FROM ha_clock";
-        self.ask_one("failed to read the database time", text, vec![])
+        self.fetch_one("failed to read the database time", text, vec![])
             .await
     }
 
-    /// Puts rows into a table, many with each statement. While the engine works on some, the next ones are made.
+    /// Inserts or upserts rows with multi-row statements, building the next statements while the engine runs the
+    /// current ones.
     pub(crate) fn put<'s, R>(
         &'s mut self,
         table: &'s SqlTable,
@@ -280,7 +284,7 @@ impl DbSession {
         let mut rows = rows.into_iter();
         let mut make = move || {
             let some = rows.by_ref().take(ROWS_PER_STATEMENT).collect();
-            statements(some, ROWS_PER_STATEMENT, table.again(), text)
+            statements(some, ROWS_PER_STATEMENT, table.padding(), text)
         };
         async move {
             let mut made = make();
@@ -300,8 +304,7 @@ impl DbSession {
         }
     }
 
-    /// Looks rows up in a table of ours, many with each statement: those whose columns have the values of a key.
-    /// Each answer comes with its key.
+    /// Looks up rows of an `ha_*` table by key, many keys per statement. Returns each row with its key.
     pub(crate) async fn find<'k, K, T: FromRow>(
         &mut self,
         table: &SqlTable,
@@ -312,7 +315,7 @@ impl DbSession {
         self.find_where(table, columns, "TRUE", keys, key).await
     }
 
-    /// The same, of those rows of which a condition holds.
+    /// Like [`Self::find`], but only for rows that match `condition`.
     pub(crate) async fn find_where<'k, K, T: FromRow>(
         &mut self,
         table: &SqlTable,
@@ -326,7 +329,7 @@ impl DbSession {
             lookup(engine, table.name, columns, key, count) + " WHERE " + condition
         };
         let statements = statements(numbered(keys, key), ROWS_PER_STATEMENT, UNNUMBERED, text);
-        self.answers(
+        self.fetch_keyed(
             "failed to look up existing rows for a batch of readings",
             keys,
             statements,
@@ -334,57 +337,59 @@ impl DbSession {
         .await
     }
 
-    /// Asks the same question for each key, many with each statement. Each answer comes with its key.
-    pub(crate) async fn ask_each<'k, K, T: FromRow>(
+    /// Runs the same query for each key, many keys per statement. Returns each row with its key.
+    pub(crate) async fn fetch_each<'k, K, T: FromRow>(
         &mut self,
         operation: &'static str,
-        question: &str,
+        query: &str,
         keys: &'k [K],
         key: impl Fn(&K) -> Vec<SqlValue>,
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
-        let question = format!("SELECT CAST(? AS SIGNED) AS n, {question}");
-        let text = |_: &[SqlColumn], count| vec![question.as_str(); count].join(" UNION ALL ");
+        let query = format!("SELECT CAST(? AS SIGNED) AS n, {query}");
+        let text = |_: &[SqlColumn], count| vec![query.as_str(); count].join(" UNION ALL ");
         let key = |one: &K| key(one).into_iter().map(|value| ("", value)).collect();
-        let statements = statements(numbered(keys, key), QUESTIONS_MAX, UNNUMBERED, text);
-        self.answers(operation, keys, statements).await
+        let statements = statements(numbered(keys, key), UNION_QUERIES_MAX, UNNUMBERED, text);
+        self.fetch_keyed(operation, keys, statements).await
     }
 
-    /// Asks questions whose answers begin with the number of their key.
-    async fn answers<'k, K, T: FromRow>(
+    /// Runs queries whose first column is the index of a key, and pairs each row with that key.
+    async fn fetch_keyed<'k, K, T: FromRow>(
         &mut self,
         operation: &'static str,
         keys: &'k [K],
-        questions: Vec<(String, Vec<SqlValue>)>,
+        queries: Vec<(String, Vec<SqlValue>)>,
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
         let mut all = Vec::new();
-        for (text, values) in questions {
-            let answers = self.ask(operation, AssertSqlSafe(text), values).await?;
-            all.extend(answers.into_iter().filter_map(|Numbered(n, answer)| {
+        for (text, values) in queries {
+            let rows = self
+                .fetch_all(operation, AssertSqlSafe(text), values)
+                .await?;
+            all.extend(rows.into_iter().filter_map(|Numbered(n, row)| {
                 let key = keys.get(usize::try_from(n).ok()?)?;
-                Some((key, answer))
+                Some((key, row))
             }));
         }
         Ok(all)
     }
 
-    /// Changes the rows of a table of ours that belong to keys, those of many with each statement: what becomes of them, and
-    /// which they are. Both texts name a key's columns as those of `wanted`.
+    /// Updates rows of an `ha_*` table by key, many keys per statement. `clauses` are the `SET` and `WHERE` clauses,
+    /// which refer to a key's columns as `wanted.COLUMN`.
     pub(crate) async fn change(
         &mut self,
         table: &SqlTable,
-        what: (&str, &str),
+        clauses: (&str, &str),
         keys: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
         let engine = self.engine();
-        let text = |key: &[SqlColumn], count| change(engine, table.name, what, key, count);
-        for (text, values) in statements(keys, ROWS_PER_STATEMENT, SAME, text) {
+        let text = |key: &[SqlColumn], count| change(engine, table.name, clauses, key, count);
+        for (text, values) in statements(keys, ROWS_PER_STATEMENT, REPEAT_ROW, text) {
             self.run(table.operation, AssertSqlSafe(text), values)
                 .await?;
         }
         Ok(())
     }
 
-    /// Runs one statement about many values, which stand where its text has `(*)`; returns how many rows it changed.
+    /// Runs a statement in which `(*)` stands for a list of values. Returns the number of affected rows.
     pub(crate) async fn run_for<V: Copy + Into<SqlValue>>(
         &mut self,
         operation: &'static str,
@@ -397,7 +402,7 @@ impl DbSession {
             text.replace("(*)", &marks)
         };
         let mut changed = 0;
-        for (text, values) in statements(rows.collect(), ROWS_PER_STATEMENT, SAME, text) {
+        for (text, values) in statements(rows.collect(), ROWS_PER_STATEMENT, REPEAT_ROW, text) {
             changed += self
                 .run(operation, AssertSqlSafe(text), values)
                 .await?
@@ -407,10 +412,10 @@ impl DbSession {
     }
 }
 
-/// How many questions one statement may join: SQLite takes 500 at most, and prepares few faster.
-const QUESTIONS_MAX: usize = 32;
+/// The maximum number of queries combined with `UNION ALL`. SQLite allows 500, but prepares short statements faster.
+const UNION_QUERIES_MAX: usize = 32;
 
-/// An answer behind the number of its question.
+/// A result row, preceded by the index of its key.
 struct Numbered<T>(i64, T);
 
 impl<T: FromRow> FromRow for Numbered<T> {
@@ -419,8 +424,8 @@ impl<T: FromRow> FromRow for Numbered<T> {
     }
 }
 
-/// A key whose answers nobody takes.
-const UNNUMBERED: Again = |row| {
+/// Pads a lookup with a key of index -1, whose result rows are discarded.
+const UNNUMBERED: Padding = |row| {
     let values = row.iter().skip(1).cloned();
     Some(
         [("n", SqlValue::Int(-1))]

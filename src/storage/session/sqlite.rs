@@ -17,9 +17,9 @@ use super::{Access, Durability, SqlDone, SqlValue, arguments};
 use crate::clock;
 use crate::storage::error::{StoreError, during, is_sqlite_busy};
 
-/// How long a statement waits for another process's lock before it fails as passing. A batch takes
-/// tens of milliseconds, a checkpoint a second; who holds a lock for longer is stuck. It is well
-/// below what a daemon is given to end in, so that the end can still be reported.
+/// How long a statement waits for another process's lock before it fails with a transient error. A batch takes tens of
+/// milliseconds and a checkpoint a second, so a longer holder is stuck. It is well below a daemon's shutdown timeout,
+/// so that the shutdown can still be reported.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause between attempts to take a lock for which SQLite does not wait.
@@ -29,29 +29,29 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// a transaction of 10,000 hosts changes; a smaller one would write some of them twice.
 const CACHE_KIB: &str = "-32768";
 
-/// How many prepared statements a connection keeps: more than there are texts.
+/// The size of the prepared statement cache, which exceeds the number of distinct statements.
 const STATEMENTS_MAX: usize = 256;
 
-/// Who may read a database file that we create: its owner and group, as far as the umask lets them.
+/// The mode of a new database file: readable by owner and group, subject to the umask.
 const FILE_MODE: u32 = 0o640;
 
-/// A connection to a file.
+/// A connection to an SQLite file.
 #[derive(Debug)]
 pub(crate) struct SqliteSession {
     conn: SqliteConnection,
     file: OpenFile,
-    /// Only a writer has them.
+    /// None unless the session is a writer.
     checkpoints: Option<Checkpoints>,
     durability: Durability,
     /// Writes deferred commits to the disk, so that the next synchronous one has little to wait for.
     log_sync: Option<JoinHandle<std::io::Result<()>>>,
-    /// Its ID in [`WriteMarks`].
+    /// The session's ID in [`WriteMarks`].
     id: u64,
-    /// SQLite's count of what others committed and the file's marks, as of the last transaction.
+    /// SQLite's `data_version` and the file's write marks, as of the last transaction.
     seen: Option<(i64, WriteMarks)>,
 }
 
-/// Makes a database's file if it is missing; says so then.
+/// Creates the database file if it is missing, and then returns a message for the operator.
 pub(super) async fn create(path: &Path) -> Result<Option<String>, StoreError> {
     let mut options = tokio::fs::OpenOptions::new();
     let options = options.write(true).create_new(true).mode(FILE_MODE);
@@ -69,14 +69,14 @@ impl SqliteSession {
     pub(super) async fn connect(path: &Path, access: Access) -> Result<Self, StoreError> {
         let found = tokio::fs::metadata(path).await;
         if found.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-            // SQLite would only call it "unable to open".
+            // SQLite would only report "unable to open".
             return Err(StoreError::NoDatabase(path.display().to_string()));
         }
         let options = SqliteConnectOptions::new()
             .filename(path)
             .create_if_missing(false)
             .busy_timeout(BUSY_TIMEOUT)
-            // Ids of meters and resources are cached: a dangling one must fail, not be stored.
+            // Meter and resource IDs are cached, so a dangling ID must fail rather than be stored.
             .foreign_keys(true)
             .statement_cache_capacity(STATEMENTS_MAX)
             .pragma("journal_size_limit", checkpoints::LOG_BYTES_KEPT)
@@ -84,8 +84,8 @@ impl SqliteSession {
         let options = match access {
             Access::Read => options.read_only(true),
             Access::Migrate | Access::Write => {
-                // There is a copy of each page that a statement changes, while it runs. A migration also sorts there what a
-                // new index has of a large table.
+                // The temporary store holds a copy of each page that a running statement changes. A migration also uses
+                // it to sort a large table for a new index.
                 let is_writer = access == Access::Write;
                 let temp_store = if is_writer { "MEMORY" } else { "FILE" };
                 options
@@ -142,7 +142,7 @@ impl SqliteSession {
     }
 
     pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
-        // Immediate: the lock is taken before anything is read, so what was read stays true.
+        // `IMMEDIATE` takes the write lock before any read, so the rows read cannot change.
         self.run_all("BEGIN IMMEDIATE").await?;
         let data_version = sqlx::query_scalar("PRAGMA data_version");
         let data_version = data_version.fetch_one(&mut self.conn).await?;
@@ -191,7 +191,7 @@ impl SqliteSession {
     }
 
     pub(super) async fn rollback(&mut self) -> Result<(), sqlx::Error> {
-        // It only fails if there is none: after some errors SQLite ends a transaction itself.
+        // This fails only if no transaction is open: after some errors, SQLite rolls back by itself.
         let _ = self.run_all("ROLLBACK").await;
         Ok(())
     }
@@ -216,8 +216,8 @@ impl SqliteSession {
             .map(|_| ())
     }
 
-    /// Reads each row as it comes: all of them at once would take several times as much memory as what is read.
-    pub(super) async fn ask<T>(
+    /// Converts each row as it arrives. Buffering the raw rows would take several times as much memory.
+    pub(super) async fn fetch_all<T>(
         &mut self,
         text: SqlStr,
         values: Vec<SqlValue>,
@@ -233,7 +233,7 @@ impl SqliteSession {
             checkpoints.finish().await;
         }
         let _ = self.conn.close().await;
-        // Nobody else may come to look what a replaced one left behind.
+        // If the file was replaced, clean up its log now; this may be the last connection to it.
         self.file.is_in_place().await;
     }
 }

@@ -6,54 +6,54 @@ use std::iter;
 
 use super::{Engine, SqlValue};
 
-/// A column's name, and the value that a row has there.
+/// A column name and its value in one row.
 pub(crate) type SqlColumn = (&'static str, SqlValue);
 
-/// How many rows one statement may carry: any power of two up to this. Rows are cut into these sizes only, so
-/// that each text is prepared once. The widest row has 23 columns: 256 of them stay far below
-/// SQLite's 32,766, and more rows in a statement gain nothing.
+/// The maximum number of rows per statement. Statements hold a power of two of rows, so that few distinct ones are
+/// prepared. The widest row has 23 columns, so 256 rows stay far below SQLite's 32,766 parameters, and larger
+/// statements are no faster.
 pub(super) const ROWS_PER_STATEMENT: usize = 256;
 
-/// What part of a statement may be rows that come again, one of so many. To go through one again costs less than a further
-/// statement, which waits for another thread or for the network.
+/// At most one in this many rows of a statement may be padding. Repeating a row costs less than another statement,
+/// which waits for another thread or the network.
 const REPEATED_SHARE: usize = 4;
 
-/// The most bytes of texts and bytes in one statement of several rows: MySQL closes a connection that
-/// sends more than its `max_allowed_packet`, of which no supported version has less than 4 MiB. What is
-/// more goes into another statement.
+/// The maximum size of the string and binary parameters of a multi-row statement. MySQL closes a connection that
+/// exceeds `max_allowed_packet`, which is at least 4 MiB in all supported versions. Further rows go into the next
+/// statement.
 const STATEMENT_BYTES_MAX: usize = 2 << 20;
 
-/// What becomes of a row whose key is there already. The columns that are named keep their values.
+/// What to do when a row's key already exists. The listed columns keep their values.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Existing {
-    /// There is none.
-    Never,
-    /// It stays as it is.
-    Stays,
-    /// It takes the values of the new one.
-    Changes(&'static [&'static str]),
-    /// The same where the new one has all columns. SQLite then looks the row up once instead of three times.
-    Replaced(&'static [&'static str]),
-    /// The same, if the (epoch, seq) of the new one compares so with its own. The comparison is in the statement, so
-    /// that of two collectors that race, in whatever order, the newer reading stays.
-    ChangesIf(&'static str, &'static [&'static str]),
+pub(crate) enum OnConflict {
+    /// The key is not expected to exist: a plain `INSERT`.
+    Fail,
+    /// Keep the existing row.
+    Ignore,
+    /// Update the existing row with the new values.
+    Update(&'static [&'static str]),
+    /// Like `Update`, for a new row that has all columns. SQLite then looks the row up once instead of three times.
+    Replace(&'static [&'static str]),
+    /// Like `Update`, but only if the new (epoch, seq) compares to the stored pair with this operator. The statement
+    /// itself compares them, so the newer reading wins when two collectors race.
+    UpdateIf(&'static str, &'static [&'static str]),
 }
 
 /// A table that rows are written into.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SqlTable {
-    /// Its name.
+    /// The table name.
     pub(crate) name: &'static str,
-    /// What writing into it is called where it fails.
+    /// The error message for a failed write.
     pub(crate) operation: &'static str,
-    existing: Existing,
+    existing: OnConflict,
 }
 
-/// A table, and what becomes of its rows.
+/// Declares a table and how existing keys are handled.
 pub(crate) const fn table(
     name: &'static str,
     operation: &'static str,
-    existing: Existing,
+    existing: OnConflict,
 ) -> SqlTable {
     SqlTable {
         name,
@@ -62,40 +62,40 @@ pub(crate) const fn table(
     }
 }
 
-/// What a row becomes that comes again in its statement, to fill it; None if it may come only once.
-pub(super) type Again = fn(&[SqlColumn]) -> Option<Vec<SqlColumn>>;
+/// Makes the padding row that fills a statement from its last row; None if padding is not allowed.
+pub(super) type Padding = fn(&[SqlColumn]) -> Option<Vec<SqlColumn>>;
 
-/// It stays as it is, and changes nothing more.
-pub(super) const SAME: Again = |row| Some(row.to_vec());
-/// It would be there twice.
-const ONCE: Again = |_| None;
+/// Pads with a copy of the row, which has no further effect.
+pub(super) const REPEAT_ROW: Padding = |row| Some(row.to_vec());
+/// Forbids padding, which would insert duplicates.
+const NO_PADDING: Padding = |_| None;
 
 impl SqlTable {
-    /// How a row that is written may come again.
-    pub(super) fn again(&self) -> Again {
+    /// How statements that write to this table may be padded.
+    pub(super) fn padding(&self) -> Padding {
         match self.existing {
-            Existing::Never => ONCE,
-            Existing::Stays
-            | Existing::Changes(_)
-            | Existing::Replaced(_)
-            | Existing::ChangesIf(..) => SAME,
+            OnConflict::Fail => NO_PADDING,
+            OnConflict::Ignore
+            | OnConflict::Update(_)
+            | OnConflict::Replace(_)
+            | OnConflict::UpdateIf(..) => REPEAT_ROW,
         }
     }
 }
 
-/// Cuts rows into statements: the text for rows like the first one and so many of them, and their values. `rows_max` is a power
-/// of two.
+/// Splits rows into statements with their parameters. `text` builds the SQL from a template row and a row count.
+/// `rows_max` must be a power of two.
 pub(super) fn statements(
     mut rows: Vec<Vec<SqlColumn>>,
     rows_max: usize,
-    again: Again,
+    padding: Padding,
     text: impl Fn(&[SqlColumn], usize) -> String,
 ) -> Vec<(String, Vec<SqlValue>)> {
     let tail = rows.len() % rows_max;
     let whole = tail.next_power_of_two();
     if let Some(last) = rows.last()
         && (whole - tail) * REPEATED_SHARE <= whole
-        && let Some(last) = again(last)
+        && let Some(last) = padding(last)
     {
         rows.extend(iter::repeat_n(last, whole - tail));
     }
@@ -127,15 +127,15 @@ fn bytes(rows: &[Vec<SqlColumn>]) -> usize {
     rows.iter().flatten().map(bytes).sum()
 }
 
-/// Inserts rows.
+/// Builds an `INSERT` for `count` rows with the columns of `row`.
 pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count: usize) -> String {
     let columns: Vec<&str> = row.iter().map(|(column, _)| *column).collect();
     let marks = format!("({})", vec!["?"; row.len()].join(","));
     let rows = vec![marks.as_str(); count].join(",");
-    let existing = if_there(engine, table.name, table.existing, &columns);
+    let existing = on_conflict(engine, table.name, table.existing, &columns);
     let columns = columns.join(", ");
     let insert = match (engine, table.existing) {
-        (Engine::Sqlite, Existing::Replaced(_)) => "INSERT OR REPLACE",
+        (Engine::Sqlite, OnConflict::Replace(_)) => "INSERT OR REPLACE",
         _ => "INSERT",
     };
     format!(
@@ -144,39 +144,39 @@ pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count:
     )
 }
 
-fn if_there(engine: Engine, table: &str, existing: Existing, columns: &[&str]) -> String {
+fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&str]) -> String {
     let changes = |kept: &[&str], change: &dyn Fn(&str) -> String| {
         let changed = columns.iter().filter(|column| !kept.contains(column));
         let changes: Vec<String> = changed.map(|column| change(column)).collect();
         changes.join(", ")
     };
     match (engine, existing) {
-        (_, Existing::Never) | (Engine::Sqlite, Existing::Replaced(_)) => String::new(),
-        (Engine::Sqlite, Existing::Stays) => " ON CONFLICT DO NOTHING".to_owned(),
-        (Engine::Sqlite, Existing::Changes(kept)) => {
+        (_, OnConflict::Fail) | (Engine::Sqlite, OnConflict::Replace(_)) => String::new(),
+        (Engine::Sqlite, OnConflict::Ignore) => " ON CONFLICT DO NOTHING".to_owned(),
+        (Engine::Sqlite, OnConflict::Update(kept)) => {
             let changes = changes(kept, &|column| format!("{column} = excluded.{column}"));
             format!(" ON CONFLICT DO UPDATE SET {changes}")
         }
-        (Engine::Sqlite, Existing::ChangesIf(order, kept)) => {
-            let changes = if_there(engine, table, Existing::Changes(kept), columns);
+        (Engine::Sqlite, OnConflict::UpdateIf(order, kept)) => {
+            let changes = on_conflict(engine, table, OnConflict::Update(kept), columns);
             let places =
                 format!("(excluded.epoch, excluded.seq) {order} ({table}.epoch, {table}.seq)");
             format!("{changes} WHERE {places}")
         }
-        (Engine::Mysql, Existing::Stays) => {
+        (Engine::Mysql, OnConflict::Ignore) => {
             let first = columns.first().copied().unwrap_or_default();
             format!(" ON DUPLICATE KEY UPDATE {first} = {first}")
         }
-        (Engine::Mysql, Existing::Changes(kept) | Existing::Replaced(kept)) => {
+        (Engine::Mysql, OnConflict::Update(kept) | OnConflict::Replace(kept)) => {
             let changes = changes(kept, &|column| format!("{column} = VALUES({column})"));
             format!(" ON DUPLICATE KEY UPDATE {changes}")
         }
-        (Engine::Mysql, Existing::ChangesIf(order, kept)) => {
+        (Engine::Mysql, OnConflict::UpdateIf(order, kept)) => {
             let change = |column: &str| {
                 let is_newer = format!("(VALUES(epoch), VALUES(seq)) {order} (epoch, seq)");
                 format!("{column} = IF({is_newer}, VALUES({column}), {column})")
             };
-            // Assignments are made from left to right, so the place itself comes last, its epoch after its seq.
+            // MySQL assigns from left to right, so the compared columns come last: `seq`, then `epoch`.
             let changes = changes(&[kept, &["epoch", "seq"]].concat(), &change);
             let place = format!("{}, epoch = GREATEST(VALUES(epoch), epoch)", change("seq"));
             format!(" ON DUPLICATE KEY UPDATE {changes}, {place}")
@@ -184,8 +184,8 @@ fn if_there(engine: Engine, table: &str, existing: Existing, columns: &[&str]) -
     }
 }
 
-/// Looks rows up by keys, of which the first column is the number. Neither MySQL nor MariaDB ranges over a list of
-/// keys, but all engines look up each row of a table that they join.
+/// Builds a query that looks rows up by keys, whose first column is the key's index. It uses a join because neither
+/// MySQL nor MariaDB does a range scan over a list of composite keys.
 pub(super) fn lookup(
     engine: Engine,
     table: &str,
@@ -210,7 +210,7 @@ pub(super) fn lookup(
     }
 }
 
-/// Changes the rows that belong to keys, which have the name `wanted`: what becomes of them, and which they are.
+/// Builds an `UPDATE` from a `SET` clause and a join condition, which refer to the keys as the table `wanted`.
 pub(super) fn change(
     engine: Engine,
     table: &str,
@@ -225,7 +225,7 @@ pub(super) fn change(
     }
 }
 
-/// So many keys as a table named `wanted`.
+/// Builds the derived table `wanted` with placeholders for `count` keys.
 fn wanted(engine: Engine, key: &[SqlColumn], count: usize) -> String {
     match engine {
         Engine::Sqlite => {
@@ -255,9 +255,9 @@ mod tests {
         texts.into_iter().map(row).collect()
     }
 
-    fn sizes(rows: Vec<Vec<SqlColumn>>, again: Again) -> Vec<usize> {
-        let cut = statements(rows, ROWS_PER_STATEMENT, again, |row, count| {
-            let table = table("t", "testing", Existing::Never);
+    fn sizes(rows: Vec<Vec<SqlColumn>>, padding: Padding) -> Vec<usize> {
+        let cut = statements(rows, ROWS_PER_STATEMENT, padding, |row, count| {
+            let table = table("t", "testing", OnConflict::Fail);
             insert(Engine::Sqlite, &table, row, count)
         });
         let size = |(text, values): (String, Vec<SqlValue>)| {
@@ -268,9 +268,9 @@ mod tests {
         cut.into_iter().map(size).collect()
     }
 
-    /// Two collectors that both found nothing newer, and write one after the other.
+    /// Simulates two collectors that each found no newer row and then write in turn.
     #[tokio::test]
-    async fn the_statement_itself_keeps_the_newer_reading() {
+    async fn the_conditional_upsert_keeps_the_newer_reading() {
         use sqlx::{AssertSqlSafe, Connection, raw_sql};
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await
@@ -280,7 +280,7 @@ mod tests {
         let columns = ["observer", "path", "epoch", "seq", "received_at"];
         let row = columns.map(|column| (column, SqlValue::Null));
         let paths = |order| {
-            let existing = Existing::ChangesIf(order, &["observer", "path"]);
+            let existing = OnConflict::UpdateIf(order, &["observer", "path"]);
             table("ha_path", "testing", existing)
         };
         for (order, epoch, seq, at, kept) in [
@@ -312,9 +312,9 @@ mod tests {
         }
     }
 
-    /// However many there are: the rows of each are looked up, and nothing is gone through for each.
+    /// For any number of keys, the update searches an index instead of scanning the table.
     #[tokio::test]
-    async fn what_is_changed_is_found_by_its_key() {
+    async fn keyed_updates_use_an_index() {
         use crate::storage::write::state::{CONFIRM, SAMPLE};
         use sqlx::{AssertSqlSafe, Connection, Row, raw_sql};
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
@@ -323,7 +323,14 @@ mod tests {
         let tables = raw_sql(include_str!("../sql/ha_sqlite.sql"));
         tables.execute(&mut conn).await.unwrap();
         let columns = [
-            "who", "life", "first", "last", "what", "about", "at", "said",
+            "key_observer",
+            "key_epoch",
+            "first",
+            "last",
+            "key_meter",
+            "key_resource",
+            "at",
+            "sample_volume",
         ];
         let key = columns.map(|column| (column, SqlValue::Null));
         let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
@@ -341,16 +348,16 @@ mod tests {
     }
 
     #[test]
-    fn every_row_is_in_one_statement_of_a_constant_size() {
+    fn rows_are_split_into_power_of_two_statements() {
         for count in [0, 1, 7, 8, 63, 64, 255, 256, 1000, 1537] {
-            let sizes = sizes(rows(vec![""; count]), ONCE);
+            let sizes = sizes(rows(vec![""; count]), NO_PADDING);
             assert!(sizes.iter().all(|size| size.is_power_of_two()));
             assert_eq!(sizes.iter().sum::<usize>(), count);
         }
     }
 
     #[test]
-    fn a_row_that_may_come_again_fills_a_statement_that_is_nearly_full() {
+    fn nearly_full_statements_are_padded() {
         for (count, expected) in [
             (0, &[][..]),
             (1, &[1]),
@@ -361,18 +368,22 @@ mod tests {
             (256, &[256]),
             (500, &[256, 256]),
         ] {
-            assert_eq!(sizes(rows(vec![""; count]), SAME), expected, "{count}");
+            assert_eq!(
+                sizes(rows(vec![""; count]), REPEAT_ROW),
+                expected,
+                "{count}"
+            );
         }
     }
 
     #[test]
-    fn a_statement_of_several_rows_has_a_bounded_length() {
+    fn multi_row_statements_have_a_bounded_size() {
         let long = "x".repeat(STATEMENT_BYTES_MAX / 8);
         let expected = [[8; 8].as_slice(), &[4, 2, 1]].concat();
-        assert_eq!(sizes(rows(vec![long.as_str(); 71]), ONCE), expected);
+        assert_eq!(sizes(rows(vec![long.as_str(); 71]), NO_PADDING), expected);
         let huge = "x".repeat(STATEMENT_BYTES_MAX + 1);
         assert_eq!(
-            sizes(rows(vec![huge.as_str(); 9]), ONCE).len(),
+            sizes(rows(vec![huge.as_str(); 9]), NO_PADDING).len(),
             9,
             "a single row is never cut"
         );

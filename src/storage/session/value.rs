@@ -11,12 +11,12 @@ use super::Engine;
 use crate::model::UtcTime;
 use crate::storage::error::{StoreError, during};
 
-/// A value on its way into a statement.
+/// A statement parameter.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum SqlValue {
     /// NULL.
     Null,
-    /// An integer; truth values are 0 and 1.
+    /// An integer; booleans are 0 and 1.
     Int(i64),
     /// A floating-point number.
     Real(f64),
@@ -26,7 +26,7 @@ pub(crate) enum SqlValue {
     Bytes(Vec<u8>),
 }
 
-/// The values of a statement, in order.
+/// Builds a statement's parameter list.
 macro_rules! values {
     ($($value:expr),* $(,)?) => {
         vec![$($crate::storage::session::SqlValue::from($value)),*]
@@ -62,7 +62,7 @@ impl<T: Into<SqlValue>> From<Option<T>> for SqlValue {
     }
 }
 
-/// The values as an engine takes them.
+/// Converts parameters to the driver's argument type.
 pub(super) fn arguments<D: Database>(values: Vec<SqlValue>) -> Result<D::Arguments, sqlx::Error>
 where
     for<'t> Option<i64>: Encode<'t, D> + Type<D>,
@@ -85,13 +85,13 @@ where
     Ok(arguments)
 }
 
-/// What a row is read as.
+/// A type that can be read from a result row.
 pub(crate) trait FromRow: Sized {
-    /// Reads its columns, from the first on.
+    /// Reads the value from the row's next columns.
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError>;
 }
 
-/// The columns of a row, one after the other.
+/// A cursor over the columns of a result row.
 pub(crate) struct SqlRow<'r> {
     pub(super) row: EngineRow<'r>,
     pub(super) next: usize,
@@ -105,7 +105,7 @@ pub(super) enum EngineRow<'r> {
 }
 
 impl SqlRow<'_> {
-    /// Reads the next one.
+    /// Reads the next column.
     pub(crate) fn read<T>(&mut self) -> Result<T, StoreError>
     where
         T: for<'r> Decode<'r, Sqlite> + for<'r> Decode<'r, MySql>,
@@ -119,17 +119,17 @@ impl SqlRow<'_> {
         value.map_err(during(self.operation))
     }
 
-    /// Reads a moment of Ceilometer's tables.
-    pub(crate) fn read_moment(&mut self) -> Result<Option<UtcTime>, StoreError> {
+    /// Reads the next column as a timestamp of Ceilometer's tables.
+    pub(crate) fn read_timestamp(&mut self) -> Result<Option<UtcTime>, StoreError> {
         let engine = match self.row {
             EngineRow::Sqlite(_) => Engine::Sqlite,
             EngineRow::Mysql(_) => Engine::Mysql,
         };
         let text: Option<String> = self.read()?;
-        Ok(text.and_then(|text| engine.read_moment(&text)))
+        Ok(text.and_then(|text| engine.read_timestamp(&text)))
     }
 
-    /// Reads the next one, which is never below 0; that of another row is damaged.
+    /// Reads the next column as a non-negative integer. A negative value means that the row is corrupt.
     pub(crate) fn read_count(
         &mut self,
         table: &'static str,
@@ -139,7 +139,7 @@ impl SqlRow<'_> {
     }
 }
 
-/// What was read of a row of ours, unless no version of this code wrote it.
+/// Converts a failure to parse a stored value into [`StoreError::Damaged`].
 pub(crate) fn intact<T, E>(
     table: &'static str,
     subject: &str,

@@ -1,4 +1,4 @@
-//! Tells a decider's commits to an SQLite file from those that can outdate a collector's cache.
+//! Distinguishes a decider's commits to an SQLite file from those that can invalidate a collector's cache.
 //!
 //! SQLite reports only that another connection has committed. A decider does so about every second,
 //! to tables that are not cached. Both kinds of writer therefore mark the file's `user_version`.

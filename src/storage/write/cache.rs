@@ -13,78 +13,78 @@ use crate::storage::plan::batch::{EpochWindow, KnownState, ReceivePaths, StateKe
 use crate::storage::plan::frame_layout::FrameLayout;
 use crate::storage::plan::identity::ObserverEpoch;
 use crate::storage::plan::instance_lists::InstanceList;
-use crate::storage::plan::rounds::{self, BEAT, SharedRound};
+use crate::storage::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
 use crate::storage::plan::rows::ResourceOf;
 use crate::wire::RepeatedFrame;
 
-/// How many bytes may be remembered, roughly: the states and ids of ten thousand hosts with two gateways and fifty
-/// instances each, and what was seen of them. When it is full it is emptied, which costs a query for each thing that comes
-/// again.
+/// The approximate maximum size of the cache: enough for the states, IDs and deduplication records of ten thousand
+/// hosts with two gateways and fifty instances each. A full cache is cleared, which costs one lookup per entry that is
+/// needed again.
 const REMEMBERED_BYTES_MAX: usize = 128 << 20;
 
-/// What a meter, an observer or a state takes.
+/// The approximate size of a cached meter, observer or state.
 const ENTRY_BYTES: usize = 240;
-/// In how many layouts a host's states may be on average, before its layouts are forgotten.
+/// The average number of layouts per state above which a host's cached layouts are cleared.
 const SLOTS_PER_STATE: usize = 3;
-/// What a resource takes.
+/// The approximate size of a cached resource.
 const RESOURCE_BYTES: usize = 50;
-/// What a run of sequence numbers takes.
+/// The size of one range of sequence numbers.
 const RUN_BYTES: usize = 16;
 
-/// How often the use of a key by a host is written: no reading costs a write of its own.
+/// The minimum interval between writes of a host's key use, so that readings do not each cost a write.
 const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
 
-/// What needn't be asked again, as long as nobody else writes into the database: an expirer deletes
-/// resources without samples, and SQLite gives the same id again.
+/// Cached rows and IDs, which are valid only while no other connection writes: an expirer deletes resources without
+/// samples, and SQLite reuses their IDs.
 #[derive(Debug, Default)]
 pub(crate) struct WriterCache {
-    /// Ids of meters.
+    /// Meter IDs.
     pub(crate) meters: HashMap<ReceivedMeter, i64>,
-    /// Ids of resources.
-    pub(crate) resources: HashMap<ResourceMark, i64>,
-    /// What these are marked with.
-    marking: RandomState,
-    /// How many messages are in quarantine has been counted.
-    pub(crate) knows_quarantine: bool,
+    /// Resource IDs.
+    pub(crate) resources: HashMap<ResourceHash, i64>,
+    /// The keyed hasher for [`ResourceHash`].
+    hasher: RandomState,
+    /// Whether the quarantined messages have been counted.
+    pub(crate) is_quarantine_counted: bool,
     /// Whether the schema was seen to have all migrations.
     pub(crate) is_migrated: bool,
-    /// When it was last written that a host proved itself by a key: host, number.
+    /// When each (host, key number) use was last written.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
     observers: HashMap<String, Observer>,
-    /// The names of meters that states have, each once.
+    /// Interned meter names.
     meter_names: HashSet<Arc<str>>,
-    /// The paths that they were heard by, likewise.
+    /// Interned path lists.
     paths: HashSet<ReceivePaths>,
-    /// What states and sequence numbers take.
+    /// The approximate size of the cached states and sequence numbers.
     bytes: usize,
 }
 
-/// A hash of what a row of `resource` is made of. Nobody can make two alike who doesn't know its key; by chance that happens
-/// to one in ten million collectors that remember a million.
-pub(crate) type ResourceMark = u64;
+/// A keyed hash of the fields that identify a `resource` row. A collision cannot be forged without the key. By chance,
+/// one occurs in one of ten million collectors that each cache a million resources.
+pub(crate) type ResourceHash = u64;
 
-/// What is known of one observer.
+/// The cached data of one observer.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
-    /// Its newest life, if it has a row.
-    pub(crate) life: Option<ObserverEpoch>,
-    /// Paths that have a row.
+    /// The newest epoch, if the observer has a row in `ha_observer`.
+    pub(crate) current_epoch: Option<ObserverEpoch>,
+    /// The paths that have a row in `ha_path`.
     pub(crate) paths: HashSet<String>,
-    /// Its epochs.
+    /// The deduplication records, by epoch.
     pub(crate) windows: HashMap<i64, EpochWindow>,
-    /// What its states show that may share a round, in the order of their names: those of one resource stand together.
+    /// The states that may share a round, sorted by resource and then by meter.
     states: Vec<(StateName, KnownState)>,
-    /// The rounds that some of them share.
+    /// The shared rounds, by number.
     pub(crate) rounds: HashMap<i64, SharedRound>,
-    /// Whether all of these were read.
+    /// Whether `states` and `rounds` have been fully loaded.
     pub(crate) is_read: bool,
-    /// The layouts of its recent frames, by ID. They refer to `states` by index.
+    /// The layouts of recent frames, by ID. They refer to `states` by index.
     layouts: Vec<(u64, Arc<FrameLayout>)>,
-    /// Its instances, while a poll can be stored as a repeat of them.
+    /// The stored instance list, while a poll can be recorded as a repeat of it.
     pub(crate) instances: Option<InstanceList>,
 }
 
-/// What a state of an observer is about.
+/// Identifies a state within its observer.
 #[derive(Debug)]
 struct StateName {
     resource: Arc<str>,
@@ -92,16 +92,16 @@ struct StateName {
 }
 
 impl Observer {
-    /// How many states stand in each round. That of the heartbeat is always there.
+    /// Counts the states in each round. The heartbeat's round is always included.
     pub(crate) fn members(&self) -> BTreeMap<i64, usize> {
-        let mut members = BTreeMap::from([(BEAT, 0)]);
+        let mut members = BTreeMap::from([(HEARTBEAT_ROUND, 0)]);
         for at in self.states.iter().filter_map(|(_, state)| state.place) {
             *members.entry(at.round).or_default() += 1;
         }
         members
     }
 
-    /// Numbers of rounds in which no state stands.
+    /// Yields the numbers of rounds that no state uses.
     pub(crate) fn free_rounds(
         &self,
         members: &BTreeMap<i64, usize>,
@@ -110,10 +110,12 @@ impl Observer {
         let mut unused: Vec<i64> = known.filter(|it| !members.contains_key(it)).collect();
         unused.sort_unstable();
         let last = members.keys().next_back().max(unused.last()).copied();
-        unused.into_iter().chain(last.unwrap_or(BEAT) + 1..)
+        unused
+            .into_iter()
+            .chain(last.unwrap_or(HEARTBEAT_ROUND) + 1..)
     }
 
-    /// What a state of it shows.
+    /// Looks up a cached state.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         let (_, state) = self.states.get(self.find(key).ok()?)?;
         Some(state)
@@ -156,7 +158,7 @@ impl Observer {
         Ok(layout)
     }
 
-    /// Where a state is, or would be.
+    /// The index of a state, or the index at which to insert it.
     fn find(&self, key: StateKey<'_>) -> Result<usize, usize> {
         self.states.binary_search_by(|(name, _)| {
             let about = (&*name.resource, &*name.meter);
@@ -166,8 +168,8 @@ impl Observer {
 }
 
 impl WriterCache {
-    /// Forgets what may not be so any more. When a key's use was last written is no claim about the
-    /// database, and stays: others that write would make it be written each time.
+    /// Clears everything that may be stale. `key_uses` only limits the write rate and is kept; otherwise each write by
+    /// another collector would cause the key uses to be rewritten.
     pub(crate) fn forget(&mut self) {
         *self = WriterCache {
             key_uses: std::mem::take(&mut self.key_uses),
@@ -175,8 +177,8 @@ impl WriterCache {
         };
     }
 
-    /// Empties it if it is full.
-    pub(crate) fn make_room(&mut self) {
+    /// Clears the cache if it is full.
+    pub(crate) fn clear_if_full(&mut self) {
         let entries =
             self.meters.len() + self.observers.len() + self.key_uses.len() + self.paths.len();
         let bytes = self.bytes + entries * ENTRY_BYTES + self.resources.len() * RESOURCE_BYTES;
@@ -185,7 +187,8 @@ impl WriterCache {
         }
     }
 
-    /// About how many hosts are heard. Uses of keys tell it where another collector makes this one forget the rest.
+    /// The approximate number of reporting hosts. `key_uses` supplies it when another collector's writes keep
+    /// invalidating the rest.
     pub(crate) fn hosts(&self) -> usize {
         self.observers.len().max(self.key_uses.len())
     }
@@ -194,7 +197,7 @@ impl WriterCache {
     pub(crate) fn record_key_use(&mut self, host: &str, number: u32, now: i64) -> bool {
         let written = self.key_uses.entry((host.to_owned(), number));
         let written = written.or_insert(i64::MIN);
-        // A clock that was set back makes it due as well.
+        // A write is also due if the clock was set back.
         let is_due = !(*written..written.saturating_add(KEY_USES_EVERY_MICROS)).contains(&now);
         if is_due {
             *written = now;
@@ -202,37 +205,37 @@ impl WriterCache {
         is_due
     }
 
-    /// By what the resource of a message is remembered.
-    pub(crate) fn mark(&self, received: &Received) -> ResourceMark {
-        self.marking.hash_one(ResourceOf(received))
+    /// The cache key of a message's resource.
+    pub(crate) fn resource_hash(&self, received: &Received) -> ResourceHash {
+        self.hasher.hash_one(ResourceOf(received))
     }
 
-    /// What is known of an observer.
+    /// The cached data of an observer.
     pub(crate) fn observer(&self, observer: &str) -> Option<&Observer> {
         self.observers.get(observer)
     }
 
-    /// The same, to be changed.
+    /// The cached data of an observer, which is created if missing.
     pub(crate) fn observer_mut(&mut self, observer: &str) -> &mut Observer {
         self.observers.entry(observer.to_owned()).or_default()
     }
 
-    /// The same if it is known.
+    /// The cached data of an observer, if any, for modification.
     pub(crate) fn known_observer_mut(&mut self, observer: &str) -> Option<&mut Observer> {
         self.observers.get_mut(observer)
     }
 
-    /// What a state shows.
+    /// Looks up a cached state.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         self.observer(key.observer)?.state(key)
     }
 
-    /// Remembers what a state shows, unless it is one of [`rounds::ALONE`].
+    /// Caches a state, unless its meter is in [`rounds::UNSHARED_METERS`].
     pub(crate) fn set_state(&mut self, key: StateKey<'_>, mut state: KnownState) {
         if !rounds::may_share(key.meter) {
             return;
         }
-        state.paths = once(&mut self.paths, &*state.paths);
+        state.paths = intern(&mut self.paths, &*state.paths);
         if let Some(known) = self.observers.get_mut(key.observer)
             && let Ok(at) = known.find(key)
             && let Some((_, known)) = known.states.get_mut(at)
@@ -240,16 +243,16 @@ impl WriterCache {
             *known = state;
             return;
         }
-        let meter = once(&mut self.meter_names, key.meter);
+        let meter = intern(&mut self.meter_names, key.meter);
         let known = self.observer_mut(key.observer);
         let at = known.find(key).unwrap_or_else(|at| at);
-        let beside = known.states.get(at.saturating_sub(1)..).unwrap_or_default();
-        let mut beside = beside.iter().take(2).map(|(name, _)| &name.resource);
-        let resource = beside.find(|it| ***it == *key.resource_id).cloned();
+        let neighbours = known.states.get(at.saturating_sub(1)..).unwrap_or_default();
+        let mut neighbours = neighbours.iter().take(2).map(|(name, _)| &name.resource);
+        let resource = neighbours.find(|it| ***it == *key.resource_id).cloned();
         let resource = resource.unwrap_or_else(|| key.resource_id.into());
         let name = StateName { resource, meter };
         if known.states.len() == known.states.capacity() {
-            // Most hosts have a dozen: doubling would leave half of the room empty.
+            // Most hosts have about a dozen states, so doubling would waste half of the capacity.
             known.states.reserve_exact(known.states.len() / 4 + 2);
         }
         known.states.insert(at, (name, state));
@@ -257,12 +260,12 @@ impl WriterCache {
         self.bytes += ENTRY_BYTES;
     }
 
-    /// What is known of an epoch of an observer.
+    /// The cached deduplication record of an epoch.
     pub(crate) fn window(&self, (observer, epoch): (&str, i64)) -> Option<&EpochWindow> {
         self.observer(observer)?.windows.get(&epoch)
     }
 
-    /// Remembers what is known of an epoch.
+    /// Caches the deduplication record of an epoch.
     pub(crate) fn set_window(&mut self, (observer, epoch): (&str, i64), window: EpochWindow) {
         let runs = window.seen.weight();
         let before = self.observer_mut(observer).windows.insert(epoch, window);
@@ -271,8 +274,8 @@ impl WriterCache {
     }
 }
 
-/// The one copy of what many have.
-fn once<T: ?Sized + Hash + Eq>(known: &mut HashSet<Arc<T>>, one: &T) -> Arc<T>
+/// Returns the shared copy of a value, adding it to `known` if necessary.
+fn intern<T: ?Sized + Hash + Eq>(known: &mut HashSet<Arc<T>>, one: &T) -> Arc<T>
 where
     for<'t> Arc<T>: From<&'t T>,
 {

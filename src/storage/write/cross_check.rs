@@ -9,12 +9,12 @@ use super::silence::LIVENESS;
 use super::transaction::Transaction;
 use crate::model::{HostNames, Resolved};
 use crate::storage::error::StoreError;
-use crate::storage::session::{DbSession, Existing, SqlTable, table};
+use crate::storage::session::{DbSession, OnConflict, SqlTable, table};
 
 const ALIASES: SqlTable = table(
     "ha_host_alias",
     "failed to store host name aliases",
-    Existing::Never,
+    OnConflict::Fail,
 );
 
 /// How long after the first failed probe a reading must arrive to contradict it. A failing host's
@@ -41,15 +41,17 @@ pub(super) async fn find(session: &mut DbSession) -> Result<Corrections, StoreEr
     let operation = "failed to compare external probes with agent readings";
     let text =
         "SELECT observer, host, verdict, since FROM ha_present WHERE meter = 'host.connectivity'";
-    let probes: Vec<(String, String, String, i64)> = session.ask(operation, text, vec![]).await?;
+    let probes: Vec<(String, String, String, i64)> =
+        session.fetch_all(operation, text, vec![]).await?;
     if probes.is_empty() {
         return Ok(Corrections::default());
     }
-    let text = "SELECT who.observer, who.received_at, live.ping_failed_at FROM ha_observer AS who \
-         LEFT JOIN ha_liveness AS live ON live.observer = who.observer";
-    let agents: Vec<(String, i64, Option<i64>)> = session.ask(operation, text, vec![]).await?;
+    let text = "SELECT agent.observer, agent.received_at, liveness.ping_failed_at FROM ha_observer AS agent \
+         LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
+    let agents: Vec<(String, i64, Option<i64>)> =
+        session.fetch_all(operation, text, vec![]).await?;
     let text = "SELECT alias, observer FROM ha_host_alias";
-    let stored: Vec<(String, String)> = session.ask(operation, text, vec![]).await?;
+    let stored: Vec<(String, String)> = session.fetch_all(operation, text, vec![]).await?;
 
     let names: HostNames<'_> = agents.iter().map(|agent| agent.0.as_str()).collect();
     let resolved = names.resolve_all(probes.iter().map(|probe| probe.1.as_str()));

@@ -7,20 +7,21 @@ use crate::storage::error::StoreError;
 use crate::storage::queries::export::sample_range;
 use crate::storage::session::values;
 
-/// How long a collector that sends is waited for until another one takes its place. A batch takes some seconds.
+/// How long the export lease lasts before another collector may take it over. One export batch takes a few seconds.
 const CLAIM_MICROS: i64 = 120 * 1_000_000;
 
 impl Transaction {
-    /// Claims the sending for the collector of this database, and notes up to which sample Gnocchi has them if that is
-    /// told. Returns up to which it has them; None if another collector sends. Whoever is the first begins with the
-    /// samples that come from now on.
+    /// Acquires or renews the export lease for this collector, and records `sent`, the last exported sample ID, if it
+    /// held the lease. Returns the last exported ID, or None if another collector holds the lease. The first holder
+    /// exports only samples stored from then on.
     pub(crate) async fn claim_gnocchi(
         &mut self,
         sent: Option<i64>,
     ) -> Result<Option<i64>, StoreError> {
         let operation = "failed to acquire the Gnocchi export lease";
         let text = "SELECT sent_id, collector, claimed_at FROM ha_gnocchi";
-        let found: Vec<(i64, String, i64)> = self.session.ask(operation, text, vec![]).await?;
+        let found: Vec<(i64, String, i64)> =
+            self.session.fetch_all(operation, text, vec![]).await?;
         let Some((before, collector, claimed_at)) = found.into_iter().next() else {
             let (_, last) = sample_range(&mut self.session).await?;
             let text =
@@ -29,11 +30,11 @@ impl Transaction {
             self.session.run(operation, text, values).await?;
             return Ok(Some(last));
         };
-        let is_ours = collector == self.collector;
-        if !is_ours && self.now - claimed_at < CLAIM_MICROS {
+        let is_holder = collector == self.collector;
+        if !is_holder && self.now - claimed_at < CLAIM_MICROS {
             return Ok(None);
         }
-        let sent = sent.filter(|_| is_ours).unwrap_or(before);
+        let sent = sent.filter(|_| is_holder).unwrap_or(before);
         let text = "UPDATE ha_gnocchi SET sent_id = ?, collector = ?, claimed_at = ?";
         let values = values![sent, &self.collector, self.now];
         self.session.run(operation, text, values).await?;

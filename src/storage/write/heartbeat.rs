@@ -12,21 +12,21 @@ use crate::storage::error::StoreError;
 use crate::storage::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
 use crate::storage::schema::{self, conditions::SIGN_MICROS_MAX};
 use crate::storage::session::{
-    DbSession, Existing, FromRow, SqlColumn, SqlRow, SqlTable, table, values,
+    DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values,
 };
 
 /// Each collector's newest heartbeat.
 const COLLECTORS: SqlTable = table(
     "ha_collector",
     "failed to store the collector heartbeat",
-    Existing::Changes(&["collector"]),
+    OnConflict::Update(&["collector"]),
 );
 
 /// Each collector's listening period per path.
 const LISTENERS: SqlTable = table(
     "ha_listener",
     "failed to store the collector's listening periods",
-    Existing::Changes(&["collector", "path"]),
+    OnConflict::Update(&["collector", "path"]),
 );
 
 /// The `path` of the row that holds the period of the collector's own heartbeats.
@@ -36,31 +36,32 @@ const OWN: &str = "";
 const REMEMBERED_MICROS: i64 = 24 * 3600 * 1_000_000;
 
 /// After this many consecutive heartbeats from another process, two collectors share a name.
-const STRANGERS_MAX: u32 = 3;
+const FOREIGN_HEARTBEATS_MAX: u32 = 3;
 
-/// A collector as the database knows it.
+/// A collector's identity and its state between heartbeats.
 #[derive(Debug, Clone)]
 pub struct ListeningCollector {
-    /// Its name.
+    /// The collector's name.
     collector: String,
-    /// The machine that it runs on.
+    /// The machine that the collector runs on.
     pub(super) host: String,
-    /// The newest heartbeat that it wrote, by the database's clock.
+    /// When the newest heartbeat that this process wrote was sent, by the database's clock.
     written: Option<i64>,
-    /// Its own period, which the database cannot hold while a migration is pending.
+    /// The period of the collector's own heartbeats, which the database cannot hold while a migration is pending.
     own_period: Option<Period>,
-    /// How many consecutive newer heartbeats it found. Beyond [`STRANGERS_MAX`] the count stays.
-    strangers: u32,
-    /// The hosts whose messages it refused recently, with the reason and age of the last refusal.
+    /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
+    /// [`FOREIGN_HEARTBEATS_MAX`].
+    foreign_heartbeats: u32,
+    /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
     pub(crate) refused_hosts: Vec<(String, &'static str, Duration)>,
 }
 
 /// A heartbeat that a collector sent to itself and received through its socket and queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CollectorHeartbeat {
-    /// How long ago it was sent.
+    /// How long ago the heartbeat was sent.
     pub age: Duration,
-    /// How long ago something was lost that had arrived; None if nothing ever was.
+    /// How long ago the collector last dropped a received message; None if it never did.
     pub lost: Option<Duration>,
     /// Hosts whose readings arrive with unacceptable timestamps.
     pub clocks_off: Vec<ClockOff>,
@@ -68,7 +69,7 @@ pub struct CollectorHeartbeat {
     pub refused: BTreeMap<String, u64>,
 }
 
-/// What a heartbeat showed.
+/// The collector's reception status after a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Listened {
     /// How many hosts report to the collector, or did until all of them stopped.
@@ -80,37 +81,37 @@ pub struct Listened {
 }
 
 impl ListeningCollector {
-    /// A collector of this name on this machine.
+    /// Creates the state for the collector with this name, running on `host`.
     pub fn new(collector: impl Into<String>, host: impl Into<String>) -> Self {
         ListeningCollector {
             collector: collector.into(),
             host: host.into(),
             written: None,
             own_period: None,
-            strangers: 0,
+            foreign_heartbeats: 0,
             refused_hosts: Vec::new(),
         }
     }
 
-    /// Whether another collector has its name. Each would vouch for the other's paths, so neither
-    /// does until it is restarted.
+    /// Whether another collector uses the same name. Each would vouch for the other's paths, so neither vouches until
+    /// it is restarted.
     fn is_double(&mut self, sent_at: Option<i64>) -> bool {
         let newer = sent_at.zip(self.written);
         if newer.is_some_and(|(found, written)| found > written) {
-            self.strangers = self.strangers.saturating_add(1);
-        } else if self.strangers < STRANGERS_MAX {
-            self.strangers = 0;
+            self.foreign_heartbeats = self.foreign_heartbeats.saturating_add(1);
+        } else if self.foreign_heartbeats < FOREIGN_HEARTBEATS_MAX {
+            self.foreign_heartbeats = 0;
         }
-        self.strangers >= STRANGERS_MAX
+        self.foreign_heartbeats >= FOREIGN_HEARTBEATS_MAX
     }
 
-    /// Forgets what it wrote, because the database was replaced.
+    /// Forgets the last written heartbeat, because the database was replaced.
     pub(crate) fn forget(&mut self) {
         self.written = None;
     }
 }
 
-/// What a new connection reads before a heartbeat is stored.
+/// The data that a new connection reads before a heartbeat is stored.
 pub(crate) struct Reception {
     now: i64,
     /// When the collector's previous heartbeat was sent.
@@ -134,21 +135,22 @@ struct LivenessTables {
 impl Reception {
     /// Whether the database holds what the collector last wrote.
     pub(crate) fn is_of(&self, listener: &ListeningCollector) -> bool {
-        let is_there = |written| self.previous >= Some(written - SIGN_MICROS_MAX);
-        listener.written.is_none_or(is_there)
+        let is_stored = |written| self.previous >= Some(written - SIGN_MICROS_MAX);
+        listener.written.is_none_or(is_stored)
     }
 }
 
 /// Reads what a heartbeat needs, without holding the write lock.
-pub(crate) async fn look(
+pub(crate) async fn read_reception(
     session: &mut DbSession,
     listener: &ListeningCollector,
 ) -> Result<Reception, StoreError> {
     let now = session.now().await?;
     let operation = "failed to read the previous collector heartbeat";
-    // Before the hosts, so that what these collectors had stored by then is seen below.
+    // Read the collectors before the hosts, so that everything they had stored by their last heartbeat is visible
+    // below.
     let text = "SELECT collector, sent_at FROM ha_collector";
-    let mut others: Vec<(String, i64)> = session.ask(operation, text, vec![]).await?;
+    let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
     let own = others.iter().position(|it| it.0 == listener.collector);
     let previous = own.map(|index| others.swap_remove(index).1);
     let (running, stopped): (Vec<_>, Vec<_>) =
@@ -171,7 +173,9 @@ async fn read_liveness(
     let operation = "failed to read the collector's listening periods";
     let text = "SELECT path, listened_since, listened_until, received_at, timeout, hosts, is_remote \
          FROM ha_listener WHERE collector = ?";
-    let rows: Vec<ListenerRow> = session.ask(operation, text, values![collector]).await?;
+    let rows: Vec<ListenerRow> = session
+        .fetch_all(operation, text, values![collector])
+        .await?;
     let mut tables = LivenessTables {
         listeners: rows.into_iter().map(|row| (row.0, row.1)).collect(),
         overdue: silence::overdue_hosts(session, now).await?,
@@ -180,23 +184,23 @@ async fn read_liveness(
     let is_idle = |it: &Listener| it.is_remote && it.is_idle(now);
     if tables.listeners.values().any(is_idle) {
         let text = "SELECT path, max(received_at) FROM ha_path GROUP BY path";
-        let rows: Vec<(String, i64)> = session.ask(operation, text, vec![]).await?;
+        let rows: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
         tables.deliveries = Some(rows.into_iter().collect());
     }
     for (other, _) in stopped {
         let text = format!(
             "SELECT DISTINCT ha_observer.collector, path FROM ha_observer JOIN ha_path \
-             ON {USED_UNTIL_THE_END} WHERE ha_observer.collector = ?"
+             ON {USED_UNTIL_LAST_READING} WHERE ha_observer.collector = ?"
         );
         let operation = "failed to check for unresponsive collectors";
-        let ask = session.ask(operation, AssertSqlSafe(text), values![other]);
-        tables.orphans.extend(ask.await?);
+        let fetch = session.fetch_all(operation, AssertSqlSafe(text), values![other]);
+        tables.orphans.extend(fetch.await?);
     }
     Ok(tables)
 }
 
 /// Whether a host used a path until its last reading.
-const USED_UNTIL_THE_END: &str = "ha_path.observer = ha_observer.observer \
+const USED_UNTIL_LAST_READING: &str = "ha_path.observer = ha_observer.observer \
      AND ha_path.received_at >= ha_observer.received_at - ha_observer.believed_for";
 
 struct ListenerRow(String, Listener);
@@ -219,7 +223,7 @@ impl FromRow for ListenerRow {
 }
 
 impl Transaction {
-    /// Stores a heartbeat and what follows from it.
+    /// Stores a heartbeat, and updates the listening periods and the hosts' silence.
     pub(crate) async fn prove_listening(
         &mut self,
         collector: &mut ListeningCollector,
@@ -280,7 +284,7 @@ impl Transaction {
             self.put_silence(&tables.overdue, period, (sent_at, through))
                 .await?;
         }
-        // The path with the most recent traffic from other machines stands for the collector.
+        // The path with the most recent traffic from other machines represents the collector.
         let best = listeners.values();
         let best = best.max_by_key(|it| (it.is_remote, it.period.until, it.hosts));
         let (period, hosts) = best.map_or((own, 0), |it| (it.period, it.hosts));
@@ -315,7 +319,7 @@ impl Transaction {
         let operation = "failed to read the previous collector heartbeat";
         let text = "SELECT collector, sent_at FROM ha_collector WHERE collector = ?";
         let values = values![&collector.collector];
-        let rows: Vec<(String, i64)> = self.session.ask(operation, text, values).await?;
+        let rows: Vec<(String, i64)> = self.session.fetch_all(operation, text, values).await?;
         let current = rows.first().map(|(_, sent_at)| *sent_at);
         Ok(previous.min(current) < collector.written)
     }
@@ -391,7 +395,7 @@ impl Transaction {
             if listeners.get(path).is_some_and(is_working) {
                 let text = AssertSqlSafe(format!(
                     "UPDATE ha_observer SET collector = ? WHERE collector = ? \
-                     AND EXISTS (SELECT 1 FROM ha_path WHERE {USED_UNTIL_THE_END} AND path = ?)"
+                     AND EXISTS (SELECT 1 FROM ha_path WHERE {USED_UNTIL_LAST_READING} AND path = ?)"
                 ));
                 let operation = "failed to take over hosts from an unresponsive collector";
                 let values = values![collector, stopped, path];

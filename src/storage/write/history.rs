@@ -3,69 +3,71 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::cache::ResourceMark;
+use super::cache::ResourceHash;
 use super::transaction::Transaction;
 use crate::model::{Received, ReceivedMeter, UtcTime};
 use crate::storage::error::StoreError;
 use crate::storage::plan::rows::{self, ResourceKey, Row};
-use crate::storage::session::{Engine, Existing, SqlTable, SqlValue, intact, table, values};
+use crate::storage::session::{Engine, OnConflict, SqlTable, SqlValue, intact, table, values};
 
-/// History itself.
-const SAMPLES: SqlTable = table("sample", "failed to store samples", Existing::Never);
+/// Ceilometer's `sample` table.
+const SAMPLES: SqlTable = table("sample", "failed to store samples", OnConflict::Fail);
 
-/// The tables that hold metadata, each the values of one type. Of two keys that read the same the first is kept.
+/// The metadata tables, one per value type. If two flattened keys collide, the first is kept.
 pub(crate) const METADATA: [SqlTable; 4] = [
     table(
         "metadata_text",
         "failed to store resource metadata",
-        Existing::Stays,
+        OnConflict::Ignore,
     ),
     table(
         "metadata_int",
         "failed to store resource metadata",
-        Existing::Stays,
+        OnConflict::Ignore,
     ),
     table(
         "metadata_float",
         "failed to store resource metadata",
-        Existing::Stays,
+        OnConflict::Ignore,
     ),
     table(
         "metadata_bool",
         "failed to store resource metadata",
-        Existing::Stays,
+        OnConflict::Ignore,
     ),
 ];
 
-/// A resource that isn't remembered: by what it will be, a message that needs it, its key and its metadata.
-type Unknown<'a> = (ResourceMark, &'a Received, (ResourceKey, Option<Arc<str>>));
+/// An uncached resource: its cache key, a message that needs it, its row key and its metadata.
+type Uncached<'a> = (ResourceHash, &'a Received, (ResourceKey, Option<Arc<str>>));
 
 impl Transaction {
     /// Stores rows in Ceilometer's tables.
     pub(crate) async fn put_history(&mut self, new: &[&Row<'_>]) -> Result<(), StoreError> {
         for row in new {
-            self.learn_meter(&row.received.meter).await?;
+            self.resolve_meter(&row.received.meter).await?;
         }
-        let marks: Vec<ResourceMark> = new
+        let hashes: Vec<ResourceHash> = new
             .iter()
-            .map(|row| self.memory.mark(row.received))
+            .map(|row| self.cache.resource_hash(row.received))
             .collect();
-        self.learn_resources(new, &marks).await?;
+        self.resolve_resources(new, &hashes).await?;
         let engine = self.engine;
-        let recorded_at: Arc<str> = engine.moment(UtcTime::from_unix_micros(self.now)).into();
-        let ids = new.iter().zip(&marks).map(|(row, mark)| {
+        let recorded_at: Arc<str> = engine
+            .format_time(UtcTime::from_unix_micros(self.now))
+            .into();
+        let ids = new.iter().zip(&hashes).map(|(row, hash)| {
             let Received {
                 meter, resource_id, ..
             } = row.received;
-            let meter_id = self.memory.meters.get(meter).ok_or(());
-            let found = self.memory.resources.get(mark).ok_or(());
+            let meter_id = self.cache.meters.get(meter).ok_or(());
+            let found = self.cache.resources.get(hash).ok_or(());
             let meter_id = *intact("meter", &meter.name, meter_id)?;
             Ok((meter_id, *intact("resource", resource_id, found)?))
         });
         let ids: Vec<(i64, i64)> = ids.collect::<Result<_, StoreError>>()?;
         let samples = new.iter().zip(ids).map(|(row, (meter_id, resource_id))| {
             let received = row.received;
-            let timestamp = received.timestamp.map(|at| engine.moment(at));
+            let timestamp = received.timestamp.map(|at| engine.format_time(at));
             vec![
                 ("meter_id", meter_id.into()),
                 ("resource_id", resource_id.into()),
@@ -79,20 +81,21 @@ impl Transaction {
         self.session.put(&SAMPLES, samples).await
     }
 
-    async fn learn_meter(&mut self, meter: &ReceivedMeter) -> Result<(), StoreError> {
-        if self.memory.meters.contains_key(meter) {
+    async fn resolve_meter(&mut self, meter: &ReceivedMeter) -> Result<(), StoreError> {
+        if self.cache.meters.contains_key(meter) {
             return Ok(());
         }
         let ReceivedMeter { name, kind, unit } = meter;
         let [kind, unit] = [kind, unit].map(|word| word.as_deref().map(|it| self.engine.text(it)));
         let values = values![self.engine.text(name), kind, unit];
-        // Type and unit may be null. In MySQL letter case and blanks at the end don't count, as in the table's own key.
+        // Type and unit may be null. MySQL ignores letter case and trailing spaces here, as does the table's unique
+        // key.
         let text = self.engine.choose(
             "SELECT min(id) FROM meter WHERE name = ? AND type IS ? AND unit IS ?",
             "SELECT min(id) FROM meter WHERE name = ? AND type <=> ? AND unit <=> ?",
         );
         let operation = "failed to look up a meter";
-        let find = self.session.ask_one(operation, text, values.clone());
+        let find = self.session.fetch_one(operation, text, values.clone());
         let id = match find.await? {
             Some(id) => id,
             None => {
@@ -101,24 +104,24 @@ impl Transaction {
                 put.await?.last_id
             }
         };
-        self.memory.meters.insert(meter.clone(), id);
+        self.cache.meters.insert(meter.clone(), id);
         Ok(())
     }
 
-    async fn learn_resources(
+    async fn resolve_resources(
         &mut self,
         new: &[&Row<'_>],
-        marks: &[ResourceMark],
+        hashes: &[ResourceHash],
     ) -> Result<(), StoreError> {
         let engine = self.engine;
-        let (mut unknown, mut seen) = (Vec::new(), HashSet::new());
-        for (row, mark) in new.iter().zip(marks) {
-            if !self.memory.resources.contains_key(mark) && seen.insert(*mark) {
-                unknown.push((*mark, row.received, rows::resource_of(row.received)));
+        let (mut uncached, mut seen) = (Vec::new(), HashSet::new());
+        for (row, hash) in new.iter().zip(hashes) {
+            if !self.cache.resources.contains_key(hash) && seen.insert(*hash) {
+                uncached.push((*hash, row.received, rows::resource_of(row.received)));
             }
         }
-        // The index finds the resource. With a unary plus SQLite chooses no other one, and MySQL's collation is
-        // exact only about bytes.
+        // The `resource_id` index finds the candidates. A unary plus stops SQLite from choosing another index, and
+        // MySQL needs a binary comparison for an exact match.
         let same = |column| {
             let mysql = format!("CAST({column} AS BINARY) <=> CAST(? AS BINARY)");
             engine.choose(format!("+{column} IS ?"), mysql)
@@ -126,27 +129,27 @@ impl Transaction {
         let columns = "user_id project_id source_id metadata_hash resource_id";
         let same: Vec<String> = columns.split(' ').map(same).collect();
         let same = same.join(" AND ");
-        let question = format!("min(internal_id) FROM resource WHERE resource_id = ? AND {same}");
-        let key = |(_, _, (key, _)): &Unknown<'_>| {
+        let query = format!("min(internal_id) FROM resource WHERE resource_id = ? AND {same}");
+        let key = |(_, _, (key, _)): &Uncached<'_>| {
             let mut values = key_values(key, engine);
             values.extend(values.first().cloned());
             values
         };
         let operation = "failed to look up resources";
-        let ask = self.session.ask_each(operation, &question, &unknown, key);
-        let found: Vec<(&Unknown<'_>, Option<i64>)> = ask.await?;
+        let fetch = self.session.fetch_each(operation, &query, &uncached, key);
+        let found: Vec<(&Uncached<'_>, Option<i64>)> = fetch.await?;
         let found = found.into_iter();
-        let found = found.filter_map(|((mark, ..), id)| Some((*mark, id?)));
-        self.memory.resources.extend(found);
-        self.put_resources(&unknown).await
+        let found = found.filter_map(|((hash, ..), id)| Some((*hash, id?)));
+        self.cache.resources.extend(found);
+        self.put_resources(&uncached).await
     }
 
-    /// Makes the resources that aren't there.
-    async fn put_resources(&mut self, unknown: &[Unknown<'_>]) -> Result<(), StoreError> {
+    /// Inserts the resources that do not exist yet.
+    async fn put_resources(&mut self, uncached: &[Uncached<'_>]) -> Result<(), StoreError> {
         let engine = self.engine;
         let (mut made, mut metadata) = (HashMap::new(), Vec::new());
-        for (mark, received, (key, text)) in unknown {
-            if self.memory.resources.contains_key(mark) {
+        for (hash, received, (key, text)) in uncached {
+            if self.cache.resources.contains_key(hash) {
                 continue;
             }
             let id = match made.get(key) {
@@ -167,11 +170,11 @@ impl Transaction {
                     id
                 }
             };
-            self.memory.resources.insert(*mark, id);
+            self.cache.resources.insert(*hash, id);
         }
         for table in &METADATA {
-            let of_it = metadata.extract_if(.., |(name, _)| *name == table.name);
-            let rows = of_it.map(|(_, row)| row);
+            let of_table = metadata.extract_if(.., |(name, _)| *name == table.name);
+            let rows = of_table.map(|(_, row)| row);
             self.session.put(table, rows).await?;
         }
         Ok(())

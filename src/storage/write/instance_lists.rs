@@ -9,29 +9,29 @@ use crate::storage::plan::batch::{HistoryPart, StateChange, StateKey};
 use crate::storage::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
 use crate::storage::plan::rows::{AgentReading, Row};
 use crate::storage::schema;
-use crate::storage::session::{Existing, SqlColumn, SqlTable, table};
+use crate::storage::session::{OnConflict, SqlColumn, SqlTable, table};
 
 const REPEATS: SqlTable = table(
     "ha_state",
     "failed to record unchanged instance lists",
-    Existing::Never,
+    OnConflict::Fail,
 );
 
 /// Selects a host's `instance.round` row.
-const ROUND_ROW: &str = "ha_state.observer = wanted.who AND ha_state.meter = 'instance.round' \
-     AND ha_state.resource_id = wanted.who";
+const ROUND_ROW: &str = "ha_state.observer = wanted.key_observer AND ha_state.meter = 'instance.round' \
+     AND ha_state.resource_id = wanted.key_observer";
 
-/// Selects the instances of a stored poll. The unary plus keeps SQLite from the index of meters.
-const INSTANCE_ROWS: &str = "ha_state.observer = wanted.who AND +ha_state.meter = 'instance.state' \
-     AND ha_state.epoch = wanted.run AND ha_state.seq BETWEEN wanted.first AND wanted.last";
+/// Selects the instances of a stored poll. The unary plus stops SQLite from using the meter index.
+const INSTANCE_ROWS: &str = "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
+     AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last";
 
 /// An `instance.round` row with repeats: epoch, seq, instances, advance, repeats and the two times.
 type RepeatedRound = (i64, i64, f64, i64, i64, i64, i64);
 
-/// The instance polls of a batch, by what became of them.
+/// The instance polls of a batch, split into repeats and others.
 #[derive(Default)]
 pub(super) struct InstancePolls<'r, 'a> {
-    /// The hosts, in order, whose poll repeated the stored one, and how many readings these were.
+    /// The sorted hosts whose poll repeated the stored one, and the number of readings in those polls.
     pub(super) repeated: Vec<&'a str>,
     pub(super) readings: usize,
     /// The other hosts, with their poll if it is complete.
@@ -41,9 +41,10 @@ pub(super) struct InstancePolls<'r, 'a> {
 impl InstancePolls<'_, '_> {
     /// Whether a reading belongs to a poll that was stored as a repeat.
     pub(super) fn has_repeated(&self, row: &Row<'_>) -> bool {
-        let is_of = |ours: AgentReading<'_>| self.repeated.binary_search(&ours.observer).is_ok();
+        let is_of =
+            |reading: AgentReading<'_>| self.repeated.binary_search(&reading.observer).is_ok();
         concerns_list(&row.received.meter.name, &row.received.resource_id)
-            && row.ours.is_some_and(is_of)
+            && row.reading.is_some_and(is_of)
     }
 }
 
@@ -90,7 +91,7 @@ impl Transaction {
             change.is_moved.then_some(&change.state)
         };
         for (host, poll) in polls {
-            self.memory.observer_mut(host).instances = poll.and_then(|poll| poll.stored(moved));
+            self.cache.observer_mut(host).instances = poll.and_then(|poll| poll.stored(moved));
         }
     }
 
@@ -101,23 +102,23 @@ impl Transaction {
         history: &mut HistoryPart,
     ) -> Result<Option<Repeat>, StoreError> {
         let list = self
-            .memory
+            .cache
             .observer(host)
             .and_then(|it| it.instances.as_ref());
         if !list.is_some_and(|list| list.is_repeated_by(poll)) {
             return Ok(None);
         }
-        // Views from before the migration know nothing of repeats.
-        if !self.memory.is_migrated {
-            self.memory.is_migrated = schema::is_migrated(&mut self.session).await?;
+        // Views from before the migration do not account for repeats.
+        if !self.cache.is_migrated {
+            self.cache.is_migrated = schema::is_migrated(&mut self.session).await?;
         }
-        let is_migrated = self.memory.is_migrated;
-        let list = self.memory.observer_mut(host).instances.as_mut();
+        let is_migrated = self.cache.is_migrated;
+        let list = self.cache.observer_mut(host).instances.as_mut();
         let list = list.filter(|_| is_migrated);
-        Ok(list.and_then(|list| list.repeat(poll, self.thinning, history)))
+        Ok(list.and_then(|list| list.repeat(poll, self.downsampling, history)))
     }
 
-    /// Makes each instance's own row say what `ha_present` shows of it.
+    /// Writes the recorded repeats into each instance's own row, so that it matches `ha_present`.
     async fn apply_repeats(&mut self, hosts: &[&str]) -> Result<(), StoreError> {
         let key = |host: &&str| {
             let mut key = of_observer(host);
@@ -142,12 +143,12 @@ impl Transaction {
             let first = seq - i64::from(as_count(count).unwrap_or(0));
             let mut row = repeat_row(host, repeat);
             row.extend(
-                [("run", epoch), ("first", first), ("last", seq)]
+                [("key_epoch", epoch), ("first", first), ("last", seq)]
                     .map(|(name, it)| (name, it.into())),
             );
             instances.push(row);
             rounds.push(vec![
-                ("who", (*host).into()),
+                ("key_observer", (*host).into()),
                 ("last", (seq + advance).into()),
             ]);
         }
@@ -171,7 +172,7 @@ fn repeat_row(host: &str, repeat: Repeat) -> Vec<SqlColumn> {
         received_at,
     } = repeat;
     vec![
-        ("who", host.into()),
+        ("key_observer", host.into()),
         ("advance", advance.into()),
         ("repeats", repeats.into()),
         ("observed", observed_at.into()),

@@ -20,9 +20,9 @@ pub(super) fn rows(
     let is_new =
         || !change.changes.is_empty() || before.is_none_or(|it| it.tags != change.state.tags);
     let is_verdict = key.resource_id == key.observer;
-    let Some((row, ours)) = change
+    let Some((row, reading)) = change
         .shown
-        .filter(|(_, ours)| is_verdict && ours.volume == 0.0 && change.is_moved && is_new())
+        .filter(|(_, reading)| is_verdict && reading.volume == 0.0 && change.is_moved && is_new())
     else {
         return Vec::new();
     };
@@ -36,12 +36,12 @@ pub(super) fn rows(
         entries.filter(|entry| entry.len() <= ENTRY_BYTES_MAX && !entry.contains(char::is_control));
     let row = |entry: &str| {
         vec![
-            ("since", ours.received_at.into()),
+            ("since", reading.received_at.into()),
             ("observer", key.observer.into()),
             ("meter", LOST_STORAGE.into()),
             ("resource_id", entry.into()),
-            ("epoch", ours.order.epoch.into()),
-            ("seq", ours.order.seq.into()),
+            ("epoch", reading.order.epoch.into()),
+            ("seq", reading.order.seq.into()),
             ("volume", 0.0.into()),
             ("before_volume", None::<f64>.into()),
             ("before_until", None::<i64>.into()),

@@ -77,21 +77,21 @@ impl Database {
     pub async fn prove_listening(
         &self,
         listener: &mut ListeningCollector,
-        sign: CollectorHeartbeat,
+        heartbeat: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
         self.receptions.lock().start(&listener.host);
         let mut fresh = ManagedConnection::new(self.target.clone(), Access::Read);
         let (mut session, _) = fresh.take().await?;
-        let hearing = heartbeat::look(&mut session, listener).await;
+        let reception = heartbeat::read_reception(&mut session, listener).await;
         session.close().await;
-        let hearing = hearing?;
-        if !hearing.is_of(listener) {
+        let reception = reception?;
+        if !reception.is_of(listener) {
             self.close().await;
             listener.forget();
             return Err(StoreError::Elsewhere);
         }
         with_writer!(self, false, |transaction| {
-            transaction.prove_listening(listener, hearing, sign)
+            transaction.prove_listening(listener, reception, heartbeat)
         })
     }
 

@@ -3,23 +3,23 @@
 use super::transaction::Transaction;
 use crate::model::NovaNotification;
 use crate::storage::error::StoreError;
-use crate::storage::session::{Existing, SqlTable, table};
+use crate::storage::session::{OnConflict, SqlTable, table};
 
-/// Each once, however often it comes.
+/// Nova notifications, deduplicated by message ID.
 const NOTIFICATIONS: SqlTable = table(
     "ha_notification",
     "failed to store Nova notifications",
-    Existing::Stays,
+    OnConflict::Ignore,
 );
 
 impl Transaction {
-    /// Stores those that aren't there yet.
+    /// Stores the notifications that are not stored yet.
     pub(crate) async fn store_notifications(
         &mut self,
         notifications: &[NovaNotification],
     ) -> Result<(), StoreError> {
         let row = |one: &NovaNotification| {
-            // What comes from the future would never be past its time.
+            // Clamp future timestamps, which would otherwise never expire.
             let sent_at = one.sent_at.unix_micros().min(self.now);
             vec![
                 ("message_id", one.message_id.as_str().into()),

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, HashSet};
 use super::transaction::Transaction;
 use crate::model::{UtcTime, meters};
 use crate::storage::error::StoreError;
-use crate::storage::plan::batch::Sorted;
+use crate::storage::plan::batch::Deduplicated;
 use crate::storage::plan::rows::Row;
 use crate::storage::session::values;
 
-/// The query counts samples recorded within this many microseconds.
+/// The "last six" query counts samples recorded within this many microseconds.
 const WINDOW_MICROS: i64 = 240_000_000;
-/// It counts timestamps up to this far in the future.
+/// The "last six" query counts timestamps up to this far in the future.
 const AHEAD_MICROS: i64 = 60_000_000;
 
 const OPERATION: &str = "failed to correct post-dated samples";
@@ -24,9 +24,9 @@ impl Transaction {
     /// Corrects the history of hosts that first authenticated in this batch. Call it after their key use is stored.
     pub(super) async fn correct_postdated(
         &mut self,
-        sorted: &Sorted<'_>,
+        sorted: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {
-        let uses = self.memory.key_uses.iter();
+        let uses = self.cache.key_uses.iter();
         let written = uses.filter(|(_, at)| **at == self.now);
         let written: HashSet<&str> = written.map(|((host, _), _)| host.as_str()).collect();
         let mut earliest: BTreeMap<&str, UtcTime> = BTreeMap::new();
@@ -39,13 +39,13 @@ impl Transaction {
         let hosts = Vec::from_iter(earliest);
         let engine = self.engine;
         let operation = "failed to look up newly authenticated hosts";
-        let question = "min(first_used_at) FROM ha_host_key WHERE observer = ?";
-        let ask = self
+        let query = "min(first_used_at) FROM ha_host_key WHERE observer = ?";
+        let fetch = self
             .session
-            .ask_each(operation, question, &hosts, |(host, _)| {
+            .fetch_each(operation, query, &hosts, |(host, _)| {
                 values![engine.text(host)]
             });
-        let mut new: Vec<(&(&str, UtcTime), Option<i64>)> = ask.await?;
+        let mut new: Vec<(&(&str, UtcTime), Option<i64>)> = fetch.await?;
         new.retain(|(_, authenticated_at)| *authenticated_at == Some(self.now));
         let Some(from) = new.iter().map(|((_, first), _)| *first).min() else {
             return Ok(());
@@ -57,26 +57,26 @@ impl Transaction {
              JOIN resource ON resource.internal_id = +sample.resource_id \
              JOIN ha_host_key ON ha_host_key.observer = resource.resource_id AND ha_host_key.first_used_at = ? \
              WHERE meter.name = ? AND sample.timestamp >= ? AND sample.timestamp <= ? AND sample.recorded_at >= ?";
-        let moment = |micros| engine.moment(UtcTime::from_unix_micros(micros));
+        let moment = |micros| engine.format_time(UtcTime::from_unix_micros(micros));
         let values = values![
             self.now,
             &*meters::STORAGE_CONNECTIVITY.name,
-            engine.moment(from),
+            engine.format_time(from),
             moment(self.now + WINDOW_MICROS + AHEAD_MICROS),
             moment(self.now - WINDOW_MICROS)
         ];
         let found: Vec<(String, i64, Option<String>, String)> =
-            self.session.ask(OPERATION, text, values).await?;
+            self.session.fetch_all(OPERATION, text, values).await?;
         let own = sorted.new.iter();
-        let own =
-            own.filter_map(|row| Some((row.ours?.observer, engine.text(&row.received.message_id))));
+        let own = own
+            .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))));
         let own: HashSet<_> = own.collect();
         let mut plain: BTreeMap<&str, Vec<(UtcTime, i64)>> = BTreeMap::new();
         for (host, id, message_id, timestamp) in &found {
             let is_own = |id: &str| own.contains(&(host.as_str(), id.into()));
             if !message_id.as_deref().is_some_and(is_own) {
                 let samples = plain.entry(host).or_default();
-                samples.extend(engine.read_moment(timestamp).map(|at| (at, *id)));
+                samples.extend(engine.read_timestamp(timestamp).map(|at| (at, *id)));
             }
         }
         for ((host, first), _) in new {
@@ -101,7 +101,7 @@ impl Transaction {
         let corrected = UtcTime::from_unix_micros(first.unix_micros().min(self.now) - 1);
         let text = format!(
             "UPDATE sample SET timestamp = '{}' WHERE id IN (*)",
-            self.engine.moment(corrected)
+            self.engine.format_time(corrected)
         );
         let ids: Vec<i64> = samples.iter().map(|(_, id)| *id).collect();
         self.session.run_for(OPERATION, &text, &ids).await?;

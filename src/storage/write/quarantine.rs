@@ -7,21 +7,21 @@ use crate::storage::error::StoreError;
 use crate::storage::plan::bisect::BatchPart;
 use crate::storage::plan::quarantine_row::quarantine_row;
 use crate::storage::plan::rows::RowRefusal;
-use crate::storage::session::{DbSession, Existing, SqlTable, table, values};
+use crate::storage::session::{DbSession, OnConflict, SqlTable, table, values};
 
-/// How many messages are kept aside. Someone is to look at them, and a sender gone wrong repeats
-/// itself; when there are more the oldest go, and are counted.
+/// The maximum number of quarantined messages. They are meant for an operator to inspect, and a faulty sender repeats
+/// itself. Beyond the limit, the oldest are deleted and counted.
 const QUARANTINE_ROWS_MAX: i64 = 1000;
 
-/// What can't be stored, once.
+/// Messages that cannot be stored, deduplicated by digest.
 const QUARANTINE: SqlTable = table(
     "ha_quarantine",
     "failed to quarantine rejected messages",
-    Existing::Stays,
+    OnConflict::Ignore,
 );
 
 impl Transaction {
-    /// Puts aside what was refused of a part of a batch, by index within that.
+    /// Quarantines the rejected messages of a batch part. The indexes in `refused` are relative to the part.
     pub(crate) async fn quarantine(
         &mut self,
         batch: &[&Received],
@@ -34,19 +34,19 @@ impl Transaction {
             if let Some(received) = batch.get(part.range.start + index)
                 && *reason != RowRefusal::AboutProvenHost
             {
-                let detail = part.condemned.as_deref().unwrap_or(reason.words());
+                let detail = part.rejection.as_deref().unwrap_or(reason.words());
                 let mut row = quarantine_row(received, *reason, detail);
                 row.push(("quarantined_at", self.now.into()));
                 rows.push(row);
             }
         }
-        if rows.is_empty() && self.memory.knows_quarantine {
+        if rows.is_empty() && self.cache.is_quarantine_counted {
             return Ok(());
         }
         let mut size = count(&mut self.session).await?;
         if !rows.is_empty() {
             self.session.put(&QUARANTINE, rows).await?;
-            // Engines count a row that was there already as they please.
+            // Count again, because engines differ in whether an existing row counts as affected.
             let before = std::mem::replace(&mut size, count(&mut self.session).await?);
             report.quarantined += size.saturating_sub(before);
             let dropped = self.trim_quarantine().await?;
@@ -54,17 +54,17 @@ impl Transaction {
             size = size.saturating_sub(dropped);
         }
         report.quarantine_size = Some(size);
-        self.memory.knows_quarantine = true;
+        self.cache.is_quarantine_counted = true;
         Ok(())
     }
 
     async fn trim_quarantine(&mut self) -> Result<u64, StoreError> {
         let operation = "failed to delete the oldest quarantined messages";
         let text = "SELECT id FROM ha_quarantine ORDER BY id DESC LIMIT 1 OFFSET ?";
-        let ask = self
+        let fetch = self
             .session
-            .ask(operation, text, values![QUARANTINE_ROWS_MAX]);
-        let excess: Vec<i64> = ask.await?;
+            .fetch_all(operation, text, values![QUARANTINE_ROWS_MAX]);
+        let excess: Vec<i64> = fetch.await?;
         let Some(newest) = excess.first() else {
             return Ok(0);
         };
@@ -77,7 +77,7 @@ impl Transaction {
 async fn count(session: &mut DbSession) -> Result<u64, StoreError> {
     let text = "SELECT count(*) FROM ha_quarantine";
     let count: i64 = session
-        .ask_one("failed to count quarantined messages", text, vec![])
+        .fetch_one("failed to count quarantined messages", text, vec![])
         .await?;
     Ok(count.unsigned_abs())
 }

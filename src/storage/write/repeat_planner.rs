@@ -27,7 +27,7 @@ use crate::wire::RepeatedFrame;
 /// The rows of this many hosts are handed over together. They fill whole statements.
 const HOSTS_PER_CHUNK: usize = 256;
 
-/// The rows that some frames come to, by table.
+/// The rows to write for a group of frames, by table.
 #[derive(Default)]
 pub(super) struct Chunk {
     pub(super) rounds: Vec<Vec<SqlColumn>>,
@@ -49,15 +49,15 @@ struct HostChanges<'f> {
 
 /// The part of a transaction that planning needs, and the results other than rows.
 pub(super) struct RepeatPlanner {
-    pub(super) memory: WriterCache,
+    pub(super) cache: WriterCache,
     pub(super) now: i64,
     pub(super) ahead: i64,
     pub(super) collector: String,
     pub(super) receptions: Arc<Mutex<Receptions>>,
-    pub(super) thinning: Downsampling,
+    pub(super) downsampling: Downsampling,
     pub(super) first_samples: FirstSamples,
     pub(super) report: StoreReport,
-    /// The readings that history gets.
+    /// The readings selected for history.
     pub(super) samples: Vec<Received>,
     /// The readings of the frames that do not simply continue their states.
     pub(super) others: Vec<Received>,
@@ -79,13 +79,13 @@ impl RepeatPlanner {
         write: impl Fn(Chunk) -> Option<()>,
     ) -> Option<Self> {
         let mut frames = Vec::from_iter(frames);
-        // By the newest reading, which is what the rows of a host's last frame must show.
+        // Sort by newest reading, because the rows must reflect the newest reading of each host.
         let seq = |frame: &RepeatedFrame| frame.measurements.iter().map(|(it, _)| it.seq).max();
         frames.sort_by(|a, b| {
             let by_run = (&a.observer, a.epoch).cmp(&(&b.observer, b.epoch));
             by_run.then_with(|| seq(a).cmp(&seq(b)))
         });
-        let (mut history, mut chunk) = (self.room_for(&frames), Chunk::default());
+        let (mut history, mut chunk) = (self.budget_for(&frames), Chunk::default());
         for of_host in frames.chunk_by(|a, b| a.observer == b.observer) {
             self.plan_host(of_host, &mut history, &mut chunk)?;
             if chunk.observers.len() >= HOSTS_PER_CHUNK {
@@ -128,8 +128,8 @@ impl RepeatPlanner {
         let Some(change) = changes.observer else {
             return Some(());
         };
-        let (host, epoch) = (change.newest.observer, change.life.epoch);
-        let known = self.memory.observer(host)?;
+        let (host, epoch) = (change.newest.observer, change.current_epoch.epoch);
+        let known = self.cache.observer(host)?;
         for number in changes.rounds {
             let round = known.rounds.get(&number)?;
             (chunk.rounds).push(state_rows::shared_round_row(host, number, round));
@@ -147,32 +147,34 @@ impl RepeatPlanner {
         received_at(arrived_at, self.ahead, self.now)
     }
 
-    /// How much history these frames may write.
-    fn room_for(&self, frames: &[&RepeatedFrame]) -> HistoryPart {
+    /// Computes the history sample budgets for these frames.
+    fn budget_for(&self, frames: &[&RepeatedFrame]) -> HistoryPart {
         let (mut readings, mut thousandths) = (0, 0);
         for frame in frames {
-            let known = self.memory.observer(&frame.observer);
+            let known = self.cache.observer(&frame.observer);
             if let Some(layout) = known.and_then(|known| known.layout(frame.layout)) {
                 readings += layout.slots.len();
-                thousandths += layout.slots.len() * self.thinning.usual_share(layout.interval);
+                thousandths +=
+                    layout.slots.len() * self.downsampling.default_per_mille(layout.interval);
             }
         }
-        let firsts = self.first_samples.limit(self.memory.hosts(), 0);
+        let firsts = self.first_samples.limit(self.cache.hosts(), 0);
         HistoryPart::new(readings, thousandths, firsts)
     }
 
-    /// Prepares a frame for [`Self::advance`], or returns its readings if they were decoded in vain.
+    /// Prepares a frame for [`Self::advance`]. If it cannot take the shortcut, returns any readings that were already
+    /// decoded.
     fn continuation<'f>(
         &mut self,
         copies: &'f [&'f RepeatedFrame],
     ) -> Result<Continuation<'f>, Vec<Received>> {
         let frame = *copies.first().ok_or(Vec::new())?;
-        let known = self.memory.known_observer_mut(&frame.observer);
+        let known = self.cache.known_observer_mut(&frame.observer);
         let layout = known.ok_or(Vec::new())?.bind(frame)?;
         self.check(copies, layout).ok_or(Vec::new())
     }
 
-    /// Checks that a frame needs nothing but what [`Self::advance`] does.
+    /// Checks that [`Self::advance`] alone can store a frame.
     fn check<'f>(
         &self,
         copies: &'f [&'f RepeatedFrame],
@@ -180,18 +182,18 @@ impl RepeatPlanner {
     ) -> Option<Continuation<'f>> {
         let frame = *copies.first()?;
         let readings = layout.readings(frame, |at| self.received_at(Some(at)))?;
-        let known = self.memory.observer(&frame.observer)?;
-        let epoch = known.life?.epoch;
+        let known = self.cache.observer(&frame.observer)?;
+        let epoch = known.current_epoch?.epoch;
         let window = known.windows.get(&epoch)?;
-        let continues = layout.slots.iter().zip(&readings).all(|(slot, ours)| {
+        let continues = layout.slots.iter().zip(&readings).all(|(slot, reading)| {
             let state = known.state_at(slot.state);
-            ours.order.epoch == epoch
-                && ours.order.seq > window.retired_seq
-                && !window.seen.contains(ours.order.seq.unsigned_abs())
-                && state.is_some_and(|(_, state)| slot.continues(state, ours))
+            reading.order.epoch == epoch
+                && reading.order.seq > window.retired_seq
+                && !window.seen.contains(reading.order.seq.unsigned_abs())
+                && state.is_some_and(|(_, state)| slot.continues(state, reading))
         });
         let has_paths = copies.iter().all(|it| known.paths.contains(&it.path));
-        let seqs = distinct(readings.iter().map(|ours| ours.order.seq));
+        let seqs = distinct(readings.iter().map(|reading| reading.order.seq));
         let is_plain = has_paths && copies.len() <= MAX_PATHS && seqs.len() == readings.len();
         (continues && is_plain).then_some(Continuation {
             copies,
@@ -213,25 +215,26 @@ impl RepeatPlanner {
         let mut paths = Vec::from_iter(next.copies.iter().map(|copy| copy.path.as_str()));
         paths.sort_unstable();
         paths.dedup();
-        let known = self.memory.known_observer_mut(host)?;
-        let mut heard: Option<ReceivePaths> = None;
+        let known = self.cache.known_observer_mut(host)?;
+        let mut received_paths: Option<ReceivePaths> = None;
         let mut states = Vec::with_capacity(readings.len());
         let mut sampled = Vec::new();
-        for (index, (slot, ours)) in next.layout.slots.iter().zip(readings).enumerate() {
+        for (index, (slot, reading)) in next.layout.slots.iter().zip(readings).enumerate() {
             let (meter, before) = known.state_at(slot.state)?;
-            let heard = heard.get_or_insert_with(|| match before.paths.iter().eq(&paths) {
-                true => ReceivePaths::clone(&before.paths),
-                false => paths.iter().map(|path| (*path).to_owned()).collect(),
-            });
+            let received_paths =
+                received_paths.get_or_insert_with(|| match before.paths.iter().eq(&paths) {
+                    true => ReceivePaths::clone(&before.paths),
+                    false => paths.iter().map(|path| (*path).to_owned()).collect(),
+                });
             let mut after = KnownState {
-                run: before.run.after(ours),
-                paths: ReceivePaths::clone(heard),
+                run: before.run.after(reading),
+                paths: ReceivePaths::clone(received_paths),
                 ..*before
             };
-            let room = history.room_mut(after.in_history.is_none());
+            let budget = history.budget_mut(after.in_history.is_none());
             if self
-                .thinning
-                .takes(meter, ours, &mut after.in_history, room)
+                .downsampling
+                .selects(meter, reading, &mut after.in_history, budget)
             {
                 sampled.push(index);
             }
@@ -241,10 +244,10 @@ impl RepeatPlanner {
         if let Some(last) = placed.iter().chain(&sampled).max() {
             let decoded = frame.first_readings(last + 1);
             for index in placed {
-                let (ours, state) = (readings.get(index)?, states.get(index)?);
+                let (reading, state) = (readings.get(index)?, states.get(index)?);
                 chunk
                     .states
-                    .push(state_rows::state_row(decoded.get(index)?, ours, state));
+                    .push(state_rows::state_row(decoded.get(index)?, reading, state));
             }
             let decoded = decoded.into_iter().enumerate();
             let samples = decoded.filter(|(index, _)| sampled.contains(index));
@@ -254,17 +257,17 @@ impl RepeatPlanner {
             known.set_state_at(slot.state, state);
         }
 
-        let change = identity::judge(known.life, readings)?;
-        known.life = Some(change.life);
-        let (epoch, newest) = (change.life.epoch, change.newest);
+        let change = identity::after_readings(known.current_epoch, readings)?;
+        known.current_epoch = Some(change.current_epoch);
+        let (epoch, newest) = (change.current_epoch.epoch, change.newest);
         changes.observer = Some(change);
         let seen = &mut known.windows.get_mut(&epoch)?.seen;
-        for ours in readings {
-            seen.insert(ours.order.seq.unsigned_abs());
+        for reading in readings {
+            seen.insert(reading.order.seq.unsigned_abs());
         }
         self.report.closed_gaps += seen.close_gaps(MAX_GAPS);
         if let Some(number) = state_rows::key_number(frame.proof)
-            && self.memory.record_key_use(host, number, self.now)
+            && self.cache.record_key_use(host, number, self.now)
         {
             (chunk.key_uses).push(state_rows::key_use_row(host, number, self.now));
         }
@@ -303,13 +306,13 @@ fn share_rounds(
             Some(Moved {
                 before: Some(before),
                 after: states.get(index)?,
-                ours: *next.readings.get(index)?,
+                reading: *next.readings.get(index)?,
                 meter,
             })
         };
-        let came: Vec<Moved<'_>> = poll.clone().filter_map(moved).collect();
-        let is_beat = next.layout.slots.get(poll.start)?.is_heartbeat;
-        let write = rounds::write_round(&came, is_beat, &known.rounds, &members, &mut free)?;
+        let group: Vec<Moved<'_>> = poll.clone().filter_map(moved).collect();
+        let is_heartbeat = next.layout.slots.get(poll.start)?.is_heartbeat;
+        let write = rounds::write_round(&group, is_heartbeat, &known.rounds, &members, &mut free)?;
         if let Some(row) = write.row {
             changed.insert(write.round);
             known.rounds.insert(write.round, row);

@@ -30,12 +30,12 @@ impl Transaction {
     ) -> Result<(StoreReport, Vec<Received>), StoreError> {
         // After an error the cache is not put back. A failed transaction discards it anyway.
         let planner = RepeatPlanner {
-            memory: take(&mut self.memory),
+            cache: take(&mut self.cache),
             now: self.now,
             ahead: self.ahead,
             collector: self.collector.clone(),
             receptions: Arc::clone(&self.receptions),
-            thinning: self.thinning,
+            downsampling: self.downsampling,
             first_samples: self.first_samples,
             report: StoreReport::default(),
             samples: Vec::new(),
@@ -50,7 +50,7 @@ impl Transaction {
         }
         let planner = planning.await.ok().flatten().ok_or(());
         let planner = intact("ha_state", "a cached frame layout", planner)?;
-        (self.memory, self.first_samples) = (planner.memory, planner.first_samples);
+        (self.cache, self.first_samples) = (planner.cache, planner.first_samples);
         let samples = rows::rows_of(&Vec::from_iter(&planner.samples), &mut Vec::new());
         self.put_history(&Vec::from_iter(&samples)).await?;
         Ok((planner.report, planner.others))

@@ -1,4 +1,4 @@
-//! The shortcuts for unchanged hosts store the same as Ceilometer's messages without any cache.
+//! Checks that the shortcuts for unchanged hosts store the same data as plain messages written without a cache.
 
 use std::hash::RandomState;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use crate::wire::{self, Frame, RepeatedFrame, Signing, Verifier, Via};
 const SECOND: i64 = 1_000_000;
 const PATHS: [&str; 2] = ["udp://storage:4953", "udp://management:4953"];
 
-/// Everything that a host has in the documented tables and views. Arrivals are whole seconds.
-const ANSWERS: [&str; 6] = [
+/// Queries for all of a host's data in the documented tables and views. Arrival times are rounded to seconds.
+const QUERIES: [&str; 6] = [
     "SELECT json_array(meter, resource, value, round(since / 1e6), rounds, place, epoch, seq, quality, observed_at, \
      metadata, paths, cluster, round(now / 1e6 - age), round(now / 1e6 - confirmed_age)) \
      FROM ha_present, ha_clock WHERE observer = ?",
@@ -29,8 +29,8 @@ const ANSWERS: [&str; 6] = [
      FROM ha_change WHERE observer = ?",
     "SELECT json_array(path, epoch, seq, round(received_at / 1e6)) FROM ha_path WHERE observer = ?",
     "SELECT json_array(epoch, seq, instances, missing) FROM ha_instance_round WHERE observer = ?",
-    "SELECT json_array(who.epoch, seq, observed_at, seen.epoch, hex(runs)) \
-     FROM ha_observer AS who JOIN ha_seen AS seen USING (observer) WHERE observer = ?",
+    "SELECT json_array(agent.epoch, seq, observed_at, seen.epoch, hex(runs)) \
+     FROM ha_observer AS agent JOIN ha_seen AS seen USING (observer) WHERE observer = ?",
 ];
 
 /// One second of a host, and what happens to its datagrams.
@@ -153,7 +153,7 @@ struct Pair {
     databases: [Database; 2],
     signing: Signing,
     hasher: RandomState,
-    /// How many readings the first stored without decoding them.
+    /// How many readings the first database stored without decoding them.
     undecoded: usize,
 }
 
@@ -244,7 +244,7 @@ impl Pair {
         assert_eq!(counts[0], counts[1]);
     }
 
-    async fn answer(&self, database: usize, query: &str, host: &str) -> Vec<String> {
+    async fn rows(&self, database: usize, query: &str, host: &str) -> Vec<String> {
         let file = format!("{}/{database}", self.directory.path().display());
         let mut connection = SqliteConnection::connect(&file).await.unwrap();
         let query = sqlx::query_scalar(AssertSqlSafe(format!("{query} ORDER BY 1"))).bind(host);
@@ -252,9 +252,9 @@ impl Pair {
     }
 
     async fn assert_same(&self, host: &str) {
-        for query in ANSWERS {
-            let found = self.answer(0, query, host).await;
-            assert_eq!(found, self.answer(1, query, host).await, "{query}");
+        for query in QUERIES {
+            let found = self.rows(0, query, host).await;
+            assert_eq!(found, self.rows(1, query, host).await, "{query}");
         }
     }
 }

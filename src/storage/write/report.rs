@@ -5,36 +5,34 @@
 use crate::storage::plan::identity::IdentityConflict;
 use crate::storage::plan::rows::{HeldBack, RowRefusal};
 
-/// What became of a batch. Each row is counted once, in `stored`, `duplicates` or `refused`.
+/// The result of storing a batch. Each row is counted once, in `stored`, `duplicates` or `refused`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoreReport {
     /// Rows that are new.
     pub stored: usize,
-    /// Of these: those that history doesn't get, because it has another one of their time.
+    /// Stored rows that downsampling omitted from history.
     pub thinned: usize,
-    /// Whether history gets only some readings of fast meters.
+    /// Whether downsampling is enabled.
     pub thins: bool,
-    /// Rows that were there already; nothing was changed but the paths they were heard by.
+    /// Rows that were already stored. Only their paths were recorded.
     pub duplicates: usize,
-    /// Of the stored ones: those that came after a newer one of their meter and resource, and so
-    /// moved no state.
+    /// Stored rows that arrived after a newer reading of their meter and resource, and so updated no state.
     pub late: usize,
-    /// Of the stored ones: those that are history alone, however new they are, by
-    /// [`HeldBack::ALL`].
+    /// Stored rows that are history only even if they are the newest, by reason in the order of [`HeldBack::ALL`].
     pub held_back: [usize; HeldBack::ALL.len()],
-    /// States that moved.
+    /// States that advanced to a newer reading.
     pub moved: u64,
-    /// Gaps in what was seen that were closed because there were too many: a reading that would
-    /// still come there will count as a duplicate.
+    /// Sequence number gaps that were closed because there were too many. A reading that later arrives for one counts
+    /// as a duplicate.
     pub closed_gaps: usize,
-    /// Rows that can't be stored, by their index in the batch, in no order.
+    /// Rows that cannot be stored, with their index in the batch, unordered.
     pub refused: Vec<(usize, RowRefusal)>,
-    /// How many of these are in quarantine now and weren't before.
+    /// The number of refused rows that were newly quarantined.
     pub quarantined: u64,
-    /// Messages that are in quarantine no more, or couldn't even be put there.
+    /// Messages that were evicted from the quarantine or could not be quarantined.
     pub quarantine_dropped: u64,
-    /// How many messages are in quarantine, where that may have changed.
+    /// The number of quarantined messages, if it may have changed.
     pub quarantine_size: Option<u64>,
-    /// Observers of which an earlier life goes on beside the newest.
+    /// Observers with an older epoch that is still reporting alongside the newest.
     pub conflicts: Vec<IdentityConflict>,
 }

@@ -7,20 +7,20 @@ use crate::storage::error::StoreError;
 use crate::storage::plan::listening::Period;
 use crate::storage::plan::silence::{OverdueHost, Silence};
 use crate::storage::schema::conditions::{JOINS, TIMEOUT};
-use crate::storage::session::{DbSession, Existing, FromRow, SqlRow, SqlTable, table, values};
+use crate::storage::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
 
 /// What the collectors have concluded about hosts. Each writer sets only its own columns.
 pub(super) const LIVENESS: SqlTable = table(
     "ha_liveness",
     "failed to store host liveness",
-    Existing::Changes(&["observer"]),
+    OnConflict::Update(&["observer"]),
 );
 
 /// An overdue host and one of the paths that it used until its last reading.
 pub(super) struct Overdue {
     name: String,
     path: String,
-    /// When that path last delivered it.
+    /// When the path last delivered a reading from the host.
     delivered_at: i64,
     host: OverdueHost,
 }
@@ -59,7 +59,7 @@ pub(super) async fn overdue_hosts(
          AND path.received_at >= who.received_at - {TIMEOUT} ORDER BY who.observer"
     ));
     let operation = "failed to list hosts with overdue readings";
-    session.ask(operation, text, values![now, now]).await
+    session.fetch_all(operation, text, values![now, now]).await
 }
 
 impl Transaction {
@@ -78,10 +78,11 @@ impl Transaction {
                 continue;
             };
             let receptions = self.receptions.lock();
-            let ours = |it: &&Overdue| !receptions.went_elsewhere(name, &it.path, it.delivered_at);
+            let is_own_path =
+                |it: &&Overdue| !receptions.went_elsewhere(name, &it.path, it.delivered_at);
             let periods = paths
                 .iter()
-                .filter(ours)
+                .filter(is_own_path)
                 .filter_map(|it| period(name, &it.path));
             if let Some((at, reason)) = receptions.unusable(name).filter(|it| it.0 > host.last_seen)
             {

@@ -13,8 +13,8 @@ use crate::model::{UtcTime, meters};
 use crate::storage::error::StoreError;
 use crate::storage::json;
 use crate::storage::plan::batch::{
-    self, ByState, HistoryPart, KnownState, MAX_PATHS, Sorted, StateChange, StateKey, Windows,
-    distinct,
+    self, ByState, Deduplicated, HistoryPart, KnownState, MAX_PATHS, StateChange, StateKey,
+    Windows, distinct,
 };
 use crate::storage::plan::identity::{
     self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch,
@@ -23,108 +23,109 @@ use crate::storage::plan::instance_lists;
 use crate::storage::plan::instance_rounds::{self, InstanceRound};
 use crate::storage::plan::rounds::{self, InRound, Moved};
 use crate::storage::plan::subject;
-use crate::storage::session::{Existing, SqlTable, table, values};
+use crate::storage::session::{OnConflict, SqlTable, table, values};
 
-/// The newest reading of each observer, meter and resource, with the paths by which it was heard.
+/// The newest reading of each observer, meter and resource, with the paths over which it was received.
 pub(super) const STATES: SqlTable = table(
     "ha_state",
     "failed to update current states",
-    Existing::ChangesIf(">=", &["observer", "meter", "resource_id"]),
+    OnConflict::UpdateIf(">=", &["observer", "meter", "resource_id"]),
 );
 
-/// Instances that a complete round saw.
+/// The target for confirming the instances that a complete round listed.
 const CONFIRMED: SqlTable = table(
     "ha_state",
     "failed to refresh unchanged instance states",
-    Existing::Never,
+    OnConflict::Fail,
 );
 
-/// What becomes of their rows, and which these are. The unary plus keeps SQLite from the index of meters, where it would go
-/// through the instances of all hosts.
+/// The `SET` and `WHERE` clauses for [`CONFIRMED`]. The unary plus stops SQLite from using the meter index, which would
+/// scan the instances of all hosts.
 pub(crate) const CONFIRM: (&str, &str) = (
     "confirmed_at = wanted.at",
-    "ha_state.observer = wanted.who AND +ha_state.meter = 'instance.state' \
-     AND ha_state.epoch = wanted.life AND ha_state.seq BETWEEN wanted.first AND wanted.last",
+    "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
+     AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
 );
 
-/// States of which history got a reading that changes nothing else: they had been stored ahead of it.
+/// The target for recording a history sample of a state that was already updated ahead of its history.
 const SAMPLED: SqlTable = table(
     "ha_state",
     "failed to record the latest sample of each state",
-    Existing::Never,
+    OnConflict::Fail,
 );
 
-/// What becomes of their rows, and which these are.
+/// The `SET` and `WHERE` clauses for [`SAMPLED`].
 pub(crate) const SAMPLE: (&str, &str) = (
-    "history_at = wanted.at, history_volume = wanted.said",
-    "ha_state.observer = wanted.who AND ha_state.meter = wanted.what \
-     AND ha_state.resource_id = wanted.about",
+    "history_at = wanted.at, history_volume = wanted.sample_volume",
+    "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
+     AND ha_state.resource_id = wanted.key_resource",
 );
 
-/// When states that come together were last seen.
+/// The shared rows of states that are polled together.
 pub(super) const SHARED_ROUNDS: SqlTable = table(
     "ha_round",
     "failed to update polling rounds",
-    Existing::Replaced(&["observer", "round"]),
+    OnConflict::Replace(&["observer", "round"]),
 );
 
-/// What states held before, and since when they hold something else.
+/// State changes, each with its time and the previous value.
 const CHANGES: SqlTable = table(
     "ha_change",
     "failed to record state changes",
-    Existing::Never,
+    OnConflict::Fail,
 );
 
-/// The newest life and the newest reading of each observer, and earlier lives that go on beside it.
+/// Each observer's newest epoch and reading, and any older epoch that is still reporting.
 pub(super) const OBSERVERS: SqlTable = table(
     "ha_observer",
     "failed to update agent records",
-    Existing::ChangesIf(">", &["observer"]),
+    OnConflict::UpdateIf(">", &["observer"]),
 );
 
-/// The newest reading that each path brought.
+/// The newest reading received over each path.
 pub(super) const PATHS: SqlTable = table(
     "ha_path",
     "failed to record the hosts' publisher URLs",
-    Existing::ChangesIf(">", &["observer", "path"]),
+    OnConflict::UpdateIf(">", &["observer", "path"]),
 );
 
-/// By which keys hosts proved themselves. Number 0 is the key that the fleet's secret yields; it says no more than that a
-/// host has an agent of ours.
+/// The keys with which hosts have authenticated. Key 0 is derived from the shared secret, and shows only that the host
+/// runs an agent.
 pub(super) const KEY_USES: SqlTable = table(
     "ha_host_key",
     "failed to record host key usage",
-    Existing::Changes(&["observer", "number", "first_used_at"]),
+    OnConflict::Update(&["observer", "number", "first_used_at"]),
 );
 
-/// The rounds of instances that are kept.
+/// The retained instance polling rounds.
 const INSTANCE_ROUNDS: SqlTable = table(
     "ha_instance_round",
     "failed to update instance polling rounds",
-    Existing::Never,
+    OnConflict::Fail,
 );
 
-/// How many rows of states are made before they are written. All those of a fleet that is new would take tens of megabytes.
+/// How many state rows are buffered before they are written. Those of a whole new fleet would take tens of megabytes.
 const STATES_AT_ONCE: usize = 512;
 
-/// What came together: epoch, time, whether it is the heartbeat, and of which other host it tells. Of a thousand hosts that one
-/// looks at some are always late, and a round that comes without one of its states costs a row for each.
-type Look<'a> = (i64, UtcTime, bool, Option<&'a str>);
+/// Identifies a group of readings that were polled together: epoch, timestamp, whether it is the heartbeat, and the
+/// probed host. Probes are grouped per host because some of a thousand targets are always late, and a round that lacks
+/// one state costs a row for each of the others.
+type PollKey<'a> = (i64, UtcTime, bool, Option<&'a str>);
 
-/// What a batch does to states.
+/// The effect of a batch on current state.
 pub(crate) struct StateChanges<'r, 'a> {
     by_state: Vec<(StateKey<'a>, StateChange<'r, 'a>)>,
-    /// The readings that history gets.
+    /// The readings selected for history.
     pub(crate) history: HistoryPart,
     /// The hosts, in order, whose instance poll was stored as a repeat.
     repeated: Vec<&'a str>,
 }
 
 impl Transaction {
-    /// Moves states and observers, remembers paths and keys, and completes rounds.
-    pub(crate) async fn put_present(
+    /// Updates states and observers, records paths and key uses, and completes instance rounds.
+    pub(crate) async fn put_current_state(
         &mut self,
-        sorted: &Sorted<'_>,
+        sorted: &Deduplicated<'_>,
         mut changes: StateChanges<'_, '_>,
         windows: &Windows<'_>,
         report: &mut StoreReport,
@@ -132,7 +133,7 @@ impl Transaction {
         self.record_receptions(sorted);
         let repeated = std::mem::take(&mut changes.repeated);
         self.put_states(changes).await?;
-        // Before paths, which only observers have that are there.
+        // Observers come before paths, which are recorded only for known observers.
         self.put_observers(sorted, report).await?;
         self.put_paths(sorted).await?;
         let uses = sorted.new.iter().filter_map(|row| {
@@ -142,12 +143,12 @@ impl Transaction {
             ))
         });
         self.put_key_uses(uses.collect()).await?;
-        // After states, which a round confirms.
+        // Instance rounds come after the states that they confirm.
         self.put_instance_rounds(sorted, windows, &repeated).await
     }
 
-    /// Notes the arrivals, including those of readings that another collector has stored.
-    fn record_receptions(&self, sorted: &Sorted<'_>) {
+    /// Records the arrivals, including those of readings that another collector has stored.
+    fn record_receptions(&self, sorted: &Deduplicated<'_>) {
         let mut receptions = self.receptions.lock();
         let mut previous = None;
         for row in sorted.new.iter().chain(&sorted.duplicates) {
@@ -169,42 +170,42 @@ impl Transaction {
         }
     }
 
-    /// Finds out what a batch does to states. Only readings that are `deduplicated` can be stored as repeats.
+    /// Computes a batch's effect on current state. Only readings that are `deduplicated` can be stored as repeats.
     pub(crate) async fn state_changes<'r, 'a>(
         &mut self,
-        sorted: &'r Sorted<'a>,
+        sorted: &'r Deduplicated<'a>,
         deduplicated: bool,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
         let all = sorted.new.iter().chain(&sorted.duplicates);
-        let hosts = distinct(all.filter_map(|row| Some(row.ours?.observer)));
+        let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
         self.read_states(hosts).await?;
         let firsts = self
             .first_samples
-            .limit(self.memory.hosts(), sorted.new.len());
-        let mut history = HistoryPart::of(&sorted.new, self.thinning, firsts);
+            .limit(self.cache.hosts(), sorted.new.len());
+        let mut history = HistoryPart::of(&sorted.new, self.downsampling, firsts);
         let polls = instance_lists::polls(sorted, deduplicated);
         let polls = self.put_repeats(polls, &mut history).await?;
         report.moved += polls.readings as u64;
         let mut readings = ByState::of(sorted, |row| polls.has_repeated(row));
         let mut by_state = readings.states();
         let keys: Vec<StateKey<'a>> = by_state.iter().map(|(key, _)| *key).collect();
-        let alone = self.read_states_alone(keys).await?;
+        let unshared = self.read_unshared_states(keys).await?;
         let mut changes = StateChanges {
             by_state: Vec::with_capacity(by_state.len()),
             history,
             repeated: polls.repeated,
         };
-        // Where history has no room for all, each time others come first.
+        // Rotate the order, so that different states get the history budget when it is too small for all.
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
         by_state.rotate_left(first);
         for (key, readings) in by_state {
-            let held = match rounds::may_share(key.meter) {
-                true => self.memory.state(key),
-                false => alone.get(&key),
+            let stored = match rounds::may_share(key.meter) {
+                true => self.cache.state(key),
+                false => unshared.get(&key),
             };
-            report.late += readings.late(held);
-            let change = readings.change(held, self.thinning, &mut changes.history);
+            report.late += readings.late(stored);
+            let change = readings.change(stored, self.downsampling, &mut changes.history);
             if let Some(change) = change {
                 report.moved += u64::from(change.is_moved);
                 changes.by_state.push((key, change));
@@ -216,27 +217,27 @@ impl Transaction {
         Ok(changes)
     }
 
-    /// Moves states to their newest readings, and notes what changed.
+    /// Writes the updated states and records their changes in `ha_change`.
     async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
         let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
         let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
         for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
             changed.extend(change.changes.iter().map(|change| change_row(key, change)));
             if key.meter == meters::STORAGE_CONNECTIVITY.name {
-                changed.extend(lost_storage::rows(key, self.memory.state(key), &change));
+                changed.extend(lost_storage::rows(key, self.cache.state(key), &change));
             }
             let mut state = change.state;
             match in_round {
                 Some(InRound::Carried(shown)) => {
-                    self.memory.set_state(key, shown);
+                    self.cache.set_state(key, shown);
                     continue;
                 }
                 Some(InRound::Placed(place)) => state.place = Some(place),
                 None => {}
             }
             match &change.shown {
-                Some((row, ours)) => {
-                    states.push(state_row(row.received, ours, &state));
+                Some((row, reading)) => {
+                    states.push(state_row(row.received, reading, &state));
                     if states.len() == STATES_AT_ONCE {
                         self.session
                             .put(&STATES, std::mem::take(&mut states))
@@ -245,27 +246,27 @@ impl Transaction {
                 }
                 None if change.is_same_run => {
                     sampled.push(vec![
-                        ("who", key.observer.into()),
-                        ("what", key.meter.into()),
-                        ("about", key.resource_id.into()),
+                        ("key_observer", key.observer.into()),
+                        ("key_meter", key.meter.into()),
+                        ("key_resource", key.resource_id.into()),
                         ("at", state.in_history.map(|it| it.at).into()),
-                        ("said", state.in_history.map(|it| it.volume).into()),
+                        ("sample_volume", state.in_history.map(|it| it.volume).into()),
                     ]);
                 }
-                // Its value has held for a shorter time than was thought.
+                // A late reading showed that the value has held for less time than recorded.
                 None => {
-                    self.settle(key, &state).await?;
+                    self.detach_from_round(key, &state).await?;
                     state.place = None;
                 }
             }
-            self.memory.set_state(key, state);
+            self.cache.set_state(key, state);
         }
         self.session.put(&CHANGES, changed).await?;
         self.session.change(&SAMPLED, SAMPLE, sampled).await?;
         self.session.put(&STATES, states).await
     }
 
-    /// Writes the rounds of states that came together, and says what became of each, in their order.
+    /// Writes the shared rounds, and returns how each state is stored, in the order of `changes`.
     async fn put_shared_rounds(
         &mut self,
         changes: &[(StateKey<'_>, StateChange<'_, '_>)],
@@ -275,21 +276,22 @@ impl Transaction {
             let before = in_rounds.len();
             in_rounds.resize_with(before + changes.len(), || None);
             let observer = changes.first().map_or("", |(key, _)| key.observer);
-            let known = self.memory.observer_mut(observer);
+            let known = self.cache.observer_mut(observer);
             let members = known.members();
             let mut free = known.free_rounds(&members);
-            for ((_, _, is_beat, _), indexes) in looks(changes) {
+            for ((_, _, is_heartbeat, _), indexes) in group_by_poll(changes) {
                 let moved = |index: &usize| {
                     let (key, change) = changes.get(*index)?;
                     Some(Moved {
                         before: known.state(*key),
                         after: &change.state,
-                        ours: *change.shown?.1,
+                        reading: *change.shown?.1,
                         meter: key.meter,
                     })
                 };
-                let came: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();
-                let write = rounds::write_round(&came, is_beat, &known.rounds, &members, &mut free);
+                let group: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();
+                let write =
+                    rounds::write_round(&group, is_heartbeat, &known.rounds, &members, &mut free);
                 let Some(write) = write else {
                     continue;
                 };
@@ -308,8 +310,12 @@ impl Transaction {
         Ok(in_rounds)
     }
 
-    /// Writes into a state's own row what its round has said of it until now, and takes it out of the round.
-    async fn settle(&mut self, key: StateKey<'_>, state: &KnownState) -> Result<(), StoreError> {
+    /// Copies a state's data from its shared round into its own row, and removes it from the round.
+    async fn detach_from_round(
+        &mut self,
+        key: StateKey<'_>,
+        state: &KnownState,
+    ) -> Result<(), StoreError> {
         let StateKey {
             observer,
             meter,
@@ -322,10 +328,10 @@ impl Transaction {
             place,
             tags: _,
         } = state;
-        let known = self.memory.observer(observer);
+        let known = self.cache.observer(observer);
         let round = place.and_then(|at| {
             let round = known?.rounds.get(&at.round)?;
-            // Else its own row is newer.
+            // Otherwise the state's own row is newer than the round.
             (round.order(at.place) == run.order).then_some(round)
         });
         let text = "UPDATE ha_state SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
@@ -354,50 +360,54 @@ impl Transaction {
         self.session.run(operation, text, values).await.map(drop)
     }
 
-    /// Moves observers to their newest readings, and notes rivals.
+    /// Updates each observer's newest reading, and records identity conflicts.
     async fn put_observers(
         &mut self,
-        sorted: &Sorted<'_>,
+        sorted: &Deduplicated<'_>,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
         let live = sorted.new.iter().chain(&sorted.duplicates);
         let observers = live.filter_map(|row| Some(row.live()?.observer));
-        let unknown = distinct(observers.filter(|it| self.life(it).is_none()));
+        let unknown = distinct(observers.filter(|it| self.current_epoch(it).is_none()));
         let columns = "epoch, began_at, received_at";
         let find = self
             .session
             .find(&OBSERVERS, columns, &unknown, of_observer);
         let found: Vec<(&&str, (i64, i64, i64))> = find.await?;
-        for (observer, (epoch, began_at, heard_at)) in found {
-            self.memory.observer_mut(observer).life = Some(ObserverEpoch {
+        for (observer, (epoch, began_at, last_seen_at)) in found {
+            self.cache.observer_mut(observer).current_epoch = Some(ObserverEpoch {
                 epoch,
                 began_at,
-                heard_at,
+                last_seen_at,
             });
         }
         let (mut rows, mut rivals) = (Vec::new(), Vec::new());
         for (observer, new) in identity::by_observer(sorted) {
-            let Some(change) = identity::judge(self.life(observer), &new) else {
+            let Some(change) = identity::after_readings(self.current_epoch(observer), &new) else {
                 continue;
             };
             rows.push(observer_row(&change, &self.collector));
-            let ObserverChange { life, rival, .. } = change;
-            self.memory.observer_mut(observer).life = Some(life);
-            rivals.extend(rival.map(|rival| (observer, life, rival)));
+            let ObserverChange {
+                current_epoch,
+                rival,
+                ..
+            } = change;
+            self.cache.observer_mut(observer).current_epoch = Some(current_epoch);
+            rivals.extend(rival.map(|rival| (observer, current_epoch, rival)));
         }
         self.session.put(&OBSERVERS, rows).await?;
-        for (observer, life, (rival_epoch, at)) in rivals {
-            // A sign that is older than another one changes nothing.
+        for (observer, current_epoch, (rival_epoch, at)) in rivals {
+            // Only a newer sighting of the second agent updates the row.
             let text = "UPDATE ha_observer SET rival_epoch = ?, rival_at = ? \
                  WHERE observer = ? AND coalesce(rival_at, 0) < ?";
             let values = values![rival_epoch, at, observer, at];
             self.session
                 .run("failed to record a duplicate host name", text, values)
                 .await?;
-            self.record_conflict(observer, life, at).await?;
+            self.record_conflict(observer, current_epoch, at).await?;
             report.conflicts.push(IdentityConflict {
                 observer: observer.to_owned(),
-                epoch: life.epoch,
+                epoch: current_epoch.epoch,
                 rival_epoch,
             });
         }
@@ -408,18 +418,18 @@ impl Transaction {
     async fn record_conflict(
         &mut self,
         observer: &str,
-        life: ObserverEpoch,
+        current_epoch: ObserverEpoch,
         seen_at: i64,
     ) -> Result<(), StoreError> {
         let text = "DELETE FROM ha_change WHERE observer = ? AND since = ? AND meter = ?";
-        let values = values![observer, life.began_at, CONFLICT];
+        let values = values![observer, current_epoch.began_at, CONFLICT];
         self.session.run(CHANGES.operation, text, values).await?;
         let row = vec![
-            ("since", life.began_at.into()),
+            ("since", current_epoch.began_at.into()),
             ("observer", observer.into()),
             ("meter", CONFLICT.into()),
             ("resource_id", observer.into()),
-            ("epoch", life.epoch.into()),
+            ("epoch", current_epoch.epoch.into()),
             ("seq", 0.into()),
             ("volume", 1.0.into()),
             ("before_volume", 1.0.into()),
@@ -428,28 +438,30 @@ impl Transaction {
         self.session.put(&CHANGES, vec![row]).await
     }
 
-    fn life(&self, observer: &str) -> Option<ObserverEpoch> {
-        self.memory.observer(observer)?.life
+    fn current_epoch(&self, observer: &str) -> Option<ObserverEpoch> {
+        self.cache.observer(observer)?.current_epoch
     }
 
-    /// Remembers paths. A copy of what an observer said before it was forgotten brings none back.
-    async fn put_paths(&mut self, sorted: &Sorted<'_>) -> Result<(), StoreError> {
+    /// Records the paths. Duplicates from a removed host do not recreate its paths.
+    async fn put_paths(&mut self, sorted: &Deduplicated<'_>) -> Result<(), StoreError> {
         let mut newest = batch::newest_by_path(sorted);
-        newest.retain(|((observer, _), _)| self.life(observer).is_some());
-        let rows = newest.iter().map(|((_, path), ours)| path_row(path, ours));
+        newest.retain(|((observer, _), _)| self.current_epoch(observer).is_some());
+        let rows = newest
+            .iter()
+            .map(|((_, path), reading)| path_row(path, reading));
         self.session.put(&PATHS, rows).await?;
         let mut new = Vec::new();
         for ((observer, path), _) in newest {
-            let known = &mut self.memory.observer_mut(observer).paths;
+            let known = &mut self.cache.observer_mut(observer).paths;
             if !known.contains(path) {
                 known.insert(path.to_owned());
                 new.push(observer);
             }
         }
-        let most = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
-        let question = "count(*) FROM ha_path WHERE observer = ?";
+        let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
+        let query = "count(*) FROM ha_path WHERE observer = ?";
         let values = |observer: &&str| values![*observer];
-        for observer in self.crowded(question, most, &new, values).await? {
+        for observer in self.over_limit(query, limit, &new, values).await? {
             self.trim_paths(observer).await?;
         }
         Ok(())
@@ -459,31 +471,33 @@ impl Transaction {
         let operation = "failed to delete a host's oldest publisher URLs";
         let text = "SELECT path FROM ha_path WHERE observer = ? \
              ORDER BY epoch DESC, seq DESC, path LIMIT 4096 OFFSET ?";
-        let most = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
-        let ask = self.session.ask(operation, text, values![observer, most]);
-        let excess: Vec<String> = ask.await?;
+        let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
+        let fetch = self
+            .session
+            .fetch_all(operation, text, values![observer, limit]);
+        let excess: Vec<String> = fetch.await?;
         for path in excess {
             let text = "DELETE FROM ha_path WHERE observer = ? AND path = ?";
             let values = values![observer, path.as_str()];
             self.session.run(operation, text, values).await?;
-            self.memory.observer_mut(observer).paths.remove(&path);
+            self.cache.observer_mut(observer).paths.remove(&path);
         }
         Ok(())
     }
 
-    /// Writes down by which keys live readings were proven, where that wasn't done lately.
+    /// Records the keys that authenticated live readings, unless they were recorded recently.
     async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
         let (mut uses, now) = (distinct(uses.into_iter()), self.now);
-        uses.retain(|(host, number)| self.memory.record_key_use(host, *number, now));
+        uses.retain(|(host, number)| self.cache.record_key_use(host, *number, now));
         let row = |(host, number): (&str, u32)| key_use_row(host, number, now);
         let rows = Vec::from_iter(uses.into_iter().map(row));
         self.session.put(&KEY_USES, rows).await
     }
 
-    /// Keeps the rounds of instances, and says of each instance when a complete one last saw it.
+    /// Stores the instance rounds, and records for each instance when a complete round last listed it.
     async fn put_instance_rounds(
         &mut self,
-        sorted: &Sorted<'_>,
+        sorted: &Deduplicated<'_>,
         windows: &Windows<'_>,
         repeated: &[&str],
     ) -> Result<(), StoreError> {
@@ -494,26 +508,26 @@ impl Transaction {
             .session
             .find(&INSTANCE_ROUNDS, columns, &observers, of_observer);
         let found: Vec<(&&str, InstanceRound)> = find.await?;
-        let mut held: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+        let mut stored: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
         for (observer, round) in found {
-            held.entry(observer).or_default().push(round);
+            stored.entry(observer).or_default().push(round);
         }
         let (mut changed, mut rows, mut completed) = (Vec::new(), Vec::new(), Vec::new());
         for (observer, new) in &new {
-            let mut held = held.remove(observer).unwrap_or_default();
-            held.sort_unstable_by_key(|round| round.order);
-            let settled = instance_rounds::settle(observer, &held, new, windows);
+            let mut stored = stored.remove(observer).unwrap_or_default();
+            stored.sort_unstable_by_key(|round| round.order);
+            let settled = instance_rounds::settle(observer, &stored, new, windows);
             let is_written = |_: &&InstanceRound| repeated.binary_search(observer).is_err();
             completed.extend(settled.completed.iter().filter(is_written).map(|round| {
                 vec![
-                    ("who", (*observer).into()),
-                    ("life", round.order.epoch.into()),
+                    ("key_observer", (*observer).into()),
+                    ("key_epoch", round.order.epoch.into()),
                     ("first", round.first().into()),
                     ("last", round.order.seq.into()),
                     ("at", round.received_at.into()),
                 ]
             }));
-            if settled.kept != held {
+            if settled.kept != stored {
                 changed.push(*observer);
                 rows.extend(settled.kept.iter().map(|round| round_row(observer, round)));
             }
@@ -528,18 +542,26 @@ impl Transaction {
     }
 }
 
-/// Which states of one observer came together, by their indexes.
-fn looks<'a>(changes: &[(StateKey<'a>, StateChange<'_, '_>)]) -> BTreeMap<Look<'a>, Vec<usize>> {
-    let mut looks: BTreeMap<Look<'_>, Vec<usize>> = BTreeMap::new();
+/// Groups the indexes of one observer's updated states by the poll that produced them.
+fn group_by_poll<'a>(
+    changes: &[(StateKey<'a>, StateChange<'_, '_>)],
+) -> BTreeMap<PollKey<'a>, Vec<usize>> {
+    let mut polls: BTreeMap<PollKey<'_>, Vec<usize>> = BTreeMap::new();
     for (index, (key, change)) in changes.iter().enumerate() {
-        if let Some((_, ours)) = change.shown.filter(|_| change.is_moved)
+        if let Some((_, reading)) = change.shown.filter(|_| change.is_moved)
             && rounds::may_share(key.meter)
         {
-            let is_beat = key.meter == meters::HEARTBEAT.name && key.resource_id == key.observer;
+            let is_heartbeat =
+                key.meter == meters::HEARTBEAT.name && key.resource_id == key.observer;
             let other = subject::host_of(key.observer, key.meter, key.resource_id);
-            let look = (ours.order.epoch, ours.observed_at, is_beat, other);
-            looks.entry(look).or_default().push(index);
+            let poll = (
+                reading.order.epoch,
+                reading.observed_at,
+                is_heartbeat,
+                other,
+            );
+            polls.entry(poll).or_default().push(index);
         }
     }
-    looks
+    polls
 }

@@ -16,8 +16,8 @@ use crate::storage::plan::value_run::ValueRun;
 use crate::storage::session::{FromRow, SqlRow};
 
 impl Transaction {
-    /// Reads those of these states that aren't remembered because they stand alone.
-    pub(super) async fn read_states_alone<'a>(
+    /// Reads those of the given states that are never cached because they share no round.
+    pub(super) async fn read_unshared_states<'a>(
         &mut self,
         mut keys: Vec<StateKey<'a>>,
     ) -> Result<HashMap<StateKey<'a>, KnownState>, StoreError> {
@@ -39,10 +39,10 @@ impl Transaction {
             .collect())
     }
 
-    /// Reads all rounds of these observers, and the states that may share them, where they aren't remembered.
+    /// Loads the shared rounds of these observers, and the states that may share them, unless they are cached.
     pub(super) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
         let is_read = |observer: &&str| {
-            let known = self.memory.observer(observer);
+            let known = self.cache.observer(observer);
             known.is_some_and(|known| known.is_read)
         };
         unread.retain(|observer| !is_read(observer));
@@ -52,19 +52,19 @@ impl Transaction {
             .find(&SHARED_ROUNDS, columns, &unread, of_observer);
         let found: Vec<(&&str, NumberedRound)> = find.await?;
         for (observer, NumberedRound(number, round)) in found {
-            let known = self.memory.observer_mut(observer);
+            let known = self.cache.observer_mut(observer);
             known.rounds.insert(number, round);
         }
         let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
-        let alone = rounds::ALONE.each_ref().map(|meter| &*meter.name);
-        let may_share = format!("meter NOT IN ('{}')", alone.join("', '"));
+        let unshared = rounds::UNSHARED_METERS.each_ref().map(|meter| &*meter.name);
+        let may_share = format!("meter NOT IN ('{}')", unshared.join("', '"));
         let find = self
             .session
             .find_where(&STATES, &columns, &may_share, &unread, of_observer);
         let found: Vec<(&&str, OwnRow)> = find.await?;
         for (observer, own) in found {
             let OwnRow(meter, resource_id, own) = own;
-            let known = self.memory.observer(observer);
+            let known = self.cache.observer(observer);
             let round = own.place.and_then(|at| known?.rounds.get(&at.round));
             let state = round.and_then(|round| round.shows(&own)).unwrap_or(own);
             let key = StateKey {
@@ -72,16 +72,16 @@ impl Transaction {
                 meter: &meter,
                 resource_id: &resource_id,
             };
-            self.memory.set_state(key, state);
+            self.cache.set_state(key, state);
         }
         for observer in unread {
-            self.memory.observer_mut(observer).is_read = true;
+            self.cache.observer_mut(observer).is_read = true;
         }
         Ok(())
     }
 }
 
-/// A state's meter, resource and what its own row says.
+/// A state's meter, resource and the content of its own row.
 struct OwnRow(String, String, KnownState);
 
 impl FromRow for OwnRow {
@@ -90,7 +90,7 @@ impl FromRow for OwnRow {
     }
 }
 
-/// The columns of a state's own row that the writer goes by.
+/// The columns of a state's own row that the writer needs.
 const KNOWN_COLUMNS: &str = "epoch, seq, volume, since, since_epoch, since_seq, rounds, received_at, \
      paths, history_at, history_volume, round, round_place, round_before, tags";
 
@@ -121,7 +121,7 @@ impl FromRow for KnownState {
             _ => None,
         };
         let tags: Option<i64> = row.read()?;
-        // A damaged row is written anew, as one is of which the tags aren't known.
+        // Treat the tags of a corrupt row as unknown, which forces a rewrite.
         let tags = tags.filter(|_| paths.is_ok());
         Ok(KnownState {
             run,
@@ -145,7 +145,7 @@ impl FromRow for NumberedRound {
             received_at: row.read()?,
             believed_for: row.read()?,
             count: row.read()?,
-            // What is damaged is written anew with the next round.
+            // The next poll overwrites corrupt values.
             paths: json::read_texts(&row.read::<String>()?)
                 .unwrap_or_default()
                 .into_iter()

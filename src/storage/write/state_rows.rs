@@ -18,7 +18,7 @@ pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
 
 pub(super) fn state_row(
     received: &Received,
-    ours: &AgentReading<'_>,
+    reading: &AgentReading<'_>,
     KnownState {
         run,
         paths,
@@ -34,7 +34,7 @@ pub(super) fn state_row(
     };
     let metadata = received.metadata.as_map().unwrap_or_default();
     vec![
-        ("observer", ours.observer.into()),
+        ("observer", reading.observer.into()),
         ("meter", (&received.meter.name).into()),
         ("resource_id", (&received.resource_id).into()),
         ("epoch", run.order.epoch.into()),
@@ -44,9 +44,9 @@ pub(super) fn state_row(
         ("since_epoch", run.began.epoch.into()),
         ("since_seq", run.began.seq.into()),
         ("rounds", run.rounds.into()),
-        ("observed_at", ours.observed_at.unix_micros().into()),
+        ("observed_at", reading.observed_at.unix_micros().into()),
         ("received_at", run.received_at.into()),
-        ("believed_for", ours.believed_for.into()),
+        ("believed_for", reading.believed_for.into()),
         ("history_at", in_history.map(|it| it.at).into()),
         ("history_volume", in_history.map(|it| it.volume).into()),
         ("round", place.map(|at| at.round).into()),
@@ -69,7 +69,7 @@ pub(super) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<
         ("observer", newest.observer.into()),
         ("epoch", newest.order.epoch.into()),
         ("seq", newest.order.seq.into()),
-        ("began_at", change.life.began_at.into()),
+        ("began_at", change.current_epoch.began_at.into()),
         ("observed_at", newest.observed_at.unix_micros().into()),
         ("received_at", newest.received_at.into()),
         ("believed_for", newest.believed_for.into()),
@@ -90,7 +90,7 @@ pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> 
 /// The number that `ha_host_key` records for a reading with this proof.
 pub(super) fn key_number(proof: Proof) -> Option<u32> {
     match proof {
-        // A row there would mark the host as upgraded.
+        // A row in `ha_host_key` would mark the host as upgraded.
         Proof::LEGACY => None,
         Proof::SharedSecret => Some(0),
         Proof::HostKey(number) => Some(number),
@@ -108,16 +108,16 @@ pub(super) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
 
 pub(super) fn change_row(
     key: StateKey<'_>,
-    (ours, before): &(AgentReading<'_>, Option<ValueRun>),
+    (reading, before): &(AgentReading<'_>, Option<ValueRun>),
 ) -> Vec<SqlColumn> {
     vec![
-        ("since", ours.received_at.into()),
+        ("since", reading.received_at.into()),
         ("observer", key.observer.into()),
         ("meter", key.meter.into()),
         ("resource_id", key.resource_id.into()),
-        ("epoch", ours.order.epoch.into()),
-        ("seq", ours.order.seq.into()),
-        ("volume", ours.volume.into()),
+        ("epoch", reading.order.epoch.into()),
+        ("seq", reading.order.seq.into()),
+        ("volume", reading.volume.into()),
         ("before_volume", before.map(|run| run.volume).into()),
         ("before_until", before.map(|run| run.received_at).into()),
     ]

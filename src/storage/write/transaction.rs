@@ -9,7 +9,7 @@ use super::cache::WriterCache;
 use super::report::StoreReport;
 use crate::model::{Received, UtcTime, Value};
 use crate::storage::error::StoreError;
-use crate::storage::plan::batch::{self, EpochKey, EpochWindow, Sorted, Windows, distinct};
+use crate::storage::plan::batch::{self, Deduplicated, EpochKey, EpochWindow, Windows, distinct};
 use crate::storage::plan::bisect::BatchPart;
 use crate::storage::plan::downsampling::Downsampling;
 use crate::storage::plan::first_samples::FirstSamples;
@@ -17,110 +17,112 @@ use crate::storage::plan::listening::Receptions;
 use crate::storage::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::storage::plan::seq_set::SeqSet;
 use crate::storage::session::{
-    DbSession, Engine, Existing, SqlColumn, SqlTable, SqlValue, table, values,
+    DbSession, Engine, OnConflict, SqlColumn, SqlTable, SqlValue, table, values,
 };
 
-/// How many epochs of one observer are remembered. Each start of an agent makes one; an agent that
-/// crashes every ten seconds fills it in ten minutes. Readings of older epochs are then refused,
-/// because nothing could tell them from duplicates.
+/// The maximum number of epochs with deduplication records per observer. Each agent start adds one, so an agent that
+/// crashes every ten seconds reaches the limit in ten minutes. Readings of older epochs are then rejected, because
+/// duplicates could not be detected.
 const MAX_EPOCHS: i64 = 64;
 
-/// How long message ids of old senders are remembered: longer than a broker that was down over
-/// night holds a second copy. A duplicate that comes later is stored twice, as Ceilometer does.
+/// How long the message IDs of plain Ceilometer senders are kept: longer than a broker that was down overnight holds a
+/// duplicate. A later duplicate is stored twice, as in Ceilometer.
 pub(crate) const MESSAGE_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 
-/// The `retired_seq` of an epoch of which nothing moves a state again, whatever its number.
+/// The `retired_seq` of a fully retired epoch, none of whose readings update current state.
 pub(crate) const RETIRED: i64 = i64::MAX;
 
-/// Which numbers of each epoch of an observer were stored.
+/// The stored sequence numbers of each observer and epoch.
 pub(super) const SEEN: SqlTable = table(
     "ha_seen",
     "failed to store sequence numbers for deduplication",
-    Existing::Changes(&["observer", "epoch"]),
+    OnConflict::Update(&["observer", "epoch"]),
 );
 
-/// Ids of old senders' messages.
+/// The message IDs of plain Ceilometer senders.
 const SEEN_MESSAGES: SqlTable = table(
     "ha_seen_message",
     "failed to store message IDs for deduplication",
-    Existing::Changes(&["message_id"]),
+    OnConflict::Update(&["message_id"]),
 );
 
-/// A transaction that nobody else writes beside.
+/// A write transaction that excludes other collectors' writes.
 pub(crate) struct Transaction {
-    /// The connection that it is open on.
+    /// The session that holds the transaction.
     pub(crate) session: DbSession,
-    /// Whose language that speaks.
+    /// The session's SQL dialect.
     pub(crate) engine: Engine,
-    /// The database's clock, taken once the lock was held.
+    /// The database's clock, read after the lock was acquired.
     pub(crate) now: i64,
-    /// How far that clock is ahead of this machine's.
+    /// How far the database's clock is ahead of this machine's, in microseconds.
     pub(crate) ahead: i64,
-    /// What earlier ones learned, and this one does.
-    pub(crate) memory: WriterCache,
-    /// The collector that heard what is stored; empty if none did.
+    /// The writer's cache, which this transaction reads and updates.
+    pub(crate) cache: WriterCache,
+    /// The name of the collector that received the readings; empty if none did.
     pub(crate) collector: String,
-    /// What that collector has received on each path.
+    /// The collector's record of arrivals on each path.
     pub(crate) receptions: Arc<Mutex<Receptions>>,
-    /// How much of it history gets.
-    pub(crate) thinning: Downsampling,
-    /// How many states may still get their first sample.
+    /// The downsampling period for history.
+    pub(crate) downsampling: Downsampling,
+    /// The allowance for the first history samples of states.
     pub(crate) first_samples: FirstSamples,
 }
 
 impl Transaction {
-    /// Stores a part of a batch, and adds to the report what became of it.
+    /// Stores one part of a batch, and adds the outcome to the report.
     pub(crate) async fn store(
         &mut self,
         batch: &[&Received],
         part: &BatchPart,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
-        // By index within the part.
+        // The indexes are relative to the part.
         let mut refused = Vec::new();
         let mut rows = Vec::new();
-        match (&part.condemned, batch.get(part.range.clone())) {
+        match (&part.rejection, batch.get(part.range.clone())) {
             (None, Some(messages)) => rows = rows::rows_of(messages, &mut refused),
             _ => refused.push((0, RowRefusal::DatabaseRefused)),
         }
         if self.engine == Engine::Mysql {
             rows::retain_finite(&mut rows, &mut refused);
         }
-        self.refuse_about_proven(&mut rows, &mut refused).await?;
-        self.date(&mut rows);
+        self.refuse_plain_for_authenticated(&mut rows, &mut refused)
+            .await?;
+        self.set_arrival_times(&mut rows);
 
         let mut windows = self.windows(&rows).await?;
         let mut fresh = self.fresh_messages(&rows).await?;
-        let sorted = batch::sort_out(rows, &mut windows, &mut fresh);
+        let sorted = batch::deduplicate(rows, &mut windows, &mut fresh);
         refused.extend_from_slice(&sorted.refused);
         report.closed_gaps += batch::close_gaps(&mut windows);
         report.stored += sorted.new.len();
         report.duplicates += sorted.duplicates.len();
-        for row in sorted.new.iter().filter(|row| row.ours.is_some()) {
+        for row in sorted.new.iter().filter(|row| row.reading.is_some()) {
             let reasons = HeldBack::ALL.iter().zip(&mut report.held_back);
             let reason = reasons.filter(|(reason, _)| row.held_back == Some(**reason));
             reason.for_each(|(_, count)| *count += 1);
         }
 
-        report.thins = self.thinning != Downsampling::default();
+        report.thins = self.downsampling != Downsampling::default();
         let changes = self.state_changes(&sorted, true, report).await?;
         let history = sorted
             .new
             .iter()
-            .filter(|row| match (row.ours, row.held_back) {
+            .filter(|row| match (row.reading, row.held_back) {
                 (None, _) => true,
                 (Some(_), None | Some(HeldBack::Backlog)) => {
                     changes.history.rows.contains(&row.index)
                 }
-                // What it says mayn't count for what its state says.
-                (Some(ours), Some(_)) => {
-                    self.thinning.takes_by_time(&row.received.meter.name, &ours)
-                }
+                // This reading must not affect its state's downsampling, so decide by timestamp alone.
+                (Some(reading), Some(_)) => self
+                    .downsampling
+                    .selects_by_time(&row.received.meter.name, &reading),
             });
         let history: Vec<&Row<'_>> = history.collect();
         report.thinned += sorted.new.len() - history.len();
         self.put_history(&history).await?;
-        self.put_present(&sorted, changes, &windows, report).await?;
+        self.put_current_state(&sorted, changes, &windows, report)
+            .await?;
         self.correct_postdated(&sorted).await?;
         self.put_windows(&sorted, windows).await?;
         self.quarantine(batch, part, &refused, report).await?;
@@ -130,11 +132,11 @@ impl Transaction {
         Ok(())
     }
 
-    /// Moves the states of these readings ahead of their history; returns how many moved.
+    /// Updates current state from these readings ahead of their history. Returns the number of states updated.
     ///
-    /// No reading is marked as seen, so each may still come as history, and then finds its state done. One whose history is
-    /// stored already may have come from a backlog, and moves its state now. What a forgotten host said is retired, and
-    /// moves none.
+    /// No reading is marked as seen, so each can still be stored as history later. A reading whose history is already
+    /// stored may have come from a backlog, so it still updates its state. Readings of a removed host are retired and
+    /// update nothing.
     pub(crate) async fn store_states(
         &mut self,
         readings: &[Arc<Received>],
@@ -143,54 +145,55 @@ impl Transaction {
         if self.engine == Engine::Mysql {
             rows::retain_finite(&mut rows, &mut Vec::new());
         }
-        self.date(&mut rows);
+        self.set_arrival_times(&mut rows);
         let mut windows = self.windows(&rows).await?;
-        let mut sorted = batch::sort_out(rows, &mut windows, &mut HashSet::new());
+        let mut sorted = batch::deduplicate(rows, &mut windows, &mut HashSet::new());
         sorted.new.append(&mut sorted.duplicates);
         let mut report = StoreReport::default();
-        // History gets none of them now, so none takes the place there of one that comes.
-        self.thinning = Downsampling::default();
-        // The rest of a round may be stored already, or comes as what waited somewhere.
+        // No history is written here, so these readings must not count as their period's sample.
+        self.downsampling = Downsampling::default();
+        // The rest of an instance poll may already be stored, or may arrive later from a backlog.
         let changes = self.state_changes(&sorted, false, &mut report).await?;
-        self.put_present(&sorted, changes, &windows, &mut report)
+        self.put_current_state(&sorted, changes, &windows, &mut report)
             .await?;
         self.correct_postdated(&sorted).await?;
         Ok(report.moved)
     }
 
-    /// Says when each reading arrived, by the database's clock. Nothing has arrived later than now.
-    fn date(&self, rows: &mut [Row<'_>]) {
+    /// Sets each reading's arrival time by the database's clock, capped at the current time.
+    fn set_arrival_times(&self, rows: &mut [Row<'_>]) {
         for row in rows {
-            if let Some(ours) = &mut row.ours {
-                ours.received_at = received_at(row.received.arrived_at, self.ahead, self.now);
+            if let Some(reading) = &mut row.reading {
+                reading.received_at = received_at(row.received.arrived_at, self.ahead, self.now);
             }
         }
     }
 
-    /// Takes out what plain senders say of hosts that prove what they say. Samples of plain Ceilometer senders are
-    /// history of hosts that have no agent of ours: their signature can be that of another text, cut anew by somebody
-    /// without any secret.
+    /// Rejects plain Ceilometer samples about hosts that have authenticated. Such samples serve only as history for
+    /// hosts without an agent, because anyone can move the field boundaries of a signed message without invalidating
+    /// its signature.
     ///
-    /// The database itself compares names, in a column that takes the same ones for equal as `resource.resource_id`
-    /// does: by whatever spelling whoever reads history would find a sample for a host's, it is refused for it.
-    async fn refuse_about_proven(
+    /// The database compares the names, in a column with the collation of `resource.resource_id`. A sample is therefore
+    /// rejected under every spelling that a history query would match to the host.
+    async fn refuse_plain_for_authenticated(
         &mut self,
         rows: &mut Vec<Row<'_>>,
         refused: &mut Vec<(usize, RowRefusal)>,
     ) -> Result<(), StoreError> {
-        let plain = rows.iter().filter(|row| row.ours.is_none());
+        let plain = rows.iter().filter(|row| row.reading.is_none());
         let names = distinct(plain.flat_map(|row| hosts_in(row.received)));
         let engine = self.engine;
         let operation = "failed to look up authenticated hosts";
-        let question = "1 FROM ha_host_key WHERE observer = ?";
-        let ask = self.session.ask_each(operation, question, &names, |name| {
-            values![engine.text(name)]
-        });
-        let found: Vec<(&&str, i64)> = ask.await?;
-        let proven: HashSet<&str> = found.into_iter().map(|(name, _)| *name).collect();
+        let query = "1 FROM ha_host_key WHERE observer = ?";
+        let fetch = self
+            .session
+            .fetch_each(operation, query, &names, |name| values![engine.text(name)]);
+        let found: Vec<(&&str, i64)> = fetch.await?;
+        let authenticated: HashSet<&str> = found.into_iter().map(|(name, _)| *name).collect();
         rows.retain(|row| {
-            let is_plain = row.ours.is_none();
-            let is_refused = is_plain && hosts_in(row.received).any(|name| proven.contains(name));
+            let is_plain = row.reading.is_none();
+            let is_refused =
+                is_plain && hosts_in(row.received).any(|name| authenticated.contains(name));
             if is_refused {
                 refused.push((row.index, RowRefusal::AboutProvenHost));
             }
@@ -199,11 +202,11 @@ impl Transaction {
         Ok(())
     }
 
-    /// What was seen of each observer and epoch that the batch speaks of.
+    /// Loads the deduplication record of each observer and epoch in the batch.
     async fn windows<'a>(&mut self, rows: &[Row<'a>]) -> Result<Windows<'a>, StoreError> {
-        let ours = rows.iter().filter_map(|row| row.ours);
-        let keys = distinct(ours.map(|ours| (ours.observer, ours.order.epoch)));
-        let is_unknown = |key: &&EpochKey<'_>| self.memory.window(**key).is_none();
+        let reading = rows.iter().filter_map(|row| row.reading);
+        let keys = distinct(reading.map(|reading| (reading.observer, reading.order.epoch)));
+        let is_unknown = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
         let unknown: Vec<EpochKey<'_>> = keys.iter().filter(is_unknown).copied().collect();
         let key = |(observer, epoch): &EpochKey<'_>| {
             vec![("observer", (*observer).into()), ("epoch", (*epoch).into())]
@@ -213,32 +216,32 @@ impl Transaction {
         for ((observer, epoch), (runs, retired_seq)) in found {
             let seen = seen_of(observer, *epoch, &runs);
             let window = EpochWindow { seen, retired_seq };
-            self.memory.set_window((observer, *epoch), window);
+            self.cache.set_window((observer, *epoch), window);
         }
-        let is_new = |key: &&EpochKey<'_>| self.memory.window(**key).is_none();
+        let is_new = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
         let new: Vec<EpochKey<'_>> = unknown.iter().filter(is_new).copied().collect();
         let forgotten = self.forgotten(&new).await?;
         let window = |key: EpochKey<'a>| {
-            let window = self.memory.window(key).cloned();
+            let window = self.cache.window(key).cloned();
             let window = window.or_else(|| (!forgotten.contains(&key)).then(EpochWindow::default));
             (key, window)
         };
         Ok(keys.into_iter().map(window).collect())
     }
 
-    /// Those of new epochs that are so old that they may have been forgotten.
+    /// Returns the unknown epochs that are so old that their deduplication records may have been deleted.
     async fn forgotten<'a>(
         &mut self,
         new: &[EpochKey<'a>],
     ) -> Result<HashSet<EpochKey<'a>>, StoreError> {
         let operation = "failed to count agent epochs";
-        let question = "count(*), min(epoch) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
-        let ask = self
+        let query = "count(*), min(epoch) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
+        let fetch = self
             .session
-            .ask_each(operation, question, new, |(observer, _)| {
+            .fetch_each(operation, query, new, |(observer, _)| {
                 values![*observer, RETIRED]
             });
-        let found: Vec<(&EpochKey<'a>, (i64, Option<i64>))> = ask.await?;
+        let found: Vec<(&EpochKey<'a>, (i64, Option<i64>))> = fetch.await?;
         let is_forgotten = |(_, epoch): &EpochKey<'_>, count, oldest: Option<i64>| {
             count >= MAX_EPOCHS && oldest.is_some_and(|oldest| *epoch < oldest)
         };
@@ -247,14 +250,15 @@ impl Transaction {
         Ok(forgotten.map(|(key, _)| *key).collect())
     }
 
-    /// Writes down what was seen now.
+    /// Stores the updated deduplication records.
     async fn put_windows(
         &mut self,
-        sorted: &Sorted<'_>,
+        sorted: &Deduplicated<'_>,
         mut windows: Windows<'_>,
     ) -> Result<(), StoreError> {
-        let new = sorted.new.iter().filter_map(|row| row.ours);
-        let changed = distinct(new.map(|ours| (ours.observer, ours.order.epoch))).into_iter();
+        let new = sorted.new.iter().filter_map(|row| row.reading);
+        let changed =
+            distinct(new.map(|reading| (reading.observer, reading.order.epoch))).into_iter();
         let changed: Vec<(EpochKey<'_>, EpochWindow)> = changed
             .filter_map(|key| Some((key, windows.remove(&key)??)))
             .collect();
@@ -264,34 +268,32 @@ impl Transaction {
         self.session.put(&SEEN, rows).await?;
         let mut new = Vec::new();
         for (key, window) in changed {
-            if self.memory.window(key).is_none() {
+            if self.cache.window(key).is_none() {
                 new.push(key.0);
             }
-            self.memory.set_window(key, window);
+            self.cache.set_window(key, window);
         }
-        let question = "count(*) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
+        let query = "count(*) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
         let values = |observer: &&str| values![*observer, RETIRED];
-        for observer in self.crowded(question, MAX_EPOCHS, &new, values).await? {
+        for observer in self.over_limit(query, MAX_EPOCHS, &new, values).await? {
             self.trim_epochs(observer).await?;
         }
         Ok(())
     }
 
-    /// Those of whom a question counts more than so many rows.
-    pub(crate) async fn crowded<'o>(
+    /// Returns the observers for which a counting query yields more than `limit`.
+    pub(crate) async fn over_limit<'o>(
         &mut self,
-        question: &str,
-        most: i64,
+        query: &str,
+        limit: i64,
         observers: &[&'o str],
         values: impl Fn(&&'o str) -> Vec<SqlValue>,
     ) -> Result<Vec<&'o str>, StoreError> {
         let operation = "failed to count rows per host";
-        let ask = self
-            .session
-            .ask_each(operation, question, observers, values);
-        let found: Vec<(&&str, i64)> = ask.await?;
-        let crowded = found.into_iter().filter(|(_, count)| *count > most);
-        Ok(crowded.map(|(observer, _)| *observer).collect())
+        let fetch = self.session.fetch_each(operation, query, observers, values);
+        let found: Vec<(&&str, i64)> = fetch.await?;
+        let over_limit = found.into_iter().filter(|(_, count)| *count > limit);
+        Ok(over_limit.map(|(observer, _)| *observer).collect())
     }
 
     async fn trim_epochs(&mut self, observer: &str) -> Result<(), StoreError> {
@@ -299,20 +301,20 @@ impl Transaction {
         let text = "SELECT epoch FROM ha_seen WHERE observer = ? AND retired_seq < ? \
              ORDER BY epoch DESC LIMIT 1 OFFSET ?";
         let values = values![observer, RETIRED, MAX_EPOCHS];
-        let excess: Vec<i64> = self.session.ask(operation, text, values).await?;
+        let excess: Vec<i64> = self.session.fetch_all(operation, text, values).await?;
         for epoch in excess {
             let text = "DELETE FROM ha_seen WHERE observer = ? AND epoch <= ? AND retired_seq < ?";
             let values = values![observer, epoch, RETIRED];
             self.session.run(operation, text, values).await?;
-            let windows = &mut self.memory.observer_mut(observer).windows;
+            let windows = &mut self.cache.observer_mut(observer).windows;
             windows.retain(|known, _| *known > epoch);
         }
         Ok(())
     }
 
-    /// Remembers the ids of old senders' messages; gives back those that were new.
+    /// Records the message IDs of plain Ceilometer senders, and returns those that are new.
     async fn fresh_messages(&mut self, rows: &[Row<'_>]) -> Result<HashSet<String>, StoreError> {
-        let plain = rows.iter().filter(|row| row.ours.is_none());
+        let plain = rows.iter().filter(|row| row.reading.is_none());
         let ids = plain.map(|row| row.received.message_id.as_str());
         let ids = distinct(ids.filter(|id| !id.is_empty()));
         let key = |id: &&str| vec![("message_id", (*id).into())];
@@ -344,8 +346,8 @@ pub(super) fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> V
     ]
 }
 
-/// Which numbers of an epoch were seen. A damaged row says that none was, and is written anew: a restored backup mustn't
-/// keep a fleet from being stored.
+/// Decodes an epoch's stored sequence numbers. A corrupt row counts as empty and is rewritten, so that a damaged backup
+/// cannot block the storage of new readings.
 pub(crate) fn seen_of(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
     SeqSet::decode(runs).unwrap_or_else(|error| {
         tracing::warn!(
@@ -357,13 +359,13 @@ pub(crate) fn seen_of(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
     })
 }
 
-/// Where metadata say which host a sample is of.
+/// The metadata keys that name a sample's host.
 const HOST_KEYS: [&str; 3] = ["node", "host", "instance_host"];
 
-/// What may stand behind a host in a resource: databases take a wide slash for a slash.
+/// The separators after the host in a resource ID. MySQL's collation treats the full-width slash as a slash.
 const SLASHES: [char; 2] = ['/', '\u{ff0f}'];
 
-/// The names by which a sample may be about a host: its resource, what that is of, and its metadata.
+/// The names that may identify a sample's host: its resource ID, that ID's prefix, and the host keys in its metadata.
 fn hosts_in(received: &Received) -> impl Iterator<Item = &str> {
     let resource = received.resource_id.as_str();
     let owner = resource.split_once(SLASHES).map(|(owner, _)| owner);

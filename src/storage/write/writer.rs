@@ -15,7 +15,7 @@ use crate::config::HistorySettings;
 use crate::log::Chain;
 use crate::model::{Received, Shared};
 use crate::storage::connection::ManagedConnection;
-use crate::storage::error::{StoreError, is_about_a_missing_row, is_about_data};
+use crate::storage::error::{StoreError, is_data_error, is_foreign_key_error};
 use crate::storage::plan::bisect::BatchParts;
 use crate::storage::plan::downsampling::Downsampling;
 use crate::storage::plan::first_samples::FirstSamples;
@@ -25,13 +25,13 @@ use crate::storage::schema;
 use crate::storage::session::{Access, DbSession, DbTarget, Durability};
 use crate::wire::RepeatedFrame;
 
-/// The connection, and what it remembers.
+/// The writer connection and its cache.
 pub(crate) struct Writer {
-    link: ManagedConnection,
-    memory: WriterCache,
-    /// The collector that heard what it stores; empty if none did.
+    connection: ManagedConnection,
+    cache: WriterCache,
+    /// The name of the collector that received the readings; empty if none did.
     pub(crate) collector: String,
-    /// How much history it writes.
+    /// The downsampling and retention settings.
     pub(crate) history: Shared<HistorySettings>,
     is_taken_over: Option<bool>,
     receptions: Arc<Mutex<Receptions>>,
@@ -42,7 +42,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Leaves connecting to the first batch.
+    /// Creates a writer that connects on first use.
     pub(crate) fn new(
         target: DbTarget,
         history: Shared<HistorySettings>,
@@ -50,8 +50,8 @@ impl Writer {
     ) -> Self {
         let now = clock::now();
         Writer {
-            link: ManagedConnection::new(target, Access::Write),
-            memory: WriterCache::default(),
+            connection: ManagedConnection::new(target, Access::Write),
+            cache: WriterCache::default(),
             collector: String::new(),
             history,
             is_taken_over: None,
@@ -62,13 +62,13 @@ impl Writer {
         }
     }
 
-    /// Connects.
+    /// Opens the connection.
     pub(crate) async fn connect(&mut self) -> Result<(), StoreError> {
-        self.link.connect().await
+        self.connection.connect().await
     }
 
-    /// Stores a batch in one transaction; in several where the engine refuses the data of single
-    /// rows, so that each of these costs itself alone.
+    /// Stores a batch in one transaction. If the engine rejects individual rows, the batch is bisected so that only
+    /// those rows are lost.
     pub(crate) async fn store(&mut self, batch: &[&Received]) -> Result<StoreReport, StoreError> {
         let mut report = StoreReport::default();
         let mut parts = BatchParts::of(batch.len());
@@ -79,12 +79,12 @@ impl Writer {
             let Err(error) = self.end(transaction, stored).await else {
                 continue;
             };
-            if !is_about_data(&error) {
+            if !is_data_error(&error) {
                 return Err(error);
             }
             report = before;
-            let (first, words) = (part.range.start, Chain(&error).to_string());
-            if !parts.refused(part, is_about_a_missing_row(&error), &words) {
+            let (first, message) = (part.range.start, Chain(&error).to_string());
+            if !parts.refused(part, is_foreign_key_error(&error), &message) {
                 report.refused.push((first, RowRefusal::DatabaseRefused));
                 report.quarantine_dropped += 1;
             }
@@ -97,7 +97,8 @@ impl Writer {
         &mut self,
         frames: &Arc<[RepeatedFrame]>,
     ) -> Result<(StoreReport, Vec<Received>), StoreError> {
-        // No sender is told that these are stored, and the next collector heartbeat is synchronous.
+        // A deferred commit is safe: these frames are not acknowledged, and the next collector heartbeat commits
+        // synchronously.
         let mut transaction = self.begin_with(Durability::Deferred).await?;
         let stored = async {
             let (mut report, others) = transaction.store_repeats(Arc::clone(frames)).await?;
@@ -105,12 +106,12 @@ impl Writer {
             if let Some(whole) = BatchParts::of(batch.len()).take() {
                 transaction.store(&batch, &whole, &mut report).await?;
             }
-            report.thins = transaction.thinning != Downsampling::default();
+            report.thins = transaction.downsampling != Downsampling::default();
             Ok((report, others))
         };
         let stored = stored.await;
         match self.end(transaction, stored).await {
-            Err(error) if is_about_data(&error) => {
+            Err(error) if is_data_error(&error) => {
                 let all = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
                 Ok((self.store(&Vec::from_iter(&all)).await?, all))
             }
@@ -118,7 +119,7 @@ impl Writer {
         }
     }
 
-    /// Begins a transaction, which takes along what is remembered.
+    /// Begins a transaction and moves the cache into it.
     pub(crate) async fn begin(&mut self) -> Result<Transaction, StoreError> {
         self.begin_with(Durability::Synchronous).await
     }
@@ -127,41 +128,42 @@ impl Writer {
         let busy = self.ended_at.saturating_duration_since(self.began_at);
         self.began_at = clock::now();
         let idle = self.began_at.saturating_duration_since(self.ended_at);
-        let (mut session, is_known) = self.link.take().await?;
-        let known = self.is_taken_over.filter(|_| is_known);
+        let (mut session, is_reused) = self.connection.take().await?;
+        let known = self.is_taken_over.filter(|_| is_reused);
         let (others_wrote, now, is_taken_over) = match begin(&mut session, durability, known).await
         {
             Ok(begun) => begun,
             Err(error) => {
-                // It may have been about to say that others wrote.
-                self.memory.forget();
-                return self.link.put_back(session, Err(error)).await;
+                // The failed call may have been about to report another connection's writes.
+                self.cache.forget();
+                return self.connection.put_back(session, Err(error)).await;
             }
         };
         self.is_taken_over = Some(is_taken_over);
-        let mut memory = std::mem::take(&mut self.memory);
-        if !is_known {
-            memory = WriterCache::default();
+        let mut cache = std::mem::take(&mut self.cache);
+        if !is_reused {
+            cache = WriterCache::default();
         } else if others_wrote {
-            memory.forget();
+            cache.forget();
         }
-        memory.make_room();
+        cache.clear_if_full();
         Ok(Transaction {
             engine: session.engine(),
             session,
             now,
-            // Looked at after it: whatever stops us in between makes readings older, never younger.
+            // Read the local clock after the database's, so that a pause in between makes readings older, never
+            // fresher.
             ahead: now.saturating_sub(clock::utc().unix_micros()),
-            memory,
+            cache,
             collector: self.collector.clone(),
             receptions: Arc::clone(&self.receptions),
-            thinning: self.history.get().interval(is_taken_over).into(),
+            downsampling: self.history.get().interval(is_taken_over).into(),
             first_samples: self.first_samples.after(busy, idle),
         })
     }
 
-    /// Commits a transaction that came to this, or gives it up. Only now is it certain that what it learned is so:
-    /// else nothing is remembered.
+    /// Commits the transaction if `result` is Ok, and otherwise rolls it back. The cache is kept only after a
+    /// successful commit.
     pub(crate) async fn end<T>(
         &mut self,
         mut transaction: Transaction,
@@ -179,12 +181,12 @@ impl Writer {
         };
         (self.first_samples, self.ended_at) = (transaction.first_samples, clock::now());
         if result.is_ok() {
-            self.memory = transaction.memory;
+            self.cache = transaction.cache;
         }
-        self.link.put_back(transaction.session, result).await
+        self.connection.put_back(transaction.session, result).await
     }
 
-    /// Undoes a transaction that was only to show what it would come to.
+    /// Rolls back the transaction of a dry run.
     pub(crate) async fn undo<T>(
         &mut self,
         mut transaction: Transaction,
@@ -195,17 +197,17 @@ impl Writer {
             .rollback("failed to roll back the dry run")
             .await;
         let result = result.and_then(|value| undone.map(|()| value));
-        self.link.put_back(transaction.session, result).await
+        self.connection.put_back(transaction.session, result).await
     }
 
     /// Closes the connection.
     pub(crate) async fn close(&mut self) {
-        self.link.close().await;
+        self.connection.close().await;
     }
 }
 
-/// Whether others have written, the database's clock, taken once the lock is held, and whether the database was taken over
-/// from Ceilometer, if that isn't known.
+/// Begins a write transaction. Returns whether other connections have written, the database's clock after the lock was
+/// acquired, and whether the database was adopted, which is queried only if unknown.
 async fn begin(
     session: &mut DbSession,
     durability: Durability,

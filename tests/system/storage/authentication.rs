@@ -1,5 +1,5 @@
-//! What moves a state and what doesn't: messages through the verifier and into a database of each
-//! engine, the genuine and whatever somebody may make of them.
+//! Passes genuine and tampered messages through the verifier into each engine, and checks which of them update current
+//! state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn hex(byte: u8) -> String {
     format!("{byte:02x}").repeat(32)
 }
 
-/// Masters 1 to 3, of which 3 is retired; host c may look at others.
+/// A policy with master keys 1 to 3, of which 3 is retired. Host c may probe other hosts.
 fn policy() -> Policy {
     let masters: String = (1..=3)
         .map(|n| format!("master {n} {}\n", hex(n)))
@@ -49,14 +49,14 @@ fn verifier() -> Verifier {
     Verifier::with(Secret::new(SECRET), policy(), &owners(&[]))
 }
 
-/// These hosts proved themselves by keys of their own before.
+/// Key owners in which these hosts have already authenticated with host keys.
 fn owners(hosts: &[&str]) -> KeyOwners {
     let owners = KeyOwners::default();
     owners.load(hosts.iter().copied());
     owners
 }
 
-/// A host's key as the master of that number yields it, retired or not.
+/// Derives a host's key from the master key with this number, even a retired one.
 fn key(host: &str, number: u32) -> HostKey {
     let master = format!("master {number} {}", hex(u8::try_from(number).unwrap()));
     let ring = KeyRing::parse(&master).unwrap();
@@ -89,7 +89,7 @@ fn reading(observer: &str, seq: u64, sample: Sample) -> Reading {
     }
 }
 
-/// What n says of its storage.
+/// A storage connectivity reading of host n.
 fn storage(seq: u64, seconds_ago: i64) -> Reading {
     let sample = sample(meters::STORAGE_CONNECTIVITY, "n", seconds_ago);
     reading("n", seq, sample)
@@ -116,23 +116,23 @@ fn bytes(message: &Entries) -> Vec<u8> {
     out.into_vec()
 }
 
-/// Signed anew with the fleet's secret, as one of its hosts can.
+/// Re-signs a message with the shared secret, as any host of the fleet can.
 fn signed_again(mut message: Entries) -> Entries {
     let signature = signature::sign(&message, &Secret::new(SECRET));
     set(&mut message, signature::KEY, signature);
     message
 }
 
-/// What can be done to a reading on its way, and by what reason it is known then.
+/// Ways to tamper with a reading in transit, each with the reason under which it is counted.
 const ATTACKS: [(&str, &str); 21] = [
     ("forged with another secret", "bad_signature"),
     ("not signed", "no_signature"),
     ("signed and not proven", "no_proof"),
-    ("changed on the way", "bad_signature"),
+    ("changed in transit", "bad_signature"),
     ("changed by a host of the fleet", "bad_proof"),
     ("moved between entries by a host of the fleet", "bad_proof"),
     ("proof with a flipped digit", "bad_proof"),
-    ("proof that is none", "bad_proof"),
+    ("malformed proof", "bad_proof"),
     ("proven by another host's key", "bad_proof"),
     ("proven by the fleet's secret", "shared_proof"),
     (
@@ -142,8 +142,8 @@ const ATTACKS: [(&str, &str); 21] = [
     ("proven by a retired key", "expired_key"),
     ("proven by an unknown key", "unknown_key"),
     ("about another host's storage", "wrong_host"),
-    ("a look at another host by who mayn't", "wrong_host"),
-    ("sent on by another way", "other_path"),
+    ("a probe by an unlisted observer", "wrong_host"),
+    ("forwarded over another path", "other_path"),
     ("replayed", "duplicate"),
     ("replayed by another path", "other_path"),
     ("reordered", "late"),
@@ -151,7 +151,7 @@ const ATTACKS: [(&str, &str); 21] = [
     ("from the future", "future"),
 ];
 
-/// The attack's bytes. `genuine` was taken in before; `salt` chooses where something is changed.
+/// Builds the datagram for an attack. `genuine` was accepted earlier; `salt` selects what is changed.
 fn attack(name: &str, genuine: &Reading, seq: u64, salt: usize) -> Vec<u8> {
     let own = signing(Some(key("n", 1)));
     let next = storage(seq, 0);
@@ -172,7 +172,7 @@ fn attack(name: &str, genuine: &Reading, seq: u64, salt: usize) -> Vec<u8> {
             set(&mut message, "ha_proof", "");
             bytes(&signed_again(message))
         }
-        "changed on the way" => {
+        "changed in transit" => {
             let mut message = good();
             set(&mut message, "counter_volume", Value::Int(0));
             bytes(&message)
@@ -215,7 +215,7 @@ fn attack(name: &str, genuine: &Reading, seq: u64, salt: usize) -> Vec<u8> {
             set(&mut message, "ha_proof", text);
             bytes(&signed_again(message))
         }
-        "proof that is none" => {
+        "malformed proof" => {
             let mut message = good();
             let texts = ["1", "1:", ":", "1:00", "01:00", "x", "1:zz"];
             set(&mut message, "ha_proof", texts[salt % texts.len()]);
@@ -236,11 +236,11 @@ fn attack(name: &str, genuine: &Reading, seq: u64, salt: usize) -> Vec<u8> {
             let sample = sample(meters::STORAGE_CONNECTIVITY, "m", 0);
             bytes(&entries(&reading("n", seq, sample), &own))
         }
-        "a look at another host by who mayn't" => {
+        "a probe by an unlisted observer" => {
             let sample = sample(meters::HOST_CONNECTIVITY, "m", 0);
             bytes(&entries(&reading("n", seq, sample), &own))
         }
-        "sent on by another way" | "replayed by another path" => {
+        "forwarded over another path" | "replayed by another path" => {
             let paths = [
                 "udp://192.0.2.7:4953",
                 "udp://192.0.2.6:4952",
@@ -267,7 +267,7 @@ fn attack(name: &str, genuine: &Reading, seq: u64, salt: usize) -> Vec<u8> {
     }
 }
 
-/// Takes a datagram in as a collector does.
+/// Receives and verifies a datagram as a collector does.
 fn receive(verifier: &Verifier, datagram: &[u8]) -> Result<Received, Refusal> {
     let (mut received, refusals) = wire::receive(datagram, verifier, arrived());
     match (received.pop(), refusals.first()) {
@@ -280,7 +280,7 @@ fn receive(verifier: &Verifier, datagram: &[u8]) -> Result<Received, Refusal> {
     }
 }
 
-/// Stores it by both doors, states ahead and as a batch; says by what it is counted.
+/// Stores a datagram through both `store_states` and `store`, and returns the counters that it affected.
 async fn outcome(db: &Database, verifier: &Verifier, datagram: &[u8]) -> String {
     let message = match receive(verifier, datagram) {
         Ok(message) => message,
@@ -299,8 +299,8 @@ async fn outcome(db: &Database, verifier: &Verifier, datagram: &[u8]) -> String 
     counted.join(" ")
 }
 
-/// All that says something about now.
-async fn present(scratch: &Scratch) -> Vec<String> {
+/// Reads all rows of the current-state tables.
+async fn current_state(scratch: &Scratch) -> Vec<String> {
     let mut all = Vec::new();
     for text in [
         "SELECT observer, meter, resource_id, epoch, seq, volume, quality, received_at, paths FROM ha_state",
@@ -314,7 +314,7 @@ async fn present(scratch: &Scratch) -> Vec<String> {
 }
 
 on_each_engine! {
-    async fn nothing_but_what_its_host_says_now_moves_a_state(scratch: Scratch) {
+    async fn only_authentic_current_readings_update_state(scratch: Scratch) {
         let db = scratch.open().await;
         let verifier = verifier();
         let own = signing(Some(key("n", 1)));
@@ -322,21 +322,21 @@ on_each_engine! {
         let order = Just(ATTACKS.to_vec()).prop_shuffle();
         for round in 1..=4_u64 {
             let genuine = storage(round * 1000, 0);
-            let said = outcome(&db, &verifier, &wire::encode(&genuine, PATH, &own)).await;
-            assert_eq!(said, "moved");
-            let before = present(&scratch).await;
+            let counted = outcome(&db, &verifier, &wire::encode(&genuine, PATH, &own)).await;
+            assert_eq!(counted, "moved");
+            let before = current_state(&scratch).await;
             assert!(before[0].contains("host_key"), "{before:?}");
             let attacks = order.new_tree(&mut runner).unwrap().current();
             for (seq, (name, reason)) in (round * 1000 + 1..).zip(attacks) {
                 let salt = (0..200_usize).new_tree(&mut runner).unwrap().current();
                 let datagram = attack(name, &genuine, seq, salt);
                 assert_eq!(outcome(&db, &verifier, &datagram).await, reason, "{name}, {salt}");
-                assert_eq!(present(&scratch).await, before, "{name}, {salt}");
+                assert_eq!(current_state(&scratch).await, before, "{name}, {salt}");
             }
         }
     }
 
-    async fn waiting_readings_move_no_state_and_open_nothing(scratch: Scratch) {
+    async fn history_only_readings_update_no_state_and_cause_no_conflict(scratch: Scratch) {
         let db = scratch.open().await;
         let backlog = |received: Received| with_standing(received, Standing::Backlog);
         let report = db
@@ -348,21 +348,21 @@ on_each_engine! {
             .await
             .unwrap();
         assert_eq!((report.stored, report.moved, report.held_back[0]), (3, 0, 3));
-        assert_eq!(present(&scratch).await, Vec::<String>::new());
+        assert_eq!(current_state(&scratch).await, Vec::<String>::new());
 
         db.store(&[reading_of("n", 6, 1)]).await.unwrap();
         scratch.change("UPDATE ha_observer SET began_at = 0").await;
-        let before = present(&scratch).await;
+        let before = current_state(&scratch).await;
         for standing in [Standing::Backlog, Standing::Ancient, Standing::Future] {
             let rival = with_standing(reading_of("n", 5, 10 + standing as u64), standing);
             let report = db.store(std::slice::from_ref(&rival)).await.unwrap();
             assert_eq!((report.stored, report.conflicts), (1, vec![]));
             assert_eq!(db.store_states(&[Arc::new(rival)]).await.unwrap(), 0);
         }
-        assert_eq!(present(&scratch).await, before);
+        assert_eq!(current_state(&scratch).await, before);
     }
 
-    async fn a_state_moves_whether_its_history_comes_before_or_after(scratch: Scratch) {
+    async fn state_updates_whether_history_is_stored_before_or_after(scratch: Scratch) {
         for history_first in [true, false] {
             let scratch = scratch.another();
             let db = scratch.open().await;
@@ -379,24 +379,24 @@ on_each_engine! {
             assert_eq!(db.store_states(&states).await.unwrap(), 3);
             if !history_first {
                 let round = scratch.look("SELECT seq, missing > 0 FROM ha_instance_round").await;
-                assert_eq!(round, ["3|0"], "all of it was heard");
+                assert_eq!(round, ["3|0"], "the round is complete");
                 db.store(&history).await.unwrap();
             }
             let rounds = scratch.look("SELECT seq, missing > 0 FROM ha_instance_round").await;
             assert_eq!(rounds, ["3|0"], "history first: {history_first}");
             let confirmed = "SELECT count(*) FROM ha_state WHERE confirmed_at IS NOT NULL";
             assert_eq!(scratch.look(confirmed).await, ["2"]);
-            let before = present(&scratch).await;
-            assert_eq!(db.store_states(&states).await.unwrap(), 0, "it is shown already");
-            assert_eq!(present(&scratch).await, before);
+            let before = current_state(&scratch).await;
+            assert_eq!(db.store_states(&states).await.unwrap(), 0, "the states are already current");
+            assert_eq!(current_state(&scratch).await, before);
         }
     }
 
-    async fn a_forgotten_host_stays_so_whatever_door_its_copies_take(scratch: Scratch) {
+    async fn replayed_readings_do_not_restore_a_forgotten_host(scratch: Scratch) {
         let db = scratch.open().await;
         let ahead = Arc::new(reading_of("n", 6, 2));
         db.store(&[reading_of("n", 5, 1), reading_of("n", 6, 1)]).await.unwrap();
-        // Shown, and its history never came.
+        // This reading updates current state, but its history is never stored.
         assert_eq!(db.store_states(&[Arc::clone(&ahead)]).await.unwrap(), 1);
         let force = ceilometer_ha::storage::ForgetOptions { force: true, dry_run: false };
         db.forget("n", force).await.unwrap();
@@ -405,11 +405,11 @@ on_each_engine! {
             assert_eq!(db.store_states(&[Arc::new(copy.clone())]).await.unwrap(), 0);
             assert_eq!(db.store(&[copy]).await.unwrap().moved, 0);
         }
-        assert_eq!(present(&scratch).await, Vec::<String>::new());
+        assert_eq!(current_state(&scratch).await, Vec::<String>::new());
         assert_eq!(db.store(&[reading_of("n", 6, 3)]).await.unwrap().moved, 1);
     }
 
-    async fn a_lower_epoch_is_the_present_once_the_identity_is_reset(scratch: Scratch) {
+    async fn reset_identity_makes_a_lower_epoch_current(scratch: Scratch) {
         let db = scratch.open().await;
         let unknown = db.reset_identity("n", false).await.unwrap();
         assert_eq!(unknown, Resetting::Unknown { nearest: vec![] });
@@ -427,18 +427,18 @@ on_each_engine! {
             Resetting::StillThere { epoch: 9, .. }
         ));
         scratch.change("UPDATE ha_seen SET seen_at = seen_at - 50000000 WHERE epoch <> 4").await;
-        let before = present(&scratch).await;
+        let before = current_state(&scratch).await;
         let expected = |outcome| match outcome {
             Resetting::Reset(Reset { epoch: 4, was_epoch: 9, retired: 2, states: 1, .. }) => {}
             other => panic!("{other:?}"),
         };
         expected(db.reset_identity("n", true).await.unwrap());
-        assert_eq!(present(&scratch).await, before, "only asked");
+        assert_eq!(current_state(&scratch).await, before, "a dry run changes nothing");
         expected(db.reset_identity("n", false).await.unwrap());
-        assert_eq!(present(&scratch).await, Vec::<String>::new());
+        assert_eq!(current_state(&scratch).await, Vec::<String>::new());
 
         assert_eq!(db.store(&[reading_of("n", 4, 2)]).await.unwrap().moved, 1);
-        let before = present(&scratch).await;
+        let before = current_state(&scratch).await;
         let retired = HeldBack::ALL.iter().position(|one| *one == HeldBack::Retired).unwrap();
         for (epoch, seq) in [(9, 3), (9, 99), (3, 2)] {
             let old = reading_of("n", epoch, seq);
@@ -448,17 +448,17 @@ on_each_engine! {
         }
         let copy = db.store(&[reading_of("n", 9, 2)]).await.unwrap();
         assert_eq!((copy.stored, copy.duplicates), (0, 1), "copies are still known");
-        assert_eq!(present(&scratch).await, before);
+        assert_eq!(current_state(&scratch).await, before);
         assert!(matches!(
             db.reset_identity("n", false).await.unwrap(),
             Resetting::NotNeeded { epoch: 4, .. }
         ));
-        // The next start, and the one after it, are lives like any other.
+        // Later agent restarts create ordinary epochs.
         assert_eq!(db.store(&[reading_of("n", 5, 1)]).await.unwrap().moved, 1);
     }
 
-    /// By whatever spelling the engine would find them for the host's own.
-    async fn plain_samples_about_a_host_that_proves_itself_enter_no_table(scratch: Scratch) {
+    /// This covers every spelling of the name that the engine would match to the host.
+    async fn plain_samples_about_an_authenticated_host_are_rejected(scratch: Scratch) {
         let db = scratch.open().await;
         db.store(&[reading_of("node-1", 5, 1)]).await.unwrap();
         let tables = ["sample", "resource", "meter", "ha_seen_message", "ha_quarantine"];
@@ -496,7 +496,7 @@ on_each_engine! {
         assert_eq!(db.store(&others).await.unwrap().stored, 3);
     }
 
-    async fn the_use_of_a_key_is_written_once_a_minute(scratch: Scratch) {
+    async fn key_use_is_written_once_a_minute(scratch: Scratch) {
         let db = scratch.open().await;
         let proven = |host: &str, seq, number| Received {
             evidence: Evidence { proof: Proof::HostKey(number), standing: Standing::Live },
@@ -508,7 +508,7 @@ on_each_engine! {
             .unwrap();
         db.store(&[with_standing(proven("o", 1, 1), Standing::Backlog)]).await.unwrap();
         assert_eq!(scratch.look(uses).await, ["m|0|0", "n|1|0", "n|2|0"]);
-        // Whatever another program writes meanwhile.
+        // The rate limit holds even if another program writes in between.
         scratch.change("UPDATE ha_host_key SET last_used_at = first_used_at + 7").await;
         db.store(&[proven("n", 4, 1)]).await.unwrap();
         assert_eq!(scratch.look(uses).await, ["m|0|7", "n|1|7", "n|2|7"]);
@@ -535,10 +535,10 @@ fn with_standing(received: Received, standing: Standing) -> Received {
 }
 
 #[test]
-fn who_has_no_key_is_taken_as_weaker_evidence_unless_own_keys_are_required() {
+fn the_shared_secret_is_accepted_unless_host_keys_are_required() {
     let shared = wire::encode(&storage(1, 0), PATH, &signing(None));
-    let taken = receive(&verifier(), &shared).unwrap();
-    assert_eq!(taken.evidence.proof, Proof::SharedSecret);
+    let accepted = receive(&verifier(), &shared).unwrap();
+    assert_eq!(accepted.evidence.proof, Proof::SharedSecret);
     let policy = Policy {
         require_proof: true,
         ..policy()
@@ -548,32 +548,32 @@ fn who_has_no_key_is_taken_as_weaker_evidence_unless_own_keys_are_required() {
 }
 
 #[test]
-fn who_used_a_key_before_a_start_or_a_reload_has_to_go_on() {
+fn a_host_key_stays_required_after_a_restart_or_reload() {
     let shared = wire::encode(&storage(1, 0), PATH, &signing(None));
     let after = Verifier::with(Secret::new(SECRET), policy(), &owners(&["n"]));
     assert_eq!(receive(&after, &shared), Err(Refusal::SharedProof));
     let learnt = owners(&[]);
     let before = Verifier::with(Secret::new(SECRET), policy(), &learnt);
     let good = wire::encode(&storage(1, 0), PATH, &signing(Some(key("n", 2))));
-    let taken = receive(&before, &good).unwrap();
-    assert_eq!(taken.evidence.proof, Proof::HostKey(2));
+    let accepted = receive(&before, &good).unwrap();
+    assert_eq!(accepted.evidence.proof, Proof::HostKey(2));
     let after = Verifier::with(Secret::new(SECRET), policy(), &learnt);
     assert_eq!(receive(&after, &shared), Err(Refusal::SharedProof));
 }
 
 #[test]
-fn until_it_is_known_who_has_keys_only_keys_count() {
+fn only_host_keys_are_accepted_until_key_owners_are_loaded() {
     let unknown = Verifier::with(Secret::new(SECRET), policy(), &KeyOwners::default());
     let of = |key| wire::encode(&storage(1, 0), PATH, &signing(key));
     assert_eq!(receive(&unknown, &of(None)), Err(Refusal::SharedProof));
     receive(&unknown, &of(Some(key("n", 1)))).unwrap();
-    // Where no collector has keys, nobody can have one to wait for.
+    // A collector without keys accepts the shared secret at once, since no host can have a key.
     let keyless = Verifier::new(Secret::new(SECRET));
     receive(&keyless, &of(None)).unwrap();
 }
 
 #[test]
-fn a_life_that_begins_in_our_future_is_refused() {
+fn an_epoch_in_the_future_is_refused() {
     let of = |ahead: i64| {
         let mut reading = storage(1, 0);
         let at = clock::utc().unix_micros() + ahead * SECOND;
@@ -585,7 +585,7 @@ fn a_life_that_begins_in_our_future_is_refused() {
 }
 
 #[test]
-fn a_key_that_was_replaced_is_believed_no_more_after_a_reload() {
+fn a_replaced_key_is_refused_after_a_reload() {
     let good = wire::encode(&storage(1, 0), PATH, &signing(Some(key("n", 1))));
     let owners = owners(&[]);
     let verifier = Verifier::with(Secret::new(SECRET), policy(), &owners);
@@ -608,18 +608,18 @@ fn a_key_that_was_replaced_is_believed_no_more_after_a_reload() {
 }
 
 #[test]
-fn who_is_listed_may_look_at_others_and_nothing_else() {
+fn a_listed_observer_may_report_only_probes_of_other_hosts() {
     let own = signing(Some(key("c", 1)));
-    let look = reading("c", 1, sample(meters::HOST_CONNECTIVITY, "n", 0));
-    receive(&verifier(), &wire::encode(&look, PATH, &own)).unwrap();
+    let probe = reading("c", 1, sample(meters::HOST_CONNECTIVITY, "n", 0));
+    receive(&verifier(), &wire::encode(&probe, PATH, &own)).unwrap();
     let storage = reading("c", 1, sample(meters::STORAGE_CONNECTIVITY, "n", 0));
     let refused = receive(&verifier(), &wire::encode(&storage, PATH, &own));
     assert_eq!(refused, Err(Refusal::WrongHost));
 }
 
-/// Nobody can say whether a proof is right by a key that he doesn't have.
+/// A MAC cannot be verified without its key.
 #[test]
-fn a_collector_without_keys_takes_what_the_fleet_s_secret_proves_alone() {
+fn a_collector_without_keys_accepts_only_the_shared_secret() {
     let verifier = Verifier::new(Secret::new(SECRET));
     let receive = |key| {
         receive(
@@ -631,16 +631,16 @@ fn a_collector_without_keys_takes_what_the_fleet_s_secret_proves_alone() {
     assert_eq!(receive(Some(key("n", 9))), Err(Refusal::UnknownKey));
 }
 
-/// Old and current Ceilometer number nothing and prove nothing: their samples are history, whatever
-/// is asked of hosts.
+/// Ceilometer sends neither sequence numbers nor MACs. Its samples are accepted as history even if agents must use host
+/// keys.
 #[test]
-fn senders_of_ceilometer_are_taken_where_proofs_are_required() {
+fn ceilometer_samples_are_accepted_when_host_keys_are_required() {
     let lines = include_str!("../../fixtures/udp.jsonl").lines();
     let field = |line: &str, name: &str| {
         let (_, rest) = line.split_once(&format!("\"{name}\": \"")).unwrap();
         rest.split_once('"').unwrap().0.to_owned()
     };
-    let mut taken = 0;
+    let mut accepted = 0;
     for line in lines {
         let digits = field(line, "datagram_hex");
         let bytes: Vec<u8> = (0..digits.len())
@@ -662,16 +662,16 @@ fn senders_of_ceilometer_are_taken_where_proofs_are_required() {
                 (message.identity, message.evidence),
                 (None, Evidence::default())
             );
-            taken += 1;
+            accepted += 1;
         }
     }
-    assert!(taken > 40, "{taken}");
+    assert!(accepted > 40, "{accepted}");
 }
 
 proptest! {
-    /// Whatever is flipped or cut off, nothing is taken that isn't the message that was sent.
+    /// After bit flips or truncation, any accepted message equals the one that was sent.
     #[test]
-    fn no_damage_passes(flips in prop::collection::vec(any::<prop::sample::Index>(), 0..3), cut in any::<prop::sample::Index>(), is_cut in any::<bool>()) {
+    fn corrupted_datagrams_never_yield_an_altered_message(flips in prop::collection::vec(any::<prop::sample::Index>(), 0..3), cut in any::<prop::sample::Index>(), is_cut in any::<bool>()) {
         let good = wire::encode(&storage(5, 0), PATH, &signing(Some(key("n", 1))));
         let mut damaged = good.clone();
         for flip in flips {
@@ -683,8 +683,8 @@ proptest! {
         }
         let verifier = verifier();
         let (sent, _) = wire::receive(&good, &verifier, arrived());
-        let (taken, _) = wire::receive(&damaged, &verifier, arrived());
-        for message in taken {
+        let (accepted, _) = wire::receive(&damaged, &verifier, arrived());
+        for message in accepted {
             prop_assert_eq!(&message, &sent[0]);
         }
     }

@@ -1,8 +1,7 @@
-//! The database from outside: what a batch leaves in a real database of each engine, read back by a
-//! connection of its own.
+//! Stores batches on each engine and checks the resulting rows through a separate connection.
 
 mod golden {
-    //! What Ceilometer's own collector made of the same messages.
+    //! Compares the stored rows with those that Ceilometer's collector wrote for the same messages.
 
     use crate::support::store::*;
     use ceilometer_ha::model::{Received, Secret, Value};
@@ -13,24 +12,24 @@ mod golden {
 
     const MESSAGES: &str = include_str!("../../fixtures/udp.jsonl");
 
-    /// The secret of the collector that made the rows; cases signed with another never got in.
+    /// The secret of the collector that wrote the golden rows. It rejected cases signed with another secret.
     const SECRET: &str = "nmWpu7Pu8DDWhQ3oPaBpVQjn";
 
-    /// The original failed to sort integer keys beside text, in whichever database.
+    /// Ceilometer failed on this case with every engine, because it cannot sort mixed integer and string keys.
     const INT_KEYS: &str = "int_keys";
 
-    /// What the original made of the messages in one engine.
+    /// Ceilometer's results for the messages on one engine.
     struct Golden {
         rows: &'static str,
-        /// Cases that it failed to store and we store.
-        only_ours: &'static [&'static str],
-        /// Cases that both fail to store.
+        /// Cases that Ceilometer failed to store but this collector stores.
+        only_stored_here: &'static [&'static str],
+        /// Cases that neither collector stores.
         refused: &'static [(&'static str, RowRefusal)],
     }
 
     const SQLITE: Golden = Golden {
         rows: include_str!("../../fixtures/rows-sqlite.jsonl"),
-        only_ours: &[],
+        only_stored_here: &[],
         refused: &[
             ("md_ints", RowRefusal::MetadataOutOfRange),
             ("md_list_long", RowRefusal::MetadataOutOfRange),
@@ -39,8 +38,8 @@ mod golden {
 
     const MYSQL: Golden = Golden {
         rows: include_str!("../../fixtures/rows-mysql.jsonl"),
-        // Text of four bytes in UTF-8, for which its tables have no room.
-        only_ours: &["md_list_unicode", "md_unicode_values"],
+        // Four-byte UTF-8, which Ceilometer's MySQL tables cannot hold.
+        only_stored_here: &["md_list_unicode", "md_unicode_values"],
         refused: &[
             ("md_float_special", RowRefusal::MetadataNotFinite),
             ("md_ints", RowRefusal::MetadataOutOfRange),
@@ -50,7 +49,7 @@ mod golden {
         ],
     };
 
-    /// Python's JSON has words for NaN and the infinities; here they become texts.
+    /// Parses Python's JSON, turning its NaN and infinity literals into marker strings.
     fn parse(text: &str) -> Json {
         let mut plain = String::new();
         for (index, piece) in split_strings(text).into_iter().enumerate() {
@@ -67,7 +66,7 @@ mod golden {
         serde_json::from_str(&plain).unwrap()
     }
 
-    /// Cuts JSON so that every second piece is a string with its quotes.
+    /// Splits JSON so that every second piece is a string literal with its quotes.
     fn split_strings(text: &str) -> Vec<&str> {
         let mut pieces = Vec::new();
         let (mut start, mut inside, mut escaped) = (0, false, false);
@@ -110,7 +109,7 @@ mod golden {
         }
     }
 
-    /// The message as verifying and decoding hand it over; None for what they refuse.
+    /// Verifies and decodes a case's message; None if it is refused.
     fn received(case: &Json) -> Option<Received> {
         let hex = case["datagram_hex"].as_str().unwrap();
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
@@ -141,14 +140,13 @@ mod golden {
             .collect()
     }
 
-    /// A number as Rust prints it; NaN is a null in a database.
+    /// Formats a number as Rust prints it; None for NaN, which databases store as null.
     fn number(json: &Json) -> Option<String> {
         let number = value(json).as_f64().filter(|number| !number.is_nan())?;
         Some(format!("{number:?}"))
     }
 
-    /// The same as a database holds it: what the original's driver gave MySQL was rounded to 15
-    /// digits, and is compared so.
+    /// Rounds a number for comparison. Ceilometer's driver rounded values to 15 digits for MySQL.
     fn rounded(scratch: &Scratch, number: Option<String>) -> Option<String> {
         if scratch.is_sqlite() {
             return number;
@@ -204,8 +202,7 @@ mod golden {
         expected
     }
 
-    /// Compares a case's rows column by column; returns our ids of its meter and resource beside the
-    /// original's.
+    /// Compares a case's rows column by column. Returns the stored and golden IDs of its meter and of its resource.
     async fn compare(scratch: &Scratch, name: &str, rows: &Json) -> ((String, i64), (String, i64)) {
         let golden = &rows["sample"][0];
         let id = golden["message_id"].as_str().unwrap();
@@ -278,7 +275,7 @@ mod golden {
     }
 
     on_each_engine! {
-        async fn rows_are_what_ceilometer_s_collector_made_of_the_same_messages(scratch: Scratch) {
+        async fn stored_rows_match_those_of_ceilometers_collector(scratch: Scratch) {
             let db = scratch.open().await;
             let golden = if scratch.is_sqlite() { SQLITE } else { MYSQL };
             let cases = cases(golden.rows);
@@ -294,7 +291,7 @@ mod golden {
 
             let (mut meters, mut resources) = (BTreeSet::new(), BTreeSet::new());
             for (name, (_, rows)) in &cases {
-                if refused.contains_key(name.as_str()) || golden.only_ours.contains(&name.as_str()) {
+                if refused.contains_key(name.as_str()) || golden.only_stored_here.contains(&name.as_str()) {
                     assert_eq!(rows["sample"], json!([]), "{name}");
                     continue;
                 }
@@ -303,14 +300,14 @@ mod golden {
                 resources.insert(resource);
             }
             assert!(resources.len() > 20);
-            // Ids may differ, but what shares a row there shares one here, and nothing else does.
+            // IDs may differ, but messages must share a row exactly when they do in Ceilometer.
             for pairs in [meters, resources] {
-                let ours: BTreeSet<&String> = pairs.iter().map(|(ours, _)| ours).collect();
-                let theirs: BTreeSet<i64> = pairs.iter().map(|(_, theirs)| *theirs).collect();
-                assert_eq!((ours.len(), theirs.len()), (pairs.len(), pairs.len()));
+                let actual: BTreeSet<&String> = pairs.iter().map(|(actual, _)| actual).collect();
+                let ceilometer: BTreeSet<i64> = pairs.iter().map(|(_, ceilometer)| *ceilometer).collect();
+                assert_eq!((actual.len(), ceilometer.len()), (pairs.len(), pairs.len()));
             }
             let fleet = db.fleet().await.unwrap();
-            assert_eq!(fleet.states, [], "old senders move no state");
+            assert_eq!(fleet.states, [], "plain samples update no state");
         }
     }
 }
@@ -325,13 +322,13 @@ mod dbsync {
     const SQLITE_DDL: &str = include_str!("../../fixtures/sqlite-ddl.sql");
     const MYSQL_DDL: &str = include_str!("../../fixtures/mysql-ddl.sql");
 
-    /// Every table, column, index and constraint; of Ceilometer's tables alone if ours are left out.
-    async fn tables(scratch: &Scratch, with_ours: bool) -> Vec<String> {
-        let ours = if with_ours { "" } else { "ha_%" };
+    /// Lists every table, column, index and constraint, optionally including the `ha_*` tables.
+    async fn tables(scratch: &Scratch, with_ha_tables: bool) -> Vec<String> {
+        let excluded = if with_ha_tables { "" } else { "ha_%" };
         if scratch.is_sqlite() {
             let query = format!(
                 "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite_%' \
-                 AND tbl_name NOT LIKE '{ours}' ORDER BY type, name"
+                 AND tbl_name NOT LIKE '{excluded}' ORDER BY type, name"
             );
             return scratch.look(&query).await;
         }
@@ -354,24 +351,24 @@ mod dbsync {
                 "table_schema"
             };
             let query =
-                format!("{query} WHERE {schema} = DATABASE() AND table_name NOT LIKE '{ours}'");
+                format!("{query} WHERE {schema} = DATABASE() AND table_name NOT LIKE '{excluded}'");
             found.extend(scratch.look(&query).await);
         }
         found.sort_unstable();
         found
     }
 
-    /// The tables that the original's own dbsync makes.
+    /// Creates the tables as Ceilometer's own dbsync does.
     async fn original(scratch: &Scratch) {
         if scratch.is_sqlite() {
             return scratch.run(SQLITE_DDL).await;
         }
-        // Theirs are in no order: a table may refer to a later one.
+        // The dump is unordered, so a table may refer to a later one.
         let text = format!("SET foreign_key_checks = 0; {MYSQL_DDL}");
         scratch.run(&text).await;
     }
 
-    /// A database as the original's own dbsync and collector left it.
+    /// Creates a database as left by Ceilometer's own dbsync and collector.
     async fn existing(scratch: &Scratch) {
         original(scratch).await;
         let at = |seconds: i64| {
@@ -394,7 +391,7 @@ mod dbsync {
     }
 
     on_each_engine! {
-        async fn a_fresh_one_is_made_and_a_second_time_there_is_nothing_to_do(scratch: Scratch) {
+        async fn dbsync_creates_the_schema_and_is_idempotent(scratch: Scratch) {
             let done = Database::dbsync(&scratch.url).await.unwrap();
             let made = done.iter().filter(|line| line.starts_with("brought ha tables to version"));
             assert_eq!(made.count(), 1, "{done:?}");
@@ -415,7 +412,7 @@ mod dbsync {
             );
         }
 
-        async fn an_existing_one_is_taken_over_with_its_data_and_ends_like_a_fresh_one(taken_over: Scratch) {
+        async fn an_adopted_database_keeps_its_data_and_matches_a_new_schema(taken_over: Scratch) {
             existing(&taken_over).await;
             let done = Database::dbsync(&taken_over.url).await.unwrap();
             assert!(done[0].starts_with("took over"), "{done:?}");
@@ -427,7 +424,7 @@ mod dbsync {
             assert_eq!(
                 taken_over.look(samples).await,
                 expected,
-                "the rows that were there are used"
+                "existing rows are reused"
             );
 
             let headroom = db.sample_id_headroom().await.unwrap();
@@ -436,13 +433,13 @@ mod dbsync {
             let most = if taken_over.is_sqlite() { i64::MAX } else { i64::from(i32::MAX) };
             assert!((headroom - (1.0 - 42.0 / most as f64)).abs() < 1e-12, "{headroom}");
 
-            let told = Mutex::new(Vec::new());
+            let lines = Mutex::new(Vec::new());
             for _ in 0..2 {
-                let tell = |line| told.lock().unwrap().push(line);
-                Database::widen(&taken_over.url, &tell).await.unwrap();
+                let progress = |line| lines.lock().unwrap().push(line);
+                Database::widen(&taken_over.url, &progress).await.unwrap();
             }
-            let told = told.into_inner().unwrap();
-            assert!(told.last().unwrap().starts_with("nothing to do"), "{told:?}");
+            let lines = lines.into_inner().unwrap();
+            assert!(lines.last().unwrap().starts_with("nothing to do"), "{lines:?}");
             assert!(db.sample_id_headroom().await.unwrap() > 0.999_999_999_9);
             assert_eq!(taken_over.look(samples).await, expected);
             db.store(&[reading(2)]).await.unwrap();
@@ -452,21 +449,21 @@ mod dbsync {
             assert_eq!(tables(&taken_over, true).await, tables(&fresh, true).await);
         }
 
-        async fn ceilometer_s_tables_are_those_of_its_own_dbsync(scratch: Scratch) {
+        async fn history_tables_match_ceilometers_own_schema(scratch: Scratch) {
             original(&scratch).await;
             let fresh = scratch.another();
             Database::dbsync(&fresh.url).await.unwrap();
-            let (ours, mut theirs) = (tables(&fresh, false).await, tables(&scratch, true).await);
+            let (actual, mut ceilometer) = (tables(&fresh, false).await, tables(&scratch, true).await);
             if !scratch.is_sqlite() {
-                // The one deliberate difference.
-                let id = theirs.iter_mut().find(|line| line.starts_with("sample|id|1|")).unwrap();
+                // The only deliberate difference is the width of `sample.id`.
+                let id = ceilometer.iter_mut().find(|line| line.starts_with("sample|id|1|")).unwrap();
                 *id = id.replace("int(11)", "bigint(20)").replace("|int|", "|bigint|");
             }
-            assert_eq!(ours, theirs);
+            assert_eq!(actual, ceilometer);
         }
 
-        async fn what_is_not_ours_is_refused_and_left_alone(first: Scratch) {
-            for (spoil, word) in [
+        async fn an_unsupported_database_is_refused_and_left_unchanged(first: Scratch) {
+            for (alteration, word) in [
                 ("UPDATE migrate_version SET version = 44", "44"),
                 ("UPDATE migrate_version SET version = 46", "46"),
                 ("DELETE FROM migrate_version", "no row"),
@@ -479,15 +476,15 @@ mod dbsync {
             ] {
                 let scratch = first.another();
                 existing(&scratch).await;
-                scratch.run(spoil).await;
+                scratch.run(alteration).await;
                 let before = tables(&scratch, true).await;
                 let error = Database::dbsync(&scratch.url).await.unwrap_err();
                 assert!(
                     matches!(&error, StoreError::Foreign(why) if why.contains(word)),
-                    "{spoil}: {error}"
+                    "{alteration}: {error}"
                 );
                 assert_eq!(error.kind(), StoreErrorKind::Lasting);
-                assert_eq!(tables(&scratch, true).await, before, "{spoil}");
+                assert_eq!(tables(&scratch, true).await, before, "{alteration}");
                 if scratch.is_sqlite() {
                     assert_eq!(scratch.look("PRAGMA journal_mode").await, ["delete"]);
                 }
@@ -496,7 +493,7 @@ mod dbsync {
     }
 
     on_each_engine! {
-        async fn a_newer_one_is_refused_by_everyone(scratch: Scratch) {
+        async fn a_newer_schema_is_refused_by_dbsync_writers_and_readers(scratch: Scratch) {
             Database::dbsync(&scratch.url).await.unwrap();
             scratch
                 .run("INSERT INTO ha_schema VALUES (1000, 'from the future', 0)")
@@ -515,7 +512,7 @@ mod dbsync {
     }
 
     on_each_engine! {
-        async fn what_is_missing_is_said_with_what_to_do(scratch: Scratch) {
+        async fn a_missing_database_or_schema_error_suggests_dbsync(scratch: Scratch) {
             if scratch.is_sqlite() {
                 for error in [
                     Database::open(&scratch.url).await.unwrap_err(),
@@ -524,7 +521,7 @@ mod dbsync {
                     assert!(matches!(error, StoreError::NoDatabase(_)), "{error}");
                     assert!(error.to_string().contains("ceilometer-collector-ha dbsync"));
                 }
-                assert!(!scratch.file().exists(), "looking creates nothing");
+                assert!(!scratch.file().exists(), "opening creates no file");
             }
 
             existing(&scratch).await;
@@ -539,7 +536,7 @@ mod dbsync {
     }
 
     #[tokio::test]
-    async fn a_directory_that_is_missing_is_named() {
+    async fn the_error_names_a_missing_directory() {
         let scratch = Scratch::sqlite();
         let url = Secret::new(format!(
             "sqlite:///{}/nowhere/ha.sqlite",
@@ -563,7 +560,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn what_is_stored_is_seen_at_once_by_another_process(scratch: Scratch) {
+        async fn stored_readings_are_immediately_visible_to_readers(scratch: Scratch) {
             let writer = scratch.open().await;
             let reader = Database::open_read_only(&scratch.url).await.unwrap();
             for seq in 1..=3 {
@@ -621,7 +618,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn two_paths_are_one_sample_and_both_are_remembered(scratch: Scratch) {
+        async fn a_reading_on_two_paths_is_stored_once_with_both_paths(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(1)]).await.unwrap();
             let before = present(&db).await.0;
@@ -643,7 +640,7 @@ mod store {
             assert_eq!(paths, ["management", "storage"]);
             assert_eq!(samples(&scratch).await.len(), 1);
 
-            // A path that brings what is old already still tells nothing about the newest reading.
+            // A path that delivers an older reading is not added to the current reading's paths.
             db.store(&[reading(2)]).await.unwrap();
             db.store(&[by_path("third", reading(1))]).await.unwrap();
             let fleet = db.fleet().await.unwrap();
@@ -652,7 +649,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn a_late_one_is_history_and_never_moves_state(scratch: Scratch) {
+        async fn a_late_reading_is_stored_only_as_history(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(5)]).await.unwrap();
             let state = present(&db).await.0;
@@ -660,11 +657,11 @@ mod store {
                 volume: Some(0.0),
                 ..reading(4)
             };
-            let older_life = Received {
+            let older_epoch = Received {
                 volume: Some(0.0),
                 ..reading_of("node-1", EPOCH - 1, 900)
             };
-            let report = db.store(&[late, older_life]).await.unwrap();
+            let report = db.store(&[late, older_epoch]).await.unwrap();
             assert_eq!((report.stored, report.late, report.moved), (2, 2, 0));
             assert_eq!(present(&db).await.0, state);
             assert_eq!(samples(&scratch).await.len(), 3);
@@ -673,12 +670,12 @@ mod store {
                 .store(&[reading_of("node-1", EPOCH + 1, 1)])
                 .await
                 .unwrap();
-            assert_eq!((report.late, report.moved), (0, 1), "a new life is newer");
+            assert_eq!((report.late, report.moved), (0, 1), "a higher epoch is newer");
         }
     }
 
     on_each_engine! {
-        async fn late_means_behind_the_state_or_behind_its_own_batch(scratch: Scratch) {
+        async fn readings_older_than_the_state_or_their_batch_count_as_late(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(5)]).await.unwrap();
             let batch = [3, 6, 8, 7].map(reading);
@@ -689,7 +686,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn states_go_ahead_of_their_history_and_change_nothing_else(scratch: Scratch) {
+        async fn store_states_updates_current_state_without_history(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(1)]).await.unwrap();
             let waiting: Vec<_> = [4, 3].map(reading).map(Arc::new).into();
@@ -700,7 +697,7 @@ mod store {
             assert_eq!(samples(&scratch).await, ["node-1-1700000000000-1"]);
             assert_eq!(scratch.look("SELECT seq FROM ha_path").await, ["4"]);
 
-            // As history the one that is shown is neither late nor a duplicate, and moves nothing.
+            // Stored as history, the current reading is neither late nor a duplicate, and updates no state.
             let report = db.store(&[2, 4].map(reading)).await.unwrap();
             assert_eq!((report.stored, report.duplicates), (2, 0));
             assert_eq!((report.late, report.moved), (1, 0));
@@ -719,19 +716,19 @@ mod store {
         }
     }
 
-    /// What the writer remembers must be what is there, whoever else writes or fails.
+    /// The writer's cache must match the database after external writes and failed transactions.
     #[tokio::test]
-    async fn what_is_remembered_is_what_is_there() {
+    async fn the_cache_stays_correct_after_external_writes_and_failures() {
         let scratch = Scratch::sqlite();
         let db = scratch.open().await;
         db.store(&[1, 2].map(reading)).await.unwrap();
-        // Somebody forgets the host: it begins anew.
+        // Another program deletes the host, so its readings are new again.
         scratch
             .run("DELETE FROM ha_state; DELETE FROM ha_seen")
             .await;
         let report = db.store(&[reading(2)]).await.unwrap();
         assert_eq!((report.stored, report.moved), (1, 1));
-        // A batch that fails at first, although nobody else has written, leaves what was seen as it was.
+        // A failed first attempt at a batch must not leave its readings marked as seen in the cache.
         scratch
             .run("CREATE TRIGGER no BEFORE INSERT ON ha_state WHEN NEW.meter = 'never' BEGIN SELECT raise(ABORT, 'no'); END")
             .await;
@@ -748,7 +745,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn the_same_batch_again_changes_nothing(scratch: Scratch) {
+        async fn storing_a_batch_twice_changes_nothing(scratch: Scratch) {
             let db = scratch.open().await;
             let mut batch: Vec<Received> = (1..=700).map(reading).collect();
             batch.extend((1..=700).map(|seq| unnumbered(reading_of("old", EPOCH, seq))));
@@ -762,7 +759,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn old_senders_duplicates_are_stored_once_within_the_horizon(scratch: Scratch) {
+        async fn plain_samples_are_deduplicated_for_a_day(scratch: Scratch) {
             let db = scratch.open().await;
             let old = unnumbered(reading(1));
             let nameless = Received {
@@ -786,13 +783,13 @@ mod store {
             assert_eq!(
                 scratch.look("SELECT count(*) FROM ha_seen_message").await,
                 ["1"],
-                "what lies beyond the horizon is swept out"
+                "the expired message ID is replaced"
             );
         }
     }
 
     on_each_engine! {
-        async fn one_bad_row_costs_one_row(scratch: Scratch) {
+        async fn invalid_rows_do_not_affect_the_rest_of_the_batch(scratch: Scratch) {
             let db = scratch.open().await;
             let batch = [
                 reading(1),
@@ -821,12 +818,12 @@ mod store {
             );
             assert_eq!(db.fleet().await.unwrap().states[0].seq, 6);
             let report = db.store(&batch[1..2]).await.unwrap();
-            assert_eq!(report.refused.len(), 1, "a batch of bad rows alone is none");
+            assert_eq!(report.refused.len(), 1, "a batch of only invalid rows succeeds");
         }
     }
 
     on_each_engine! {
-        async fn the_greatest_numbers_that_fit_are_kept(scratch: Scratch) {
+        async fn the_maximum_epoch_and_sequence_number_are_stored(scratch: Scratch) {
             let db = scratch.open().await;
             let most = i64::MAX.unsigned_abs();
             let report = db
@@ -840,7 +837,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn too_many_gaps_close_the_oldest_and_say_so(scratch: Scratch) {
+        async fn excess_sequence_gaps_are_closed_and_reported(scratch: Scratch) {
             let db = scratch.open().await;
             let odd: Vec<Received> = (0..=1027).map(|n| reading(2 * n + 1)).collect();
             let report = db.store(&odd).await.unwrap();
@@ -851,20 +848,20 @@ mod store {
     }
 
     on_each_engine! {
-        async fn lives_too_long_ago_are_refused_rather_than_stored_twice(scratch: Scratch) {
+        async fn readings_of_evicted_epochs_are_refused(scratch: Scratch) {
             let db = scratch.open().await;
-            let lives: Vec<Received> = (1..=65).map(|life| reading_of("node-1", life, 1)).collect();
-            for life in &lives {
+            let readings: Vec<Received> = (1..=65).map(|epoch| reading_of("node-1", epoch, 1)).collect();
+            for first_reading in &readings {
                 assert_eq!(
-                    db.store(std::slice::from_ref(life)).await.unwrap().stored,
+                    db.store(std::slice::from_ref(first_reading)).await.unwrap().stored,
                     1
                 );
             }
-            let report = db.store(&lives).await.unwrap();
+            let report = db.store(&readings).await.unwrap();
             assert_eq!(report.refused, [(0, RowRefusal::EpochForgotten)]);
             assert_eq!((report.stored, report.duplicates), (0, 64));
             let other = db.store(&[reading_of("node-2", 1, 1)]).await.unwrap();
-            assert_eq!(other.stored, 1, "another observer has lives of its own");
+            assert_eq!(other.stored, 1, "the limit is per observer");
         }
     }
 
@@ -895,10 +892,10 @@ mod store {
     }
 
     on_each_engine! {
-        async fn an_expirer_that_deletes_and_an_id_that_comes_again_mislead_nobody(scratch: Scratch) {
+        async fn an_external_expirer_does_not_cause_wrong_cached_ids(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(1)]).await.unwrap();
-            // Ceilometer's expirer takes samples, and then what no sample refers to.
+            // Ceilometer's expirer deletes samples, and then the rows that no sample refers to.
             scratch
                 .run(
                     "DELETE FROM sample; DELETE FROM metadata_text; DELETE FROM resource;
@@ -906,7 +903,7 @@ mod store {
                 )
                 .await;
             if scratch.is_sqlite() {
-                // It gives the same ids again.
+                // SQLite reuses the IDs.
                 scratch
                     .run(
                         "INSERT INTO meter VALUES (1, 'another', 'gauge', '');
@@ -915,7 +912,8 @@ mod store {
                     .await;
                 db.store(&[reading(2)]).await.unwrap();
             } else {
-                // It doesn't, and who deleted doesn't say so: keys that refer to nothing do.
+                // MySQL neither reuses IDs nor reveals the expirer's writes, so a foreign key violation exposes the
+                // stale cache.
                 while let Err(error) = db.store(&[reading(2)]).await {
                     let cause = std::error::Error::source(&error).unwrap().to_string();
                     assert!(cause.contains("foreign key constraint fails"), "{cause}");
@@ -935,7 +933,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn each_distinct_resource_has_one_row_whoever_asks(scratch: Scratch) {
+        async fn each_distinct_resource_has_one_row_across_collectors(scratch: Scratch) {
             let variants = |seq: u64| -> Vec<Received> {
                 let base = unnumbered(reading(seq));
                 let entry = |key: &str| (key.to_owned(), Value::Null);
@@ -951,7 +949,7 @@ mod store {
                     &|r| r.metadata = Value::Map(vec![entry("a"), entry("b")]).into(),
                     &|r| r.metadata = list(vec![Value::List(vec![Value::Null]), Value::Null]).into(),
                     &|r| r.metadata = list(vec![Value::List(vec![Value::Null, Value::Null])]).into(),
-                    // The order of a map says nothing.
+                    // The order of a map's keys is irrelevant.
                     &|r| r.metadata = Value::Map(vec![entry("b"), entry("a")]).into(),
                 ];
                 let change = |(number, change): (usize, &dyn Fn(&mut Received))| {
@@ -963,7 +961,7 @@ mod store {
                 };
                 changes.into_iter().enumerate().map(change).collect()
             };
-            let look = |seq: u64| {
+            let resources_of = |seq: u64| {
                 format!(
                     "SELECT message_id, user_id, project_id, source_id, resource.resource_id,
                      resource_metadata FROM sample
@@ -979,22 +977,22 @@ mod store {
             assert_eq!(
                 scratch.look("SELECT count(*) FROM resource").await,
                 ["10"],
-                "one that remembers nothing finds them"
+                "a writer with an empty cache finds the same rows"
             );
-            let seen = scratch.look(&look(1)).await;
-            assert_eq!(scratch.look(&look(2)).await, seen);
+            let seen = scratch.look(&resources_of(1)).await;
+            assert_eq!(scratch.look(&resources_of(2)).await, seen);
             assert_eq!(seen[4], "04|NULL|NULL|another|node-1|{\"node\": \"node-1\"}");
         }
     }
 
     on_each_engine! {
-        async fn a_sample_of_a_resource_that_is_gone_is_refused_instead_of_dangling(scratch: Scratch) {
+        async fn a_sample_with_a_dangling_resource_id_is_refused(scratch: Scratch) {
             let db = scratch.open().await;
             scratch
                 .run(if scratch.is_sqlite() {
                     "CREATE TRIGGER gone AFTER INSERT ON resource BEGIN DELETE FROM resource; END"
                 } else {
-                    // No trigger of MySQL's may touch the table that it is of.
+                    // A MySQL trigger cannot modify its own table.
                     "CREATE TRIGGER gone BEFORE INSERT ON sample FOR EACH ROW \
                      SET NEW.resource_id = NEW.resource_id + 1"
                 })
@@ -1010,7 +1008,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn a_failed_batch_leaves_nothing_behind_not_even_in_memory(scratch: Scratch) {
+        async fn a_failed_batch_leaves_no_rows_or_cache_entries(scratch: Scratch) {
             let db = scratch.open().await;
             scratch
                 .run("ALTER TABLE ha_path RENAME TO ha_path_away")
@@ -1032,7 +1030,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn metadata_keys_that_read_the_same_cost_nothing_but_the_second(scratch: Scratch) {
+        async fn colliding_metadata_keys_keep_the_first_value(scratch: Scratch) {
             let db = scratch.open().await;
             let twins = Received {
                 metadata: Value::Map(vec![
@@ -1052,7 +1050,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn damage_in_our_own_tables_is_written_over_or_named(scratch: Scratch) {
+        async fn corrupt_rows_are_overwritten_or_reported(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(1)]).await.unwrap();
             db.store(&[reading(2)]).await.unwrap();
@@ -1070,7 +1068,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn two_collectors_at_once_store_everything_once(scratch: Scratch) {
+        async fn concurrent_collectors_store_each_reading_once(scratch: Scratch) {
             let (one, two) = (
                 scratch.open().await,
                 Database::open(&scratch.url).await.unwrap(),
@@ -1098,7 +1096,7 @@ mod store {
 }
 
 mod order {
-    //! Whatever the network does to the order, the outcome is the same.
+    //! Checks that the outcome does not depend on the order of delivery.
 
     use crate::support::store::*;
     use ceilometer_ha::model::Received;
@@ -1109,7 +1107,7 @@ mod order {
     use std::sync::Arc;
     use tokio::runtime::Handle;
 
-    /// Who, which life, which reading of it, by which path; and whether an old sender sent it.
+    /// A message's observer, epoch, sequence number and path, and whether an agent sent it rather than a plain sender.
     type Sent = (u8, u64, u64, bool, bool);
 
     fn message((observer, epoch, seq, first_path, numbered): Sent) -> Received {
@@ -1125,10 +1123,10 @@ mod order {
         received
     }
 
-    /// The place, the volume and the paths of what a state shows.
+    /// A state's epoch, sequence number, volume and paths.
     type Shown = (u64, u64, f64, BTreeSet<String>);
 
-    /// What a run of messages must leave, by the simplest rules that say it.
+    /// The stored result of a series of messages, for comparison with a simple model.
     #[derive(Debug, Default, PartialEq)]
     struct Outcome {
         history: BTreeSet<String>,
@@ -1140,14 +1138,14 @@ mod order {
         let mut outcome = Outcome::default();
         for message in sent {
             outcome.history.insert(message.message_id.clone());
-            let (Some(who), Some(path), Some(volume)) =
+            let (Some(identity), Some(path), Some(volume)) =
                 (&message.identity, &message.path, message.volume)
             else {
                 continue;
             };
-            let order = (who.epoch, who.seq);
-            let fresh = (who.epoch, who.seq, volume, BTreeSet::new());
-            let key = (who.observer.clone(), message.resource_id.clone());
+            let order = (identity.epoch, identity.seq);
+            let fresh = (identity.epoch, identity.seq, volume, BTreeSet::new());
+            let key = (identity.observer.clone(), message.resource_id.clone());
             let state = outcome.states.entry(key).or_insert_with(|| fresh.clone());
             if (state.0, state.1) < order {
                 *state = fresh;
@@ -1157,7 +1155,7 @@ mod order {
             }
             let newest = outcome
                 .paths
-                .entry((who.observer.clone(), path.clone()))
+                .entry((identity.observer.clone(), path.clone()))
                 .or_default();
             *newest = order.max(*newest);
         }
@@ -1165,21 +1163,21 @@ mod order {
     }
 
     fn order(message: &Received) -> Option<(u64, u64)> {
-        let who = message.identity.as_ref();
-        who.map(|who| (who.epoch, who.seq))
+        let identity = message.identity.as_ref();
+        identity.map(|identity| (identity.epoch, identity.seq))
     }
 
-    /// The newest reading of a state, its value, and how many in a row have had that.
+    /// A state's newest reading, its value, and the number of consecutive readings with that value.
     type Run = (Option<(u64, u64)>, Option<f64>, u64);
 
-    /// How many readings of each state have had its value in a row.
+    /// Counts for each state the consecutive readings with its current value.
     fn rounds(sent: &[Received]) -> BTreeMap<(String, String), u64> {
         let mut all: Vec<&Received> = sent.iter().filter(|one| one.identity.is_some()).collect();
         all.sort_by_key(|message| order(message));
         let mut runs: BTreeMap<(String, String), Run> = BTreeMap::new();
         for message in all {
-            let who = message.identity.as_ref().unwrap();
-            let key = (who.observer.clone(), message.resource_id.clone());
+            let identity = message.identity.as_ref().unwrap();
+            let key = (identity.observer.clone(), message.resource_id.clone());
             let run = runs.entry(key).or_default();
             *run = match *run {
                 (last, ..) if last == order(message) => *run,
@@ -1193,17 +1191,17 @@ mod order {
         runs.map(|(key, (.., rounds))| (key, rounds)).collect()
     }
 
-    /// How many of the numbered ones are new but behind a newer one when they come.
+    /// Counts the agent readings that are new but arrive after a newer one.
     fn late(sent: &[Received]) -> usize {
         let (mut seen, mut newest) = (BTreeSet::new(), BTreeMap::new());
         let mut late = 0;
         for message in sent {
-            let Some(who) = &message.identity else {
+            let Some(identity) = &message.identity else {
                 continue;
             };
-            let order = (who.epoch, who.seq);
-            if seen.insert(who.clone()) {
-                let key = (&who.observer, &message.resource_id);
+            let order = (identity.epoch, identity.seq);
+            if seen.insert(identity.clone()) {
+                let key = (&identity.observer, &message.resource_id);
                 let state = newest.entry(key).or_insert(order);
                 late += usize::from(*state > order);
                 *state = order.max(*state);
@@ -1236,8 +1234,8 @@ mod order {
         }
     }
 
-    /// Where a batch ends, whether the second collector stores it, and whether it shows the states of
-    /// all that is still to come before.
+    /// A batch's size, whether the second collector stores it, and whether the states of all remaining messages are
+    /// stored first.
     type Cut = (usize, bool, bool);
 
     /// Stores the messages in batches cut at `cuts`, each by one of two collectors.
@@ -1261,14 +1259,14 @@ mod order {
         }
         let expected = expected(&sent);
         assert_eq!(outcome(scratch, &dbs[0]).await, expected);
-        let (heard, is_in_order) = (rounds(&sent), sent.is_sorted_by_key(order));
+        let (received, is_in_order) = (rounds(&sent), sent.is_sorted_by_key(order));
         for state in dbs[0].fleet().await.unwrap().states {
-            let heard = heard[&(state.observer.clone(), state.resource_id.clone())];
+            let received = received[&(state.observer.clone(), state.resource_id.clone())];
             let is_right = match is_in_order {
-                true => state.rounds == heard,
-                false => (1..=heard).contains(&state.rounds),
+                true => state.rounds == received,
+                false => (1..=received).contains(&state.rounds),
             };
-            assert!(is_right, "{heard} rounds, and not {state:?}");
+            assert!(is_right, "{received} rounds, and not {state:?}");
         }
         assert_eq!(total.stored, expected.history.len());
         if is_shown_first {
@@ -1278,7 +1276,7 @@ mod order {
         }
     }
 
-    /// Runs of messages with where they are cut into batches.
+    /// Generates series of messages with their batch boundaries.
     fn runs() -> impl Strategy<Value = (Vec<Received>, Vec<Cut>)> {
         let sent = prop::collection::vec(
             (
@@ -1290,7 +1288,7 @@ mod order {
             ),
             1..60,
         );
-        // An old sender's ids are its own: nobody sends one message both ways.
+        // Plain senders get their own message IDs, because no message is sent in both formats.
         let sent = (sent, any::<bool>()).prop_map(|(sent, is_in_order)| {
             let message = |sent| match sent {
                 (_, epoch, seq, path, false) => message((9, epoch, seq, path, false)),
@@ -1312,13 +1310,13 @@ mod order {
     }
 
     on_each_engine! {
-        async fn no_order_no_duplicate_and_no_batching_changes_the_outcome(scratch: Scratch) {
+        async fn the_result_is_independent_of_order_duplicates_and_batching(scratch: Scratch) {
             let dbs = [
                 scratch.open().await,
                 Database::open(&scratch.url).await.unwrap(),
             ];
             let config = ProptestConfig { cases: 60, ..ProptestConfig::default() };
-            // The cases are blocking calls, each of which waits for work on this very runtime.
+            // The test cases block on work that runs on this same runtime.
             tokio::task::block_in_place(|| {
                 TestRunner::new(config)
                     .run(&runs(), |(sent, cuts)| {
@@ -1332,13 +1330,13 @@ mod order {
 }
 
 mod contract {
-    //! The queries of docs/reference/sql.md, taken out of the page and run.
+    //! Extracts the queries from docs/reference/sql.md and runs them.
 
     use crate::support::store::*;
     use ceilometer_ha::model::{Received, UtcTime, Value};
     use ceilometer_ha::storage::Database;
 
-    /// Stores one host's readings: for each the volume, and how many seconds ago by either clock.
+    /// Stores one host's readings, each given as volume, age of its timestamp and age of its recording in seconds.
     async fn history(scratch: &Scratch, db: &Database, host: &str, readings: &[(f64, i64, i64)]) {
         let now = db.fleet().await.unwrap().now.unix_micros();
         for (seq, (volume, observed_ago, recorded_ago)) in (1..).zip(readings) {
@@ -1360,7 +1358,7 @@ mod contract {
         }
     }
 
-    /// The last rounds of a source of 30 s, the newest first.
+    /// The latest readings of a 30 s source, newest first.
     fn rounds(volumes: &[f64], delay: i64) -> Vec<(f64, i64, i64)> {
         (0..)
             .zip(volumes)
@@ -1369,7 +1367,7 @@ mod contract {
     }
 
     on_each_engine! {
-        async fn the_last_six_bound_both_ages_and_too_few_are_unknown(scratch: Scratch) {
+        async fn last_six_query_needs_six_recent_samples(scratch: Scratch) {
             let db = scratch.open().await;
             let down = [0.0; 6];
             for (host, readings) in [
@@ -1409,7 +1407,7 @@ mod contract {
     }
 
     on_each_engine! {
-        async fn readings_of_one_host_count_together_whatever_its_metadata(scratch: Scratch) {
+        async fn last_six_query_groups_by_host_regardless_of_metadata(scratch: Scratch) {
             let db = scratch.open().await;
             history(&scratch, &db, "moved", &rounds(&[0.0; 4], 60)).await;
             let now = db.fleet().await.unwrap().now;
@@ -1455,7 +1453,7 @@ mod contract {
     }
 
     on_each_engine! {
-        async fn the_present_is_one_query_with_ages_by_the_database_s_clock(scratch: Scratch) {
+        async fn present_query_computes_ages_by_the_database_clock(scratch: Scratch) {
             let db = scratch.open().await;
             for (host, volume) in [
                 ("ahead", 1.0),
@@ -1473,7 +1471,7 @@ mod contract {
                     db.store(&[received]).await.unwrap();
                 }
             }
-            // An hour ahead is what everything is once the database's clock was set back by an hour.
+            // After the database's clock is set back by an hour, every reading is an hour in the future.
             for (host, seconds) in [("silent", -91), ("ahead", 3600)] {
                 for table in ["ha_state", "ha_round"] {
                     let change = format!(
@@ -1516,7 +1514,7 @@ mod contract {
     }
 
     on_each_engine! {
-        async fn old_senders_are_in_the_last_six_and_not_in_the_present(scratch: Scratch) {
+        async fn plain_samples_appear_in_last_six_but_not_in_current_state(scratch: Scratch) {
             let db = scratch.open().await;
             let now = db.fleet().await.unwrap().now;
             let old: Vec<Received> = (1..=6)
@@ -1567,7 +1565,7 @@ mod contract {
                     vec![instance("complete", 4, "a"), round("complete", 5, 1.0)],
                 ),
                 ("empty", vec![round("empty", 4, 0.0)]),
-                // Number 5 was lost, and c started after the round.
+                // Reading 5 was lost, and instance c started after the round.
                 (
                     "lossy",
                     vec![
@@ -1576,7 +1574,7 @@ mod contract {
                         instance("lossy", 7, "c"),
                     ],
                 ),
-                // The rows ask too much here: all numbers have arrived.
+                // Instance a reports again after the round, which is still complete because all its readings arrived.
                 (
                     "moved",
                     vec![
@@ -1651,7 +1649,7 @@ mod contract {
                     "unfinished|a|there|there",
                 ]
             );
-            // How many readings of each newest round are missing.
+            // Check how many readings of each host's newest round are missing.
             let fleet = db.fleet().await.unwrap();
             let rounds: std::collections::BTreeMap<_, _> = fleet
                 .rounds
@@ -1664,7 +1662,7 @@ mod contract {
     }
 
     on_each_engine! {
-        async fn a_round_that_cannot_be_one_was_not_heard(scratch: Scratch) {
+        async fn a_round_with_an_invalid_instance_count_is_ignored(scratch: Scratch) {
             let db = scratch.open().await;
             for (host, volume) in [
                 ("fraction", 0.5),
@@ -1683,7 +1681,7 @@ mod contract {
     }
 
     #[test]
-    fn every_block_of_the_page_has_a_name_and_is_run_above() {
+    fn every_documented_query_is_named_and_tested() {
         let names: Vec<&str> = PAGE
             .split("```sql\n")
             .skip(1)

@@ -1,5 +1,4 @@
-//! The present beside the states: who observes, which rounds of instances are complete, and what is
-//! left of a host that was forgotten.
+//! Tests observers and identity conflicts, reading ages, instance rounds, host removal and the change cursor.
 
 use std::sync::{Arc, LazyLock};
 
@@ -10,7 +9,7 @@ use ceilometer_ha::storage::Database;
 
 const SECOND: i64 = 1_000_000;
 
-/// A reading that arrived so many seconds before the test began, whatever its observer's clock says.
+/// Sets a reading's arrival to `seconds_ago` before the test began, regardless of its timestamp.
 fn arrived(seconds_ago: i64, reading: Received) -> Received {
     static BEGAN: LazyLock<UtcTime> = LazyLock::new(clock::utc);
     let at = BEGAN.unix_micros() - seconds_ago * SECOND;
@@ -24,7 +23,7 @@ mod identity {
     use super::*;
 
     on_each_engine! {
-        async fn an_earlier_life_that_goes_on_is_a_conflict_and_one_that_came_before_is_none(scratch: Scratch) {
+        async fn an_older_epoch_conflicts_only_if_it_keeps_reporting(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[arrived(39, reading_of("n", 1, 1))]).await.unwrap();
             db.store(&[arrived(30, reading_of("n", 2, 1))]).await.unwrap();
@@ -38,7 +37,7 @@ mod identity {
             assert_eq!(db.fleet().await.unwrap().observers[0].rival, None);
 
             for (seq, seconds_ago) in [(5, 3), (6, 2)] {
-                // The second time from memory.
+                // The second iteration uses the cache.
                 let rival = arrived(seconds_ago, reading_of("n", 1, seq));
                 let report = db.store(std::slice::from_ref(&rival)).await.unwrap();
                 assert_eq!((report.stored, report.late), (1, 1), "it is history");
@@ -47,7 +46,7 @@ mod identity {
                 };
                 assert_eq!(conflict.observer, "n");
                 assert_eq!((conflict.epoch, conflict.rival_epoch), (2, 1));
-                // A second copy is no second sign.
+                // A duplicate does not report the conflict again.
                 let again = db.store(&[by_path("other", rival)]).await.unwrap();
                 assert_eq!(again.conflicts, []);
             }
@@ -59,10 +58,10 @@ mod identity {
             let rival = observer.rival.unwrap();
             assert_eq!(rival.epoch, 1);
             assert!((2.0..60.0).contains(&rival.age_seconds), "{rival:?}");
-            let said = "SELECT verdict, reason FROM ha_present";
-            assert_eq!(scratch.look(said).await, ["unknown|identity_conflict"]);
+            let verdicts = "SELECT verdict, reason FROM ha_present";
+            assert_eq!(scratch.look(verdicts).await, ["unknown|identity_conflict"]);
 
-            // The newest life says nothing about the other's end.
+            // A reading of the newest epoch does not end the conflict.
             db.store(&[arrived(0, reading_of("n", 2, 2))]).await.unwrap();
             assert!(db.fleet().await.unwrap().observers[0].rival.is_some());
             let other = Database::open(&scratch.url).await.unwrap();
@@ -72,25 +71,25 @@ mod identity {
                 .unwrap();
             assert_eq!(report.conflicts.len(), 1);
             scratch.change("UPDATE ha_observer SET rival_at = rival_at - 60000000").await;
-            assert_eq!(scratch.look(said).await, ["up|NULL"]);
+            assert_eq!(scratch.look(verdicts).await, ["up|NULL"]);
         }
     }
 
     on_each_engine! {
-        async fn no_clock_makes_a_rival_and_none_hides_one(scratch: Scratch) {
+        async fn conflict_detection_ignores_agent_clocks(scratch: Scratch) {
             let db = scratch.open().await;
             let made = |hours: i64, reading: Received| Received {
                 timestamp: Some(UtcTime::from_unix_micros(OBSERVED + hours * 3600 * SECOND)),
                 ..reading
             };
-            // What was on its way when the clock was set back by an hour, and the host started anew.
+            // A reading was in flight while the clock was set back by an hour and the agent restarted.
             db.store(&[made(0, arrived(9, reading_of("set-back", 2, 1)))]).await.unwrap();
             let report = db
                 .store(&[made(1, arrived(8, reading_of("set-back", 1, 9)))])
                 .await
                 .unwrap();
             assert_eq!(report.conflicts, []);
-            // A life whose clock is an hour ahead, and the host itself, which goes on.
+            // A second agent's clock is an hour ahead, while the real agent keeps reporting.
             db.store(&[made(1, arrived(9, reading_of("muted", 2, 1)))]).await.unwrap();
             let report = db
                 .store(&[made(0, arrived(1, reading_of("muted", 1, 9)))])
@@ -101,7 +100,7 @@ mod identity {
     }
 
     on_each_engine! {
-        async fn the_newest_reading_gives_the_clock_s_offset(scratch: Scratch) {
+        async fn clock_skew_is_taken_from_the_newest_reading(scratch: Scratch) {
             let db = scratch.open().await;
             let now = db.fleet().await.unwrap().now.unix_micros();
             for (seq, seconds_ago) in [(2, -90), (3, 40), (1, 7)] {
@@ -124,7 +123,7 @@ mod age {
     use std::sync::Arc;
 
     on_each_engine! {
-        async fn a_reading_is_as_old_as_its_arrival_whenever_it_is_stored(scratch: Scratch) {
+        async fn age_counts_from_arrival_not_from_storage(scratch: Scratch) {
             let db = scratch.open().await;
             let shown = Arc::new(arrived(50, reading_of("ahead", 1, 1)));
             db.store_states(&[shown]).await.unwrap();
@@ -147,7 +146,7 @@ mod age {
     }
 
     on_each_engine! {
-        async fn a_value_holds_since_it_was_first_heard_also_if_its_state_came_ahead(scratch: Scratch) {
+        async fn value_duration_is_correct_when_state_precedes_history(scratch: Scratch) {
             let db = scratch.open().await;
             let reading = |seq: u64, volume: f64| {
                 let seconds_ago = 20 - i64::try_from(seq).unwrap();
@@ -165,13 +164,13 @@ mod age {
             db.store(&[reading(1, 1.0)]).await.unwrap();
             db.store_states(&sent).await.unwrap();
             for _ in 0..2 {
-                // Once more after their history has come.
+                // The second iteration checks again after the history was stored.
                 let (seconds, rounds) = held().await;
                 assert_eq!((seconds.round(), rounds), (5.0, 6));
                 let history: Vec<Received> = sent.iter().map(|one| Received::clone(one)).collect();
                 db.store(&history).await.unwrap();
             }
-            // What was lost on one way comes late by another, and says otherwise.
+            // A reading that was lost on one path arrives late on another, with a different value.
             db.store(&[reading(11, 0.0)]).await.unwrap();
             assert_eq!(held().await.1, 7);
             db.store(&[reading(10, 1.0)]).await.unwrap();
@@ -194,7 +193,7 @@ mod rounds {
         about("instance.state", uuid, 1.0, reading_of(host, epoch, seq))
     }
 
-    #[allow(clippy::cast_precision_loss)] // a handful
+    #[allow(clippy::cast_precision_loss)] // the counts are small
     fn round(host: &str, epoch: u64, seq: u64, instances: usize) -> Received {
         let reading = reading_of(host, epoch, seq);
         about("instance.round", host, instances as f64, reading)
@@ -207,7 +206,7 @@ mod rounds {
                              ORDER BY observer, resource_id";
 
     on_each_engine! {
-        async fn a_round_confirms_once_every_reading_is_there_whoever_stores_the_last(scratch: Scratch) {
+        async fn a_round_completes_when_any_collector_stores_its_last_reading(scratch: Scratch) {
             let one = scratch.open().await;
             let two = Database::open(&scratch.url).await.unwrap();
             one.store(&[instance("n", 1, 1, "a"), round("n", 1, 3, 2)])
@@ -227,7 +226,7 @@ mod rounds {
                 2
             );
 
-            // Another host's numbers, and those of another life, complete nothing.
+            // Sequence numbers of another host or epoch do not complete a round.
             two.store(&[
                 round("m", 1, 3, 2),
                 instance("m", 2, 1, "c"),
@@ -240,7 +239,7 @@ mod rounds {
     }
 
     on_each_engine! {
-        async fn one_that_is_gone_keeps_when_a_complete_round_last_saw_it(scratch: Scratch) {
+        async fn a_removed_instance_keeps_its_last_confirmation_time(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[
                 instance("n", 1, 1, "a"),
@@ -252,7 +251,7 @@ mod rounds {
             scratch
                 .change("UPDATE ha_state SET confirmed_at = 1000000 WHERE confirmed_at IS NOT NULL")
                 .await;
-            // b is gone; the reading of the event about it moves its row and confirms nothing.
+            // Instance b is gone. Its event reading updates its row but does not confirm it.
             db.store(&[
                 instance("n", 1, 4, "b"),
                 instance("n", 1, 5, "a"),
@@ -269,12 +268,12 @@ mod rounds {
                     .await,
                 ["a|5|1", "b|4|0"]
             );
-            assert_eq!(scratch.look(ROUNDS).await, ["n|1|6|1|0"], "older ones go");
+            assert_eq!(scratch.look(ROUNDS).await, ["n|1|6|1|0"], "older rounds are deleted");
         }
     }
 
     on_each_engine! {
-        async fn rounds_that_wait_are_few_and_end_with_the_newest(scratch: Scratch) {
+        async fn only_the_newest_incomplete_rounds_are_kept(scratch: Scratch) {
             let db = scratch.open().await;
             for seq in (2..=16).step_by(2) {
                 db.store(&[round("n", 1, seq, 1)]).await.unwrap();
@@ -294,10 +293,10 @@ mod rounds {
         }
     }
 
-    /// Two hosts' rounds, each a set of instances, two lives each.
+    /// The instance sets of each round of up to two hosts. The third round starts a second epoch.
     type Seen = Vec<Vec<BTreeSet<u8>>>;
 
-    /// All that the hosts send, in their order, and what must come of it.
+    /// Returns the hosts' messages in order, with the expected newest rounds and confirmed instances.
     fn sent(seen: &Seen) -> (Vec<Received>, Vec<String>, BTreeSet<String>) {
         let (mut messages, mut newest, mut confirmed) = (Vec::new(), Vec::new(), BTreeMap::new());
         for (host, rounds) in seen.iter().enumerate() {
@@ -325,13 +324,13 @@ mod rounds {
     }
 
     fn order(message: &Received) -> (u64, u64) {
-        let who = message.identity.as_ref().unwrap();
-        (who.epoch, who.seq)
+        let identity = message.identity.as_ref().unwrap();
+        (identity.epoch, identity.seq)
     }
 
-    /// Whatever hasn't arrived is lost so far: none is called gone whom the newest round saw or who was heard of
-    /// since, and none there who is in neither.
-    async fn assert_nobody_gone_who_may_be_there(
+    /// Treating undelivered readings as lost, asserts that an instance is `gone` only if it is neither in the newest
+    /// round nor reported since, and `there` only if it is.
+    async fn assert_places_match_arrivals(
         scratch: &Scratch,
         sent: &[Received],
         arrived: &[Received],
@@ -352,12 +351,12 @@ mod rounds {
                 let (of, seq) = order(message);
                 of == epoch && seq < end && f64::from(u32::try_from(end - seq).unwrap()) <= saw
             };
-            let is_it = |message: &&Received| message.resource_id == uuid;
-            let mut since = arrived.iter().filter(is_of).filter(is_it);
+            let is_instance = |message: &&Received| message.resource_id == uuid;
+            let mut since = arrived.iter().filter(is_of).filter(is_instance);
             let may_be_there = sent
                 .iter()
                 .filter(is_of)
-                .filter(is_it)
+                .filter(is_instance)
                 .any(|one| is_in_round(&one))
                 || since.any(|message| order(message) > order(round));
             assert!(place != "gone" || !may_be_there, "{host} {uuid}");
@@ -374,7 +373,7 @@ mod rounds {
     ) {
         scratch.empty().await;
         let (messages, newest, confirmed) = sent(&seen);
-        // A permutation with some of them twice, and everything at least once.
+        // Deliver every message at least once, shuffled and with some duplicates.
         let mut arriving: Vec<Received> = Vec::new();
         let mut rest = messages.clone();
         for pick in order {
@@ -391,7 +390,7 @@ mod rounds {
             rest = later;
             dbs[usize::from(second)].store(batch).await.unwrap();
             let arrived = &arriving[..arriving.len() - rest.len()];
-            assert_nobody_gone_who_may_be_there(scratch, &messages, arrived).await;
+            assert_places_match_arrivals(scratch, &messages, arrived).await;
         }
         assert_eq!(scratch.look(ROUNDS).await, newest);
         let found: BTreeSet<String> = scratch.look(CONFIRMED).await.into_iter().collect();
@@ -399,9 +398,9 @@ mod rounds {
         let observers = dbs[0].fleet().await.unwrap().observers.into_iter();
         let greatest = observers.map(|row| (row.observer, row.epoch, row.seq));
         let mut expected: BTreeMap<String, (u64, u64)> = BTreeMap::new();
-        for who in messages.into_iter().filter_map(|message| message.identity) {
-            let order = expected.entry(who.observer).or_default();
-            *order = (*order).max((who.epoch, who.seq));
+        for identity in messages.into_iter().filter_map(|message| message.identity) {
+            let order = expected.entry(identity.observer).or_default();
+            *order = (*order).max((identity.epoch, identity.seq));
         }
         let expected = expected
             .into_iter()
@@ -420,7 +419,7 @@ mod rounds {
     }
 
     on_each_engine! {
-        async fn no_order_no_duplicate_and_no_batching_changes_what_is_confirmed(
+        async fn confirmation_is_independent_of_order_duplicates_and_batching(
             scratch: Scratch
         ) {
             let dbs = [
@@ -428,7 +427,7 @@ mod rounds {
                 Database::open(&scratch.url).await.unwrap(),
             ];
             let config = ProptestConfig { cases: 48, ..ProptestConfig::default() };
-            // The cases are blocking calls, each of which waits for work on this very runtime.
+            // The test cases block on work that runs on this same runtime.
             tokio::task::block_in_place(|| {
                 TestRunner::new(config)
                     .run(&runs(), |(seen, order, cuts)| {
@@ -454,8 +453,8 @@ mod forget {
         dry_run: false,
     };
 
-    /// Everything of ours that names an observer or a resource.
-    const PRESENT: &str = "SELECT observer, meter, resource_id FROM ha_state \
+    /// Selects the current-state rows of all observers.
+    const CURRENT_STATE: &str = "SELECT observer, meter, resource_id FROM ha_state \
         UNION ALL SELECT observer, 'path', path FROM ha_path \
         UNION ALL SELECT observer, 'round', '' FROM ha_instance_round \
         UNION ALL SELECT observer, 'observer', '' FROM ha_observer ORDER BY 1, 2, 3";
@@ -470,7 +469,7 @@ mod forget {
         ]
     }
 
-    fn looks(host: &str, first: u64) -> Vec<Received> {
+    fn probes(host: &str, first: u64) -> Vec<Received> {
         let numbered = |nth| reading_of("controller", 1, first + nth);
         let place = format!("{host}/net");
         let failed = format!("controller/host_network/{host}/net");
@@ -483,7 +482,7 @@ mod forget {
     }
 
     async fn fleet_of_two(scratch: &Scratch, db: &Database) {
-        for messages in [own("n-1"), own("n-10"), looks("n-1", 1), looks("n-10", 5)] {
+        for messages in [own("n-1"), own("n-10"), probes("n-1", 1), probes("n-10", 5)] {
             db.store(&messages).await.unwrap();
         }
         age(scratch, 61).await;
@@ -501,7 +500,7 @@ mod forget {
     }
 
     on_each_engine! {
-        async fn that_it_was_silent_stays_known(scratch: Scratch) {
+        async fn forgetting_a_silent_host_records_its_silence(scratch: Scratch) {
             let db = scratch.open().await;
             for host in ["n-1", "n-2"] {
                 let beat = about("compute.heartbeat", host, 1.0, reading_of(host, 1, 1));
@@ -524,11 +523,11 @@ mod forget {
     }
 
     on_each_engine! {
-        async fn its_present_goes_and_nothing_else_and_no_copy_brings_it_back(scratch: Scratch) {
+        async fn forget_removes_only_current_state_and_ignores_replays(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
             let kept: Vec<String> = scratch
-                .look(PRESENT)
+                .look(CURRENT_STATE)
                 .await
                 .into_iter()
                 .filter(|row| row.contains("n-10") || row.starts_with("controller|observer"))
@@ -539,11 +538,11 @@ mod forget {
                 .look("SELECT observer, hex(runs) FROM ha_seen")
                 .await;
 
-            // By another process, while the collector remembers all of it.
+            // Another process removes the host while the collector still has it cached.
             let operator = Database::open(&scratch.url).await.unwrap();
             let Forgetting::Forgotten(forgotten) = operator.forget("n-1", OPTIONS).await.unwrap()
             else {
-                panic!("it was heard a minute ago");
+                panic!("the host was last seen a minute ago");
             };
             assert!((60.0..90.0).contains(&forgotten.last_heard_seconds));
             let expected = Forgotten {
@@ -557,7 +556,7 @@ mod forget {
             assert_eq!(forgotten, expected);
             let mut kept = kept;
             kept.sort();
-            assert_eq!(scratch.look(PRESENT).await, kept);
+            assert_eq!(scratch.look(CURRENT_STATE).await, kept);
             assert_eq!(scratch.look("SELECT count(*) FROM sample").await, samples);
             assert_eq!(
                 scratch
@@ -572,18 +571,18 @@ mod forget {
                 .collect();
             let ahead: Vec<Arc<Received>> = copies.iter().cloned().map(Arc::new).collect();
             assert_eq!(db.store_states(&ahead).await.unwrap(), 0);
-            assert_eq!(scratch.look(PRESENT).await, kept);
+            assert_eq!(scratch.look(CURRENT_STATE).await, kept);
             let report = db.store(&copies).await.unwrap();
             assert_eq!((report.stored, report.duplicates), (0, 4));
             assert_eq!(
-                scratch.look(PRESENT).await,
+                scratch.look(CURRENT_STATE).await,
                 kept,
                 "seen before, and so nothing new"
             );
 
             let report = db.store(&[reading_of("n-1", 1, 4)]).await.unwrap();
             assert_eq!((report.stored, report.moved), (1, 1));
-            let back: Vec<String> = scratch.look(PRESENT).await;
+            let back: Vec<String> = scratch.look(CURRENT_STATE).await;
             let back: Vec<&String> = back.iter().filter(|row| row.starts_with("n-1|")).collect();
             assert_eq!(
                 back,
@@ -597,13 +596,13 @@ mod forget {
     }
 
     on_each_engine! {
-        async fn who_was_heard_just_now_is_kept_unless_forced(scratch: Scratch) {
+        async fn a_recently_seen_host_is_kept_unless_forced(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
-            let before = scratch.look(PRESENT).await;
-            // By itself, or by somebody who looks at it.
+            let before = scratch.look(CURRENT_STATE).await;
+            // The recent reading comes from an external probe, and then from the host itself.
             for (message, by) in [
-                (looks("n-1", 9).remove(0), "controller"),
+                (probes("n-1", 9).remove(0), "controller"),
                 (reading_of("n-1", 1, 9), "n-1"),
             ] {
                 db.store(&[message]).await.unwrap();
@@ -617,14 +616,14 @@ mod forget {
                 };
                 assert_eq!(observer, by);
                 assert!((0.0..60.0).contains(&age_seconds));
-                assert_eq!(scratch.look(PRESENT).await, before);
+                assert_eq!(scratch.look(CURRENT_STATE).await, before);
             }
             let dry = ForgetOptions {
                 dry_run: true,
                 ..FORCE
             };
             let would = db.forget("n-1", dry).await.unwrap();
-            assert_eq!(scratch.look(PRESENT).await, before, "nothing is changed");
+            assert_eq!(scratch.look(CURRENT_STATE).await, before, "nothing is changed");
             let Forgetting::Forgotten(would) = would else {
                 panic!("{would:?}");
             };
@@ -633,15 +632,15 @@ mod forget {
             };
             assert_eq!((would.states, would.states_of_others), (3, 4));
             assert_eq!((did.states, did.states_of_others), (3, 4));
-            assert!(scratch.look(PRESENT).await.len() < before.len());
+            assert!(scratch.look(CURRENT_STATE).await.len() < before.len());
         }
     }
 
     on_each_engine! {
-        async fn who_is_unknown_is_told_with_the_nearest_names(scratch: Scratch) {
+        async fn an_unknown_host_is_reported_with_similar_names(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
-            db.store(&looks("only-seen", 20)).await.unwrap();
+            db.store(&probes("only-seen", 20)).await.unwrap();
             for (name, expected) in [
                 ("n-2", vec!["n-1"]),
                 ("n_10", vec!["n-10"]),
@@ -660,13 +659,13 @@ mod forget {
     }
 
     on_each_engine! {
-        async fn it_is_all_or_nothing(scratch: Scratch) {
+        async fn forget_is_atomic(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
-            let before = scratch.look(PRESENT).await;
+            let before = scratch.look(CURRENT_STATE).await;
             scratch.refuse("DELETE", "ha_observer", "1 = 1").await;
             db.forget("n-1", OPTIONS).await.unwrap_err();
-            assert_eq!(scratch.look(PRESENT).await, before);
+            assert_eq!(scratch.look(CURRENT_STATE).await, before);
             let reader = Database::open_read_only(&scratch.url).await.unwrap();
             let error = reader.forget("n-1", OPTIONS).await.unwrap_err();
             assert!(matches!(error, StoreError::ReadOnly));
@@ -678,7 +677,7 @@ mod contract {
     use super::*;
 
     on_each_engine! {
-        async fn two_agents_of_one_name_are_unknown_in_every_query_of_the_present(scratch: Scratch) {
+        async fn an_identity_conflict_is_unknown_in_all_current_state_queries(scratch: Scratch) {
             let db = scratch.open().await;
             for (host, rival_seconds) in [("free", None), ("live", Some(30)), ("over", Some(90))] {
                 let numbered = |seq| reading_of(host, 2, seq);
@@ -724,7 +723,7 @@ mod news {
     use ceilometer_ha::status::{FleetView, Verdict, renewed, view};
 
     on_each_engine! {
-        async fn those_who_have_news_are_read_by_themselves_and_renew_a_view(scratch: Scratch) {
+        async fn changed_hosts_are_read_incrementally_and_update_a_view(scratch: Scratch) {
             let db = scratch.open().await;
             let batch = ["k", "m", "n"].map(|host| arrived(5, reading_of(host, 1, 1)));
             db.store(&batch).await.unwrap();
@@ -734,21 +733,21 @@ mod news {
 
             let lost = |host| about("storage_connectivity", host, 0.0, reading_of(host, 1, 2));
             db.store(&[arrived(1, reading_of("k", 1, 2)), lost("m"), lost("n")]).await.unwrap();
-            // One at a time, and each once.
+            // Changed hosts are returned one per call, each once.
             let first = db.news(mark, 1).await.unwrap();
             let second = db.news(first.mark, 1).await.unwrap();
             let last = db.news(second.mark, 1).await.unwrap();
-            let who = |fleet: &Fleet| BTreeSet::from_iter(fleet.states.iter().map(|row| row.observer.clone()));
-            let those = [&first, &second, &last].map(|news| Vec::from_iter(who(&news.fleet)));
-            assert_eq!(those, [vec!["m"], vec!["n"], vec![]]);
+            let observers = |fleet: &Fleet| BTreeSet::from_iter(fleet.states.iter().map(|row| row.observer.clone()));
+            let changed = [&first, &second, &last].map(|news| Vec::from_iter(observers(&news.fleet)));
+            assert_eq!(changed, [vec!["m"], vec!["n"], vec![]]);
             let view = renewed(&renewed(&before, &first.fleet), &second.fleet);
             let shown = view.hosts.iter();
             let shown = shown.map(|host| (host.host.as_str(), host.storage.verdict));
             let expected = [("m", Verdict::Lost), ("n", Verdict::Lost), ("k", Verdict::Reachable)];
             assert_eq!(Vec::from_iter(shown), expected);
             assert_eq!(view.problems.len(), 2);
-            let heard = |view: &FleetView| view.hosts.iter().find(|host| host.host == "k").unwrap().heard_seconds.unwrap();
-            let grown = heard(&view) - heard(&before);
+            let last_seen = |view: &FleetView| view.hosts.iter().find(|host| host.host == "k").unwrap().heard_seconds.unwrap();
+            let grown = last_seen(&view) - last_seen(&before);
             let passed = view.now.seconds_since(before.now);
             assert!((grown - passed).abs() < 1e-3, "{grown} in {passed} s");
         }

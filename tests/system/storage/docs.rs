@@ -42,7 +42,7 @@ fn documented(is_sqlite: bool) -> Schema {
     schema
 }
 
-/// What there is.
+/// Reads the actual schema from the database.
 async fn real(scratch: &Scratch) -> Schema {
     let text = if scratch.is_sqlite() {
         "SELECT m.name, c.name, c.type FROM sqlite_master AS m JOIN pragma_table_info(m.name) AS c \
@@ -56,7 +56,7 @@ async fn real(scratch: &Scratch) -> Schema {
     let mut schema = Schema::new();
     for row in scratch.cells(text).await {
         let [table, column, kind] = [0, 1, 2].map(|cell: usize| row[cell].clone().unwrap());
-        // The width of an integer is a matter of display.
+        // An integer's display width is irrelevant.
         let kind = match kind.split_once('(') {
             Some((integer, _)) if integer.ends_with("INT") => integer.to_owned(),
             _ => kind,
@@ -67,7 +67,7 @@ async fn real(scratch: &Scratch) -> Schema {
 }
 
 on_each_engine! {
-    async fn the_page_names_every_table_and_column_that_there_is(scratch: Scratch) {
+    async fn every_table_and_column_is_documented(scratch: Scratch) {
         scratch.open().await.close().await;
         let documented = documented(scratch.is_sqlite());
         let mut real = real(&scratch).await;
@@ -81,7 +81,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn the_contract_names_every_column_of_the_view(scratch: Scratch) {
+    async fn every_column_of_ha_present_is_documented(scratch: Scratch) {
         scratch.open().await.close().await;
         let (_, section) = PAGE.split_once("## Current state").unwrap();
         let (table, _) = section.split_once("```sql").unwrap();

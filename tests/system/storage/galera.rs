@@ -1,4 +1,5 @@
-//! A Galera cluster of three real nodes: several collectors, nodes that are cut off, killed and come back.
+//! Tests a real three-node Galera cluster with several collectors and with nodes that are isolated, killed and
+//! restarted.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use ceilometer_ha::storage::{Database, StoreError, StoreErrorKind};
 use crate::support::mariadb::Cluster;
 use crate::support::store::*;
 
-/// Stores as a collector does: again and again, as long as another try may help. Returns how many tries failed.
+/// Stores a batch, retrying transient errors as a collector does. Returns the number of failed attempts.
 async fn store(db: &Database, batch: &[Received]) -> u32 {
     let deadline = clock::now() + Duration::from_secs(60);
     let mut failures = 0;
@@ -21,7 +22,7 @@ async fn store(db: &Database, batch: &[Received]) -> u32 {
     failures
 }
 
-fn has(cluster: &Cluster, node: usize, samples: u64) {
+fn wait_for_samples(cluster: &Cluster, node: usize, samples: u64) {
     crate::support::wait_until("a node to have all samples", || {
         let found = cluster.nodes[node].number("SELECT count(*) FROM sample");
         (found == samples).then_some(()).ok_or(found.to_string())
@@ -41,16 +42,16 @@ async fn collectors_on_two_nodes_store_each_reading_once() {
         }
         failures
     };
-    // A reader waits until its node has the tables too.
+    // Opening a reader waits until its node has replicated the tables.
     Database::open_read_only(&urls[1]).await.unwrap();
     let one = Database::open(&urls[0]).await.unwrap();
     let two = Database::open(&urls[1]).await.unwrap();
-    // Each host reports to both.
+    // Each host reports to both collectors.
     let (one, two) = (tokio::spawn(feed(one)), tokio::spawn(feed(two)));
     let conflicts = one.await.unwrap() + two.await.unwrap();
-    assert!(conflicts > 0, "they never met");
+    assert!(conflicts > 0, "the collectors never conflicted");
     for node in 0..3 {
-        has(&cluster, node, 400);
+        wait_for_samples(&cluster, node, 400);
         assert_eq!(
             cluster.nodes[node].number("SELECT count(*) FROM resource"),
             10
@@ -63,7 +64,7 @@ async fn collectors_on_two_nodes_store_each_reading_once() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_cut_off_or_killed_costs_a_try_and_comes_back() {
+async fn writes_fail_over_from_an_isolated_or_killed_node() {
     let mut cluster = Cluster::start();
     let url = Secret::new(cluster.url(&[0, 1, 2]));
     Database::dbsync(&url).await.unwrap();
@@ -79,11 +80,11 @@ async fn a_node_that_is_cut_off_or_killed_costs_a_try_and_comes_back() {
     let reader = Database::open_read_only(&url).await.unwrap();
     assert_eq!(reader.fleet().await.unwrap().states[0].seq, 2);
     cluster.nodes[0].isolate(false);
-    has(&cluster, 0, 2);
+    wait_for_samples(&cluster, 0, 2);
 
     cluster.nodes[1].kill();
     store(&db, &[reading(3)]).await;
     cluster.nodes[1].start_again();
     cluster.nodes[1].wait_until_ready(true);
-    (0..3).for_each(|node| has(&cluster, node, 3));
+    (0..3).for_each(|node| wait_for_samples(&cluster, node, 3));
 }

@@ -4,12 +4,12 @@ use crate::support::store::{on_each_engine, reading};
 use ceilometer_ha::storage::Database;
 
 on_each_engine! {
-    /// Another collector goes on where the last one ended, and not beside it.
-    async fn one_collector_sends_each_sample_of_the_queue(scratch: Scratch) {
+    /// A collector that takes over the lease resumes after the last exported sample.
+    async fn only_the_lease_holder_exports_samples(scratch: Scratch) {
         let one = scratch.open().await.of_collector("one");
         let other = Database::open(&scratch.url).await.unwrap().of_collector("other");
         one.store(&[reading(1)]).await.unwrap();
-        assert_eq!(one.claim_gnocchi(None).await.unwrap(), Some(1), "what comes from now on");
+        assert_eq!(one.claim_gnocchi(None).await.unwrap(), Some(1), "the export starts with new samples");
         one.store(&[reading(2), reading(3), reading(4)]).await.unwrap();
         assert_eq!(one.sample_range().await.unwrap(), (1, 4));
 

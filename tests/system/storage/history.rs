@@ -1,4 +1,5 @@
-//! How much history a database gets: in the rhythm that Ceilometer's deciders count by, with every change beside it.
+//! Tests history downsampling, which keeps the sample rate that Ceilometer's consumers expect, and the log of state
+//! changes.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -14,16 +15,16 @@ const SECOND: i64 = 1_000_000;
 const HOUR: i64 = 3600;
 const EPOCH: u64 = 7;
 
-/// The defaults: what nobody has said anything about.
-const USUAL: HistorySettings = HistorySettings {
+/// The default settings.
+const DEFAULTS: HistorySettings = HistorySettings {
     interval: None,
     keep: None,
 };
 
-/// One moment for a whole test: how long storing takes must not set its readings apart.
+/// A fixed time for the whole test, so that slow storage does not spread the readings apart.
 static NOW: LazyLock<i64> = LazyLock::new(|| clock::utc().unix_micros());
 
-/// Reading `seq` of a source of one second, the last one of which is taken now.
+/// Reading `seq` of a 1 s source whose last reading, number `of`, is taken now.
 fn reading(seq: u64, of: u64, volume: f64) -> Received {
     let ago = i64::try_from(of - seq).unwrap();
     let at = UtcTime::from_unix_micros(*NOW - ago * SECOND);
@@ -37,7 +38,7 @@ fn reading(seq: u64, of: u64, volume: f64) -> Received {
     }
 }
 
-/// The same of an instance. Its host's clock is the same in each run, so that no ten minutes end by chance.
+/// Like [`reading`], for an instance. The timestamps are fixed, so that no test crosses a ten-minute period by chance.
 fn of_instance(seq: u64, of: u64, volume: f64) -> Received {
     let at = (1_790_000_000 + i64::try_from(seq).unwrap()) * SECOND;
     Received {
@@ -48,11 +49,11 @@ fn of_instance(seq: u64, of: u64, volume: f64) -> Received {
 
 async fn open(scratch: &Scratch) -> Database {
     let database = scratch.open().await;
-    database.set_history(USUAL);
+    database.set_history(DEFAULTS);
     database
 }
 
-/// The numbers of the readings that history has, of which so many were stored.
+/// The sorted sequence numbers of the readings in history.
 async fn history(scratch: &Scratch) -> Vec<u64> {
     let ids = scratch.look("SELECT message_id FROM sample").await;
     let seq = |id: &String| id.rsplit('-').next().unwrap().parse().unwrap();
@@ -62,13 +63,12 @@ async fn history(scratch: &Scratch) -> Vec<u64> {
 }
 
 on_each_engine! {
-    /// A decider that counts six readings sees three minutes of a source of one second, and no more of its bad moments than
-    /// of its good ones.
-    async fn the_last_six_mean_what_they_meant(scratch: Scratch) {
+    /// Six samples of a 1 s source span three minutes, and failures are not overrepresented among them.
+    async fn downsampling_preserves_the_meaning_of_last_six(scratch: Scratch) {
         let db = open(&scratch).await;
         let store = async |volumes: &[f64]| {
             scratch.empty().await;
-            // Its clock, so that each engine reads the times as its own.
+            // The last reading is taken now, so that all of them are recent for the query.
             let of = u64::try_from(volumes.len()).unwrap();
             let all: Vec<Received> =
                 (1..=of).zip(volumes).map(|(seq, volume)| reading(seq, of, *volume)).collect();
@@ -78,16 +78,16 @@ on_each_engine! {
             scratch.look(query(&scratch, "last_six")).await
         };
         let mut volumes = vec![1.0; 240];
-        let said = store(&volumes).await;
-        assert_eq!(said, ["n|6|1.0|up"]);
+        let verdicts = store(&volumes).await;
+        assert_eq!(verdicts, ["n|6|1.0|up"]);
         assert!((8..=9).contains(&history(&scratch).await.len()));
-        // A hiccup of ten seconds is one reading at most.
+        // A ten-second outage yields at most one sample.
         volumes[200..210].fill(0.0);
-        let said = store(&volumes).await;
-        assert!(said == ["n|6|1.0|up"] || said[0].ends_with("mixed"), "{said:?}");
+        let verdicts = store(&volumes).await;
+        assert!(verdicts == ["n|6|1.0|up"] || verdicts[0].ends_with("mixed"), "{verdicts:?}");
         volumes[40..].fill(0.0);
         assert_eq!(store(&volumes).await, ["n|6|0.0|down"]);
-        // The present knows better.
+        // Current state shows the recovery at once.
         volumes[230..].fill(1.0);
         store(&volumes).await;
         let shown = "SELECT value, rounds FROM ha_present WHERE meter = 'storage_connectivity'";
@@ -96,7 +96,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_state_that_is_stored_ahead_has_its_place_in_history(scratch: Scratch) {
+    async fn history_is_downsampled_normally_after_an_early_state_update(scratch: Scratch) {
         let db = open(&scratch).await;
         let all: Vec<Received> = (1..=95).map(|seq| reading(seq, 95, 1.0)).collect();
         db.store(&all[..5]).await.unwrap();
@@ -107,7 +107,7 @@ on_each_engine! {
         let taken = history(&scratch).await;
         assert!((4..=5).contains(&taken.len()), "{taken:?}");
         assert!(taken.contains(&1), "{taken:?}");
-        // They are known all the same, and come no second time.
+        // Readings omitted from history are still deduplicated.
         let report = db.store(&all).await.unwrap();
         assert_eq!((report.stored, report.duplicates), (0, 95));
         assert_eq!(history(&scratch).await, taken);
@@ -115,63 +115,64 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn what_history_never_gets_takes_no_place_in_it(scratch: Scratch) {
+    async fn a_state_only_reading_does_not_count_as_a_history_sample(scratch: Scratch) {
         let db = open(&scratch).await;
-        let alone = async |one: Received| {
+        let store_state = async |one: Received| {
             assert_eq!(db.store_states(&[Arc::new(one)]).await.unwrap(), 1);
         };
-        alone(reading(1, 4, 1.0)).await;
+        store_state(reading(1, 4, 1.0)).await;
         db.store(&[reading(2, 4, 1.0)]).await.unwrap();
-        assert_eq!(history(&scratch).await, [2], "the next one goes");
+        assert_eq!(history(&scratch).await, [2], "the next reading is sampled");
 
         scratch.empty().await;
-        alone(reading(4, 4, 1.0)).await;
+        store_state(reading(4, 4, 1.0)).await;
         db.store(&[reading(3, 4, 1.0)]).await.unwrap();
-        assert_eq!(history(&scratch).await, [3], "or one that waited");
+        assert_eq!(history(&scratch).await, [3], "a delayed reading is sampled");
 
         scratch.empty().await;
         let instance = |seq, volume| of_instance(seq, 4, volume);
         db.store(&[instance(1, 1.0)]).await.unwrap();
-        alone(instance(2, 0.0)).await;
+        store_state(instance(2, 0.0)).await;
         db.store(&[instance(3, 0.0)]).await.unwrap();
-        assert_eq!(history(&scratch).await, [1, 3], "a change is made up for");
+        assert_eq!(history(&scratch).await, [1, 3], "the missed change is sampled later");
 
         scratch.empty().await;
         db.store(&[instance(1, 1.0)]).await.unwrap();
-        alone(instance(3, 0.0)).await;
+        store_state(instance(3, 0.0)).await;
         db.store(&[instance(2, 1.0)]).await.unwrap();
         db.store(&[instance(4, 0.0)]).await.unwrap();
-        assert_eq!(history(&scratch).await, [1, 4], "also after one from before it");
+        assert_eq!(history(&scratch).await, [1, 4], "also after an older reading");
     }
 }
 
 on_each_engine! {
-    /// Of states that wait only the newest is stored, so the present may miss a moment that history brings later.
-    async fn a_loss_has_not_lasted_where_history_from_a_broker_says_otherwise(scratch: Scratch) {
+    /// Only the newest queued reading updates current state, so it can miss a value that history delivers later.
+    async fn a_contradicting_backlog_reading_shortens_a_storage_loss(scratch: Scratch) {
         let db = open(&scratch).await;
-        let said = |seq| reading(seq, 6, if [1, 4].contains(&seq) { 1.0 } else { 0.0 });
+        let numbered = |seq| reading(seq, 6, if [1, 4].contains(&seq) { 1.0 } else { 0.0 });
         for seq in [2, 3, 5, 6] {
-            db.store_states(&[Arc::new(said(seq))]).await.unwrap();
+            db.store_states(&[Arc::new(numbered(seq))]).await.unwrap();
         }
         let after = async |seq| {
-            let mut waited = said(seq);
-            waited.evidence.standing = Standing::Backlog;
-            db.store(&[waited]).await.unwrap();
+            let mut delayed = numbered(seq);
+            delayed.evidence.standing = Standing::Backlog;
+            db.store(&[delayed]).await.unwrap();
             scratch.look("SELECT value, seq, rounds FROM ha_present").await
         };
         assert_eq!(after(1).await, ["0.0|6|4"], "from before the loss");
-        assert_eq!(after(3).await, ["0.0|6|4"], "it says the same");
+        assert_eq!(after(3).await, ["0.0|6|4"], "the same value");
         assert_eq!(after(4).await, ["0.0|6|1"], "only the newest is certain");
     }
 }
 
 on_each_engine! {
-    async fn what_comes_by_a_broker_is_as_much_history(scratch: Scratch) {
+    async fn backlog_readings_are_downsampled_like_live_ones(scratch: Scratch) {
         let by_broker = |mut one: Received| {
             one.evidence.standing = Standing::Backlog;
             one
         };
-        // Every other reading by each way: whichever is the first in its stretch, the next one doesn't go as well.
+        // Readings alternate between the transports. Whichever delivers a period's first reading, the next one is not
+        // stored too.
         let all: Vec<Received> = (1..=95).map(|seq| reading(seq, 95, 1.0)).collect();
         for of_broker in [0, 1] {
             let db = open(&scratch).await;
@@ -180,7 +181,7 @@ on_each_engine! {
                 let is_by_broker = seq % 2 == of_broker;
                 let one = if is_by_broker { by_broker(one) } else { one };
                 db.store(&[one]).await.unwrap();
-                // Another collector writes, too.
+                // Simulate a write by another collector.
                 scratch.change("DELETE FROM ha_quarantine").await;
             }
             let taken = history(&scratch).await;
@@ -191,32 +192,34 @@ on_each_engine! {
         scratch.empty().await;
         let instance = |seq, volume| of_instance(seq, 9, volume);
         for (seq, volume) in [(1, 1.0), (2, 1.0), (3, 0.0)] {
-            // Its state comes first, by a way of its own.
+            // The state arrives first, over a separate transport.
             db.store_states(&[Arc::new(instance(seq, volume))]).await.unwrap();
             db.store(&[by_broker(instance(seq, volume))]).await.unwrap();
         }
         assert_eq!(history(&scratch).await, [1, 3]);
-        // While the broker was away, nobody heard of a change and its end. After the silence it begins anew, with 4.
+        // A change and its reversal were missed while the broker was unavailable. After the gap, history restarts with
+        // reading 4.
         db.store_states(&[Arc::new(instance(8, 0.0))]).await.unwrap();
-        let waited = [0.0, 1.0, 1.0, 0.0, 0.0].into_iter();
-        let waited: Vec<Received> =
-            (4..).zip(waited).map(|(seq, volume)| by_broker(instance(seq, volume))).collect();
-        db.store(&waited).await.unwrap();
+        let delayed = [0.0, 1.0, 1.0, 0.0, 0.0].into_iter();
+        let delayed: Vec<Received> =
+            (4..).zip(delayed).map(|(seq, volume)| by_broker(instance(seq, volume))).collect();
+        db.store(&delayed).await.unwrap();
         assert_eq!(history(&scratch).await, [1, 3, 4, 5, 7]);
 
-        // What is older than history goes whole: it has to show when the instance stopped, and when it ran again.
+        // Instance readings older than the newest sample are all stored, to show when the instance stopped and
+        // restarted.
         scratch.empty().await;
         db.store(&[instance(9, 1.0)]).await.unwrap();
-        let waited = [1.0, 0.0, 0.0, 1.0].into_iter();
-        let waited: Vec<Received> =
-            (1..).zip(waited).map(|(seq, volume)| by_broker(instance(seq, volume))).collect();
-        db.store(&waited).await.unwrap();
+        let delayed = [1.0, 0.0, 0.0, 1.0].into_iter();
+        let delayed: Vec<Received> =
+            (1..).zip(delayed).map(|(seq, volume)| by_broker(instance(seq, volume))).collect();
+        db.store(&delayed).await.unwrap();
         assert_eq!(history(&scratch).await, [1, 2, 3, 4, 9]);
     }
 }
 
 on_each_engine! {
-    async fn an_instance_begins_anew_when_it_comes_back_or_its_clock_is_set_back(scratch: Scratch) {
+    async fn instance_sampling_restarts_after_a_gap_or_a_clock_step_back(scratch: Scratch) {
         let db = open(&scratch).await;
         let instance = |seq, volume| of_instance(seq, 99, volume);
         for seq in [1, 2, 90, 91] {
@@ -236,7 +239,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn of_a_large_new_fleet_the_present_comes_first_and_history_with_later_rounds(scratch: Scratch) {
+    async fn a_large_new_fleet_gets_state_at_once_and_history_gradually(scratch: Scratch) {
         const INSTANCES: u64 = 600;
         let db = open(&scratch).await;
         let round = async |hosts: u64, round: u64, volume: f64| {
@@ -253,14 +256,14 @@ on_each_engine! {
             let sampled = format!("SELECT count(DISTINCT resource_id) FROM sample WHERE volume = {volume}");
             scratch.look(&sampled).await[0].parse::<u64>().unwrap()
         };
-        assert_eq!(round(10, 0, 1.0).await, INSTANCES, "a small one doesn't wait");
+        assert_eq!(round(10, 0, 1.0).await, INSTANCES, "a small fleet is not limited");
 
         scratch.empty().await;
         assert!(round(600, 0, 1.0).await < INSTANCES);
         for table in ["ha_present", "ha_change"] {
             assert_eq!(scratch.look(&format!("SELECT count(*) FROM {table}")).await, ["600"]);
         }
-        // However busy the writer is, each round adds some.
+        // Each poll adds some first samples, however busy the writer is.
         let mut sampled = 0;
         for number in 1..=3 {
             let before = std::mem::replace(&mut sampled, round(600, number, 1.0).await);
@@ -269,36 +272,36 @@ on_each_engine! {
 
         scratch.empty().await;
         round(600, 0, 1.0).await;
-        assert_eq!(round(600, 1, 0.0).await, INSTANCES, "a change waits for nobody");
+        assert_eq!(round(600, 1, 0.0).await, INSTANCES, "changes are never deferred");
     }
 }
 
 on_each_engine! {
-    async fn every_change_is_noted_with_what_held_before(scratch: Scratch) {
+    async fn every_change_is_recorded_with_its_previous_value(scratch: Scratch) {
         let db = open(&scratch).await;
         let volumes = [1.0, 1.0, 0.0, 0.0, 1.0];
         let all: Vec<Received> =
             (1..).zip(volumes).map(|(seq, volume)| reading(seq, 60, volume)).collect();
         db.store(&all[..2]).await.unwrap();
         db.store(&all[2..]).await.unwrap();
-        // Nobody knew it for a while.
+        // The value expires before this reading.
         db.store(&[reading(40, 60, 1.0)]).await.unwrap();
         db.store(&all).await.unwrap();
-        let noted = "SELECT seq, volume, before_volume, \
+        let recorded = "SELECT seq, volume, before_volume, \
              CAST(round((since - before_until) / 1000000.0) AS SIGNED) FROM ha_change ORDER BY id";
-        let noted = match scratch.is_sqlite() {
-            true => noted.replace("SIGNED", "INTEGER"),
-            false => noted.to_owned(),
+        let recorded = match scratch.is_sqlite() {
+            true => recorded.replace("SIGNED", "INTEGER"),
+            false => recorded.to_owned(),
         };
         assert_eq!(
-            scratch.look(&noted).await,
+            scratch.look(&recorded).await,
             ["1|1.0|NULL|NULL", "3|0.0|1.0|1", "5|1.0|0.0|1", "40|1.0|1.0|35"]
         );
     }
 }
 
 #[tokio::test]
-async fn a_database_that_was_taken_over_loses_nothing_until_somebody_says_so() {
+async fn an_adopted_database_is_not_downsampled_by_default() {
     let scratch = Scratch::sqlite();
     scratch
         .run(include_str!(
@@ -318,7 +321,7 @@ async fn a_database_that_was_taken_over_loses_nothing_until_somebody_says_so() {
         keep: None,
     });
     let StoreReport { thinned, .. } = db.store(&all[30..]).await.unwrap();
-    // One is the first of its hour, and where the hour ends meanwhile, two.
+    // The hour's first reading is kept, plus another if a new hour starts during the test.
     assert!(thinned >= 28, "{thinned}");
     assert!(
         !Scratch::sqlite()
@@ -330,13 +333,13 @@ async fn a_database_that_was_taken_over_loses_nothing_until_somebody_says_so() {
     );
 }
 
-/// What a quiet host says in one second of the shipped pipeline, with two gateways and ten instances.
+/// The readings of a healthy host in one second of the shipped pipeline, with two gateways and ten instances.
 fn second(second: i64, seq: &mut u64) -> Vec<Received> {
     let at = clock::utc().unix_micros() - 2 * HOUR * SECOND + second * SECOND;
     let mut readings = Vec::new();
-    let mut say = |look: i64, meter: &str, resource: &str, volume: i64, interval: f64| {
+    let mut emit = |offset: i64, meter: &str, resource: &str, volume: i64, interval: f64| {
         *seq += 1;
-        let at = UtcTime::from_unix_micros(at + look);
+        let at = UtcTime::from_unix_micros(at + offset);
         let metadata = [
             ("node", Value::from("compute-1")),
             ("about", resource.into()),
@@ -357,11 +360,11 @@ fn second(second: i64, seq: &mut u64) -> Vec<Received> {
             ..reading_of("compute-1", EPOCH, *seq)
         });
     };
-    say(0, "storage_connectivity", "compute-1", 1, 1.0);
+    emit(0, "storage_connectivity", "compute-1", 1, 1.0);
     for gateway in ["compute-1/192.0.2.1", "compute-1/192.0.2.2"] {
-        say(0, "storage_gateway.status", gateway, 0, 1.0);
-        say(0, "storage_gateway.loss_ratio", gateway, 0, 1.0);
-        say(
+        emit(0, "storage_gateway.status", gateway, 0, 1.0);
+        emit(0, "storage_gateway.loss_ratio", gateway, 0, 1.0);
+        emit(
             0,
             "storage_gateway.rtt",
             gateway,
@@ -369,20 +372,20 @@ fn second(second: i64, seq: &mut u64) -> Vec<Received> {
             1.0,
         );
     }
-    say(1, "compute.heartbeat", "compute-1", second, 1.0);
-    say(2, "hypervisor.connectivity", "compute-1", 1, 1.0);
+    emit(1, "compute.heartbeat", "compute-1", second, 1.0);
+    emit(2, "hypervisor.connectivity", "compute-1", 1, 1.0);
     if second % 30 == 0 {
         for instance in 0..10 {
             let id = format!("00000000-0000-4000-8000-00000000000{instance}");
-            say(3, "instance.state", &id, 1, 30.0);
+            emit(3, "instance.state", &id, 1, 30.0);
         }
-        say(3, "instance.round", "compute-1", 10, 30.0);
+        emit(3, "instance.round", "compute-1", 10, 30.0);
     }
     readings
 }
 
 #[tokio::test]
-async fn a_quiet_host_fills_nine_megabytes_a_day() {
+async fn a_healthy_host_stores_under_nine_megabytes_a_day() {
     let scratch = Scratch::sqlite();
     let db = open(&scratch).await;
     let mut seq = 0;
@@ -403,9 +406,9 @@ async fn a_quiet_host_fills_nine_megabytes_a_day() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// What `ha_change` has up to a moment is what the present showed then, however the readings came.
+    /// After every batch, the latest row of `ha_change` matches current state, in any delivery order.
     #[test]
-    fn the_changes_lead_to_the_present_of_every_moment(
+    fn the_latest_recorded_change_matches_current_state(
         volumes in prop::collection::vec(0..2_u8, 2..30),
         order in prop::collection::vec(any::<prop::sample::Index>(), 30),
         batch in 1..6_usize,
@@ -414,7 +417,7 @@ proptest! {
         let of = u64::try_from(volumes.len()).unwrap();
         let mut all: Vec<Received> =
             (1..=of).zip(&volumes).map(|(seq, volume)| reading(seq, of, f64::from(*volume))).collect();
-        // Neighbours change places, as on two networks.
+        // Swap adjacent readings, as happens with two networks.
         for (at, pick) in (1..all.len()).zip(&order) {
             if pick.index(3) == 0 {
                 all.swap(at - 1, at);
@@ -426,8 +429,8 @@ proptest! {
             for batch in all.chunks(batch) {
                 db.store(batch).await.unwrap();
                 let shown = scratch.look("SELECT volume FROM ha_state").await;
-                let noted = "SELECT volume FROM ha_change ORDER BY id DESC LIMIT 1";
-                assert_eq!(scratch.look(noted).await, shown);
+                let recorded = "SELECT volume FROM ha_change ORDER BY id DESC LIMIT 1";
+                assert_eq!(scratch.look(recorded).await, shown);
             }
         });
     }

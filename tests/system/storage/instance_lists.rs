@@ -10,7 +10,7 @@ const SHOWN: &str = "SELECT resource, value, rounds, seq, place, verdict, round(
 const OWN_ROWS: &str = "SELECT resource_id, seq, rounds, received_at, confirmed_at FROM ha_state \
      WHERE meter = 'instance.state' ORDER BY resource_id";
 
-/// A complete poll that began with number `first` and arrived so many seconds ago.
+/// A complete poll that starts at sequence number `first` and arrived `age` seconds ago.
 fn poll(instances: &[(&str, f64)], first: u64, age: i64) -> Vec<Received> {
     let at = UtcTime::from_unix_micros(clock::utc().unix_micros() - age * 1_000_000);
     let count = f64::from(u8::try_from(instances.len()).unwrap());

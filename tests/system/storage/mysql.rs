@@ -1,5 +1,5 @@
-//! What only a server does: it refuses, hangs, is one of several, compares text in its own way and can't
-//! undo the making of a table. Real MariaDB servers, each private to its test.
+//! Tests server-specific behaviour: login failures, hangs, failover, collations and non-transactional DDL. Each test
+//! runs its own MariaDB server.
 
 use std::error::Error as _;
 use std::net::TcpListener;
@@ -18,16 +18,16 @@ use crate::support::mariadb::{DATABASE, PASSWORD, Server, USER, sequence};
 use crate::support::store::*;
 use crate::support::{program, run};
 
-/// The password as a URL has it.
-const CODED: &str = "p%40ss%3Aw%2Frd";
+/// The percent-encoded password.
+const ENCODED_PASSWORD: &str = "p%40ss%3Aw%2Frd";
 
-/// A port that nobody listens on now.
+/// Returns a currently unused port.
 pub(super) fn free_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().port()
 }
 
-/// A server that listens on loopback too, with further options.
+/// Starts a server with extra options that also listens on a loopback port.
 pub(super) fn on_port(options: &[&str]) -> (Server, u16) {
     let port = free_port();
     let port_option = format!("--port={port}");
@@ -36,7 +36,7 @@ pub(super) fn on_port(options: &[&str]) -> (Server, u16) {
     (Server::start_with(&all), port)
 }
 
-/// A URL of these ports, in their order.
+/// A database URL that lists these ports in order.
 pub(super) fn url_of(ports: &[u16], options: &str) -> Secret {
     let hosts: Vec<String> = ports
         .iter()
@@ -44,7 +44,7 @@ pub(super) fn url_of(ports: &[u16], options: &str) -> Secret {
         .collect();
     let hosts = hosts.join(",");
     Secret::new(format!(
-        "mysql+pymysql://{USER}:{CODED}@{hosts}/{DATABASE}?charset=utf8{options}"
+        "mysql+pymysql://{USER}:{ENCODED_PASSWORD}@{hosts}/{DATABASE}?charset=utf8{options}"
     ))
 }
 
@@ -59,14 +59,14 @@ async fn raw(server: &Server) -> MySqlConnection {
         .unwrap()
 }
 
-/// Everything that an error says.
-pub(super) fn said(error: &StoreError) -> String {
+/// Formats an error with its source.
+pub(super) fn error_text(error: &StoreError) -> String {
     let source = error.source().map(ToString::to_string);
     format!("{error}: {}", source.unwrap_or_default())
 }
 
 #[tokio::test]
-async fn who_is_not_let_in_learns_why_and_what_to_do() {
+async fn login_errors_explain_the_cause_and_the_remedy() {
     let (server, port) = on_port(&[]);
     let wrong = Secret::new(format!(
         "mysql://{USER}:hunter2@127.0.0.1:{port}/{DATABASE}"
@@ -75,37 +75,43 @@ async fn who_is_not_let_in_learns_why_and_what_to_do() {
         Database::dbsync(&wrong).await.unwrap_err(),
         Database::open(&wrong).await.unwrap_err(),
     ] {
-        let said = said(&error);
+        let message = error_text(&error);
         assert!(
-            said.contains(&format!("database at 127.0.0.1:{port} as {USER}")),
-            "{said}"
+            message.contains(&format!("database at 127.0.0.1:{port} as {USER}")),
+            "{message}"
         );
-        assert!(said.contains("Access denied"), "{said}");
-        assert!(!format!("{said} {error:?}").contains("hunter2"));
+        assert!(message.contains("Access denied"), "{message}");
+        assert!(!format!("{message} {error:?}").contains("hunter2"));
         assert_eq!(error.kind(), StoreErrorKind::Lasting);
     }
     server.sql("GRANT ALL ON nowhere.* TO ceilometer@'127.0.0.1'");
     for database in ["nowhere", "notmine"] {
-        let url = format!("mysql://{USER}:{CODED}@127.0.0.1:{port}/{database}");
+        let url = format!("mysql://{USER}:{ENCODED_PASSWORD}@127.0.0.1:{port}/{database}");
         let error = Database::dbsync(&Secret::new(url)).await.unwrap_err();
-        let said = error.to_string();
+        let message = error.to_string();
         assert!(
-            said.contains(&format!("CREATE DATABASE {database} ")),
-            "{said}"
+            message.contains(&format!("CREATE DATABASE {database} ")),
+            "{message}"
         );
         assert_eq!(error.kind(), StoreErrorKind::Lasting);
     }
-    let nobody = url_of(&[free_port()], "");
-    let error = Database::open(&nobody).await.unwrap_err();
+    let unreachable = url_of(&[free_port()], "");
+    let error = Database::open(&unreachable).await.unwrap_err();
     assert_eq!(error.kind(), StoreErrorKind::Passing);
-    assert!(said(&error).contains("refused"), "{}", said(&error));
+    assert!(
+        error_text(&error).contains("refused"),
+        "{}",
+        error_text(&error)
+    );
 }
 
-/// Makes a CA, and a certificate of a server for a host name.
-fn certificates(folder: &Path, ca: &str, name: &str) {
+/// Creates a CA and a server certificate for a host name.
+fn certificates(directory: &Path, ca: &str, name: &str) {
     let openssl = |arguments: &str| {
         let arguments = arguments.split_whitespace();
-        run(Command::new("openssl").current_dir(folder).args(arguments));
+        run(Command::new("openssl")
+            .current_dir(directory)
+            .args(arguments));
     };
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2";
     openssl(&format!(
@@ -119,11 +125,11 @@ fn certificates(folder: &Path, ca: &str, name: &str) {
 }
 
 #[tokio::test]
-async fn tls_proves_who_the_server_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().display();
-    certificates(folder.path(), "ca", "localhost");
-    certificates(folder.path(), "other", "unused");
+async fn tls_verifies_the_server_certificate() {
+    let directory = tempfile::tempdir().unwrap();
+    let place = directory.path().display();
+    certificates(directory.path(), "ca", "localhost");
+    certificates(directory.path(), "other", "unused");
     let (server, port) = on_port(&[
         &format!("--ssl-cert={place}/localhost.pem"),
         &format!("--ssl-key={place}/localhost.key"),
@@ -132,7 +138,7 @@ async fn tls_proves_who_the_server_is() {
     let connection = |host: &str, options: &str| {
         let options = options.replace("DIR", &place.to_string());
         Secret::new(format!(
-            "mysql://{USER}:{CODED}@{host}:{port}/{DATABASE}?{options}"
+            "mysql://{USER}:{ENCODED_PASSWORD}@{host}:{port}/{DATABASE}?{options}"
         ))
     };
     Database::dbsync(&connection("localhost", "ssl_ca=DIR/ca.pem"))
@@ -164,7 +170,7 @@ async fn tls_proves_who_the_server_is() {
         let opened = Database::open(&connection(host, options)).await;
         assert_eq!(opened.is_ok(), is_right, "{host} {options}: {opened:?}");
     }
-    // A server that can do no TLS is not spoken to where it was asked for.
+    // If TLS is required, a server without it is refused.
     let (plain, port) = on_port(if server.is_mysql() {
         &["--tls-version="]
     } else {
@@ -176,11 +182,11 @@ async fn tls_proves_who_the_server_is() {
     );
     let url = url_of(&[port], "&ssl_mode=REQUIRED");
     let error = Database::dbsync(&url).await.unwrap_err();
-    assert!(said(&error).contains("TLS"), "{}", said(&error));
+    assert!(error_text(&error).contains("TLS"), "{}", error_text(&error));
 }
 
 #[tokio::test]
-async fn a_server_that_is_dead_or_read_only_is_passed_over() {
+async fn dead_and_read_only_servers_are_skipped() {
     let ((one, first), (two, second)) = (on_port(&[]), on_port(&[]));
     for port in [first, second] {
         Database::dbsync(&url_of(&[port], "")).await.unwrap();
@@ -190,11 +196,20 @@ async fn a_server_that_is_dead_or_read_only_is_passed_over() {
 
     let db = Database::open(&url).await.unwrap();
     db.store(&[reading(1)]).await.unwrap();
-    assert_eq!((count(&one), count(&two)), (1, 0), "the first that lives");
+    assert_eq!(
+        (count(&one), count(&two)),
+        (1, 0),
+        "the first reachable server"
+    );
 
     one.sql("SET GLOBAL read_only = 1");
     let error = db.store(&[reading(2)]).await.unwrap_err();
-    assert_eq!(error.kind(), StoreErrorKind::Passing, "{}", said(&error));
+    assert_eq!(
+        error.kind(),
+        StoreErrorKind::Passing,
+        "{}",
+        error_text(&error)
+    );
     db.store(&[reading(2)]).await.unwrap();
     assert_eq!(
         (count(&one), count(&two)),
@@ -205,7 +220,12 @@ async fn a_server_that_is_dead_or_read_only_is_passed_over() {
     two.sql("SET GLOBAL read_only = 1");
     db.store(&[reading(3)]).await.unwrap_err();
     let error = db.store(&[reading(3)]).await.unwrap_err();
-    assert_eq!(error.kind(), StoreErrorKind::Passing, "{}", said(&error));
+    assert_eq!(
+        error.kind(),
+        StoreErrorKind::Passing,
+        "{}",
+        error_text(&error)
+    );
     assert!(
         Database::open_read_only(&url).await.is_ok(),
         "reading needs no more"
@@ -216,7 +236,7 @@ async fn a_server_that_is_dead_or_read_only_is_passed_over() {
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_holds_nobody_for_ever_and_costs_nothing() {
+async fn a_hung_server_times_out_without_data_loss() {
     let server = Server::start();
     let url = Secret::new(server.url());
     Database::dbsync(&url).await.unwrap();
@@ -231,23 +251,32 @@ async fn a_server_that_hangs_holds_nobody_for_ever_and_costs_nothing() {
     server.signal(Signal::SIGCONT);
     assert!(took < Duration::from_secs(20), "{took:?}");
     for error in [stored.unwrap_err(), read.unwrap_err(), opened.unwrap_err()] {
-        assert_eq!(error.kind(), StoreErrorKind::Passing, "{}", said(&error));
-        assert!(said(&error).contains("timed out after"), "{}", said(&error));
+        assert_eq!(
+            error.kind(),
+            StoreErrorKind::Passing,
+            "{}",
+            error_text(&error)
+        );
+        assert!(
+            error_text(&error).contains("timed out after"),
+            "{}",
+            error_text(&error)
+        );
     }
-    // What the server made of the batch that nobody waited for is unknown, and doesn't matter.
+    // The outcome of the timed-out batch is unknown, but storing it again is safe.
     db.store(&batch).await.unwrap();
     assert_eq!(server.number("SELECT count(*) FROM sample"), 2);
     assert_eq!(db.fleet().await.unwrap().states[0].seq, 2);
 }
 
 #[tokio::test]
-async fn a_collector_waits_for_its_turn_but_not_for_ever() {
+async fn waiting_for_the_writer_lock_times_out() {
     use sqlx::Executor;
     let server = Server::start();
     let url = Secret::new(server.url());
     Database::dbsync(&url).await.unwrap();
     let db = Database::open(&url).await.unwrap();
-    // What a session of a collector is like, as somebody sees who is asked from inside it.
+    // A trigger records the settings of the collector's session.
     let mut other = raw(&server).await;
     let settings = match server.is_mysql() {
         true => "@@transaction_isolation, @@wait_timeout",
@@ -272,11 +301,16 @@ async fn a_collector_waits_for_its_turn_but_not_for_ever() {
         .await
         .unwrap();
     let error = db.store(&[reading(2)]).await.unwrap_err();
-    assert_eq!(error.kind(), StoreErrorKind::Passing, "{}", said(&error));
-    assert!(
-        said(&error).contains("Lock wait timeout"),
+    assert_eq!(
+        error.kind(),
+        StoreErrorKind::Passing,
         "{}",
-        said(&error)
+        error_text(&error)
+    );
+    assert!(
+        error_text(&error).contains("Lock wait timeout"),
+        "{}",
+        error_text(&error)
     );
     let fleet = db.fleet().await.unwrap();
     assert_eq!(fleet.states.len(), 1, "a reader waits for no writer");
@@ -286,7 +320,7 @@ async fn a_collector_waits_for_its_turn_but_not_for_ever() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_collectors_never_deadlock_and_make_no_resource_twice() {
+async fn two_collectors_neither_deadlock_nor_duplicate_resources() {
     let server = Server::start_with(&["--innodb-flush-log-at-trx-commit=0"]);
     let url = Secret::new(server.url());
     Database::dbsync(&url).await.unwrap();
@@ -316,7 +350,7 @@ async fn two_collectors_never_deadlock_and_make_no_resource_twice() {
 }
 
 #[tokio::test]
-async fn text_is_whole_in_ours_and_compared_as_each_table_does() {
+async fn text_follows_each_tables_charset_and_collation() {
     let server = Server::start();
     let url = Secret::new(server.url());
     Database::dbsync(&url).await.unwrap();
@@ -338,7 +372,7 @@ async fn text_is_whole_in_ours_and_compared_as_each_table_does() {
         ["id-\u{fffd}\tnode-\u{fffd}\tme \u{fffd}"]
     );
 
-    // A meter is one whatever its letter case, a resource and a state are not.
+    // Meter names follow Ceilometer's case-insensitive collation; resources and states are compared exactly.
     let names = ["name", "Name", "name ", "nàme"];
     let batch: Vec<Received> = (10..)
         .zip(names)
@@ -346,7 +380,7 @@ async fn text_is_whole_in_ours_and_compared_as_each_table_does() {
             let mut received = reading(seq);
             received.meter.name = name.to_owned();
             received.resource_id = name.to_owned();
-            // About the host that they are on plain senders say nothing where it proves what it says.
+            // Omit the host name, because plain samples about an authenticated host are rejected.
             received.metadata = Value::Map(vec![]).into();
             received
         })
@@ -372,7 +406,7 @@ async fn text_is_whole_in_ours_and_compared_as_each_table_does() {
     assert_eq!(server.sql(own), ["4"], "each is found by its own name");
 }
 
-/// The texts that a server was given to prepare, or to execute with their values.
+/// The statements in the server's general log for a verb such as `Prepare` or `Execute`.
 fn logged(server: &Server, verb: &str) -> Vec<String> {
     let file = server.socket().with_file_name("general");
     let log = std::fs::read_to_string(file).unwrap();
@@ -383,7 +417,7 @@ fn logged(server: &Server, verb: &str) -> Vec<String> {
         .collect()
 }
 
-/// A server that logs every statement, with our tables, and some rows in them.
+/// Starts a server that logs every statement, and opens a new database on it.
 async fn logging() -> (Server, Database) {
     let server = Server::start_with(&[
         "--general-log=1",
@@ -397,7 +431,7 @@ async fn logging() -> (Server, Database) {
 }
 
 #[tokio::test]
-async fn the_statements_themselves_keep_the_newer_reading() {
+async fn conditional_upserts_keep_the_newer_reading() {
     let (server, db) = logging().await;
     db.store(&[reading(1)]).await.unwrap();
     db.store(&[by_path("management", reading(1))])
@@ -424,12 +458,12 @@ async fn the_statements_themselves_keep_the_newer_reading() {
     let mut conn = raw(&server).await;
     let places = [(1, 1), (1, 2), (2, 1), (2, 2), (2, 3), (3, 1), (3, 2)];
     for held in places {
-        for come in places {
+        for incoming in places {
             sqlx::query("DELETE FROM ha_state")
                 .execute(&mut conn)
                 .await
                 .unwrap();
-            for ((epoch, seq), mark) in [(held, "held"), (come, "come")] {
+            for ((epoch, seq), mark) in [(held, "held"), (incoming, "come")] {
                 let (number, name) = (seq as f64 / 2.0, "node-1");
                 sqlx::query(AssertSqlSafe(moving.as_str()))
                     .bind(name)
@@ -468,12 +502,12 @@ async fn the_statements_themselves_keep_the_newer_reading() {
             .unwrap();
             let place: (i64, i64) = (row.get(0), row.get(1));
             let marks: [String; 3] = [row.get(5), row.get(6), row.get(7)];
-            let about = format!("{held:?} then {come:?}: {moving}");
-            // The same reading once more brings further paths.
-            let (winner, mark) = if come < held {
+            let about = format!("{held:?} then {incoming:?}: {moving}");
+            // An equal sequence number overwrites the row, because a duplicate can add paths.
+            let (winner, mark) = if incoming < held {
                 (held, "held")
             } else {
-                (come, "come")
+                (incoming, "come")
             };
             assert_eq!(place, winner, "{about}");
             assert_eq!(row.get::<f64, _>(2), winner.1 as f64 / 2.0, "{about}");
@@ -489,7 +523,7 @@ async fn the_statements_themselves_keep_the_newer_reading() {
                 .execute(&mut conn)
                 .await
                 .unwrap();
-            for ((epoch, seq), at) in [(held, 1), (come, 2)] {
+            for ((epoch, seq), at) in [(held, 1), (incoming, 2)] {
                 let query = sqlx::query(AssertSqlSafe(path.as_str()));
                 let query = query
                     .bind("node-1")
@@ -504,15 +538,19 @@ async fn the_statements_themselves_keep_the_newer_reading() {
                     .fetch_one(&mut conn)
                     .await
                     .unwrap();
-            let newest = held.max(come);
-            let at = if come > held { 2 } else { 1 };
-            assert_eq!(found, (newest.0, newest.1, at), "{held:?} then {come:?}");
+            let newest = held.max(incoming);
+            let at = if incoming > held { 2 } else { 1 };
+            assert_eq!(
+                found,
+                (newest.0, newest.1, at),
+                "{held:?} then {incoming:?}"
+            );
         }
     }
 }
 
 #[tokio::test]
-async fn no_question_of_a_batch_reads_a_whole_table() {
+async fn batch_queries_scan_no_whole_table() {
     let (server, db) = logging().await;
     let rows = |kind: &str, from: u64| -> Vec<Received> {
         (from..from + 700)
@@ -521,7 +559,7 @@ async fn no_question_of_a_batch_reads_a_whole_table() {
     };
     for from in [0, 700, 1400] {
         db.store(&rows("node", from)).await.unwrap();
-        // Each of an old sender's has a resource of its own as well.
+        // Each plain sample also has its own resource.
         db.store(
             &rows("plain", from)
                 .into_iter()
@@ -551,7 +589,7 @@ async fn no_question_of_a_batch_reads_a_whole_table() {
     .unwrap();
 
     let mut conn = raw(&server).await;
-    // As the collector's own session is set.
+    // Use the same collation as the collector's session.
     let settings = logged(&server, "Query");
     let names = settings
         .iter()
@@ -560,7 +598,7 @@ async fn no_question_of_a_batch_reads_a_whole_table() {
         .execute(&mut conn)
         .await
         .unwrap();
-    let mut looked_at = std::collections::BTreeSet::new();
+    let mut checked = std::collections::BTreeSet::new();
     for text in logged(&server, "Execute").into_iter().skip(before) {
         if !text.starts_with("SELECT") {
             continue;
@@ -584,20 +622,20 @@ async fn no_question_of_a_batch_reads_a_whole_table() {
                     "const" | "eq_ref" | "ref" | "ref_or_null" | "range"
                 );
                 assert!(is_indexed, "{table} by {kind}: {text}");
-                looked_at.insert(table);
+                checked.insert(table);
             }
         }
     }
-    assert!(looked_at.len() >= 3, "{looked_at:?}");
+    assert!(checked.len() >= 3, "{checked:?}");
 }
 
 #[tokio::test]
-async fn a_dbsync_that_was_ended_midway_is_completed_by_the_next_one() {
+async fn an_interrupted_dbsync_is_completed_by_the_next_run() {
     const TEXTS: [&str; 2] = [
         include_str!("../../../src/storage/sql/ceilometer_mysql.sql"),
         include_str!("../../../src/storage/sql/ha_mysql.sql"),
     ];
-    // Which tables are made, in order; an administrator allows some of them.
+    // The tables in creation order. Granting `CREATE` on only the first few interrupts dbsync.
     let mut made = vec!["ha_schema"];
     made.extend(
         TEXTS
@@ -636,7 +674,7 @@ async fn a_dbsync_that_was_ended_midway_is_completed_by_the_next_one() {
         "ha_state",
         "ha_observer",
         "ha_writer",
-        // The views are made last, and nothing may read without them.
+        // The views are created last, and the database must not open without them.
         "ha_clock",
     ] {
         server.sql(
@@ -652,9 +690,9 @@ async fn a_dbsync_that_was_ended_midway_is_completed_by_the_next_one() {
         server.sql(&grants.concat());
         let error = Database::dbsync(&url).await.unwrap_err();
         assert!(
-            said(&error).contains("denied"),
+            error_text(&error).contains("denied"),
             "{missing}: {}",
-            said(&error)
+            error_text(&error)
         );
         assert!(
             Database::open(&url).await.is_err(),
@@ -677,7 +715,7 @@ async fn a_dbsync_that_was_ended_midway_is_completed_by_the_next_one() {
 }
 
 #[tokio::test]
-async fn widening_says_what_it_does_and_keeps_what_is_there() {
+async fn widening_reports_progress_and_keeps_the_samples() {
     let server = Server::start();
     let url = Secret::new(server.url());
     Database::dbsync(&url).await.unwrap();
@@ -691,7 +729,7 @@ async fn widening_says_what_it_does_and_keeps_what_is_there() {
     } else {
         "'id'"
     };
-    assert!(said(&error).contains(cause), "{}", said(&error));
+    assert!(error_text(&error).contains(cause), "{}", error_text(&error));
     assert_eq!(
         server.number("SELECT count(*) FROM ha_quarantine"),
         0,
@@ -699,8 +737,8 @@ async fn widening_says_what_it_does_and_keeps_what_is_there() {
     );
     assert!(db.sample_id_headroom().await.unwrap().abs() < 1e-9);
 
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("ha.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("ha.conf");
     let text = format!(
         "[DEFAULT]\nstate_path = state\n[database]\nconnection = {}\n",
         server.url()
@@ -712,14 +750,14 @@ async fn widening_says_what_it_does_and_keeps_what_is_there() {
             .args(["dbsync", "--widen", "--config-file"])
             .arg(&config))
     };
-    let told = widen();
+    let output = widen();
     for words in [
         "has 0.0 % of its range left",
         "widening sample.id to BIGINT",
         "sample.id is BIGINT now",
         "finished in",
     ] {
-        assert!(told.contains(words), "{words}: {told}");
+        assert!(output.contains(words), "{words}: {output}");
     }
     db.store(&[reading(2)]).await.unwrap();
     let ids = server.sql("SELECT id FROM sample ORDER BY id");
@@ -727,9 +765,9 @@ async fn widening_says_what_it_does_and_keeps_what_is_there() {
     assert!(widen().contains("nothing to do: sample.id has 64 bits"));
 }
 
-/// A server in a place whose summer time ends, and a session that asks in the hour that comes twice.
+/// Queries run during the hour that repeats when daylight saving time ends in the server's time zone.
 #[tokio::test]
-async fn the_end_of_summer_time_makes_nobody_older() {
+async fn ages_are_correct_when_daylight_saving_time_ends() {
     let server = Server::start_with(&["TZ=Europe/Berlin"]);
     let url = Secret::new(server.url());
     let db = {
@@ -739,7 +777,7 @@ async fn the_end_of_summer_time_makes_nobody_older() {
     db.store(&[reading(1)]).await.unwrap();
     let last_six = block("last_six (mysql)").unwrap();
     let mut hours_off = 0;
-    // 2026-10-25, half past two, and half past two once more.
+    // Both occurrences of 02:30 on 2026-10-25.
     for at in [1_792_888_200_i64, 1_792_891_800] {
         let age = "(SELECT now FROM ha_clock) - 1000000";
         server.sql(&format!(
@@ -748,16 +786,19 @@ async fn the_end_of_summer_time_makes_nobody_older() {
              SELECT meter.id, internal_id, 1, {at} - 30 * seq, {at} - 30 * seq \
              FROM meter, resource, {}", sequence(6)
         ));
-        let said = server.sql(&format!(
+        let rows = server.sql(&format!(
             "SET timestamp = {at}; SELECT now - {at} * 1000000 FROM ha_clock; \
              SELECT age, verdict FROM ha_present; {last_six}; SELECT unix_timestamp(now()) <> {at}"
         ));
-        let [now, present, history, is_off] = &said[..] else {
-            panic!("{said:?}");
+        let [now, present, history, is_off] = &rows[..] else {
+            panic!("{rows:?}");
         };
         assert_eq!((now.as_str(), present.as_str()), ("0", "1\tup"));
         assert_eq!(history, "node-1\t6\t1\tup");
         hours_off += is_off.parse::<u32>().unwrap();
     }
-    assert_eq!(hours_off, 1, "now() is off, and nothing here asks it");
+    assert_eq!(
+        hours_off, 1,
+        "now() is off by an hour, but no query uses it"
+    );
 }

@@ -14,7 +14,7 @@ use ceilometer_ha::storage::{
     Database, Expired, Reach, Resources, Samples, StoreError, StoreErrorKind, Sweep,
 };
 
-use super::mysql::{free_port, on_port, said, url_of};
+use super::mysql::{error_text, free_port, on_port, url_of};
 use crate::support::mariadb::{Server, USER, sequence};
 use crate::support::store::reading;
 use crate::support::wait_until;
@@ -127,7 +127,7 @@ async fn assert_dbsync_is_exclusive(errors: [Option<u16>; 2]) {
     tokio::join!(async { Database::dbsync(&first).await.unwrap() }, async {
         paused.notified().await;
         let error = Database::dbsync(&second).await.unwrap_err();
-        assert!(said(&error).contains("another dbsync"), "{error:?}");
+        assert!(error_text(&error).contains("another dbsync"), "{error:?}");
         assert_eq!(error.kind(), StoreErrorKind::Passing);
         resume.send(()).unwrap();
     });
@@ -254,7 +254,7 @@ mod long {
 
             let wrong = Secret::new(url.expose().replace("p%40ss", "wrong"));
             let error = Database::open(&wrong).await.unwrap_err();
-            assert!(said(&error).contains("Access denied"), "{error:?}");
+            assert!(error_text(&error).contains("Access denied"), "{error:?}");
             assert_eq!(error.kind(), StoreErrorKind::Lasting);
         }
     }
@@ -275,7 +275,7 @@ mod long {
         let error = Database::dbsync(&Secret::new(server.url()))
             .await
             .unwrap_err();
-        assert!(said(&error).contains("connect over TCP"), "{error:?}");
+        assert!(error_text(&error).contains("connect over TCP"), "{error:?}");
         assert_eq!(error.kind(), StoreErrorKind::Lasting);
         Database::dbsync(&url_of(&[port], "")).await.unwrap();
     }

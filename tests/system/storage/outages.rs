@@ -1,5 +1,5 @@
-//! What befalls a database while a collector stores into it: whatever it is, receiving goes on, memory
-//! stays bounded, and once it is over everything that was taken in is there, once.
+//! Injects database failures under a running collector. It must keep receiving with bounded memory, and afterwards
+//! store every accepted reading exactly once.
 
 use std::fs;
 use std::io::Write;
@@ -11,17 +11,17 @@ use crate::support::site::{Daemon, Lock, Site, reading, signed};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
 use ceilometer_ha::wire;
 
-/// Hosts whose readings are sent.
+/// The number of simulated hosts.
 const HOSTS: u64 = 5;
-/// Readings in a datagram: a publisher packs as many as its path's MTU holds; here that is a loopback's.
+/// The number of readings per datagram. A publisher fills the path's MTU, which here is the loopback's.
 const READINGS_PER_DATAGRAM: u64 = 50;
-/// Datagrams that are sent before it is made sure that they arrived, so that none is lost on the way.
+/// The number of datagrams sent before waiting for their arrival, so that the socket buffer cannot overflow.
 const DATAGRAMS_AT_ONCE: u64 = 20;
 
-/// Sends the readings of a small fleet, and knows what must be stored of them.
+/// Sends the readings of a small fleet, and checks that they are stored.
 struct Feed<'s> {
     site: &'s Site,
-    /// The one number that a query on the collector's database yields.
+    /// Runs a query that yields one number on the collector's database.
     number: &'s dyn Fn(&str) -> u64,
     readings: u64,
     datagrams: u64,
@@ -37,8 +37,7 @@ impl<'s> Feed<'s> {
         }
     }
 
-    /// Sends so many more and waits until they have been received, which no database may keep from
-    /// happening.
+    /// Sends more readings and waits until they are received, which must not depend on the database.
     #[track_caller]
     fn send(&mut self, readings: u64) {
         let last = self.readings + readings;
@@ -64,13 +63,13 @@ impl<'s> Feed<'s> {
         signed(&reading(&host, seq))
     }
 
-    /// The sum of the numbers that the states of all hosts must show.
+    /// The expected sum of the sequence numbers in all hosts' states.
     fn newest(&self) -> u64 {
         let of = |host| (self.readings + HOSTS - 1 - host) / HOSTS;
         (0..HOSTS).map(of).sum()
     }
 
-    /// Waits until all of it is in the history, once, and the newest of each host in its state.
+    /// Waits until history has every reading exactly once, and checks that each state shows the newest.
     #[track_caller]
     fn assert_all_stored(&self) {
         let stored = || (self.number)("SELECT count(*) FROM sample");
@@ -86,7 +85,7 @@ impl<'s> Feed<'s> {
         assert_eq!(self.dropped(), 0);
     }
 
-    /// Messages that the collector gave up.
+    /// The number of messages that the collector dropped.
     #[track_caller]
     fn dropped(&self) -> u64 {
         let of = |reason| {
@@ -110,20 +109,20 @@ fn wait_for_failures(site: &Site) {
 mod sqlite {
     use super::*;
 
-    /// A collector on a small disk of its own.
-    struct Small {
+    /// A site whose collector stores on a small, private file system.
+    struct SmallDisk {
         site: Site,
         _disk: Disk,
     }
 
-    impl Small {
+    impl SmallDisk {
         fn new() -> Self {
             let site = Site::new();
             let disk = Disk::at(&site.path("collector"));
-            Small { site, _disk: disk }
+            SmallDisk { site, _disk: disk }
         }
 
-        /// The files that are written into, but for the one that is mapped.
+        /// The database and its log, without the memory-mapped index.
         fn files(&self) -> Vec<PathBuf> {
             let file = self.site.database();
             let log = file.with_extension("sqlite-wal");
@@ -136,7 +135,7 @@ mod sqlite {
     }
 
     #[test]
-    fn locked_by_another_program() {
+    fn a_lock_held_by_another_program_loses_no_readings() {
         let site = Site::new();
         let _collector = site.collector();
         let number = |sql: &str| site.number(sql);
@@ -152,8 +151,8 @@ mod sqlite {
     }
 
     #[test]
-    fn its_disk_full_and_then_not() {
-        let small = Small::new();
+    fn a_full_disk_loses_no_readings() {
+        let small = SmallDisk::new();
         let site = &small.site;
         let _collector = site.collector();
         let number = |sql: &str| site.number(sql);
@@ -164,8 +163,8 @@ mod sqlite {
         fill(&ballast);
         feed.send(5_000);
         wait_for_failures(site);
-        let said = site.wait_for_unready(Daemon::Collector, "full");
-        assert!(said.contains("database writes failing"), "{said}");
+        let reason = site.wait_for_unready(Daemon::Collector, "full");
+        assert!(reason.contains("database writes failing"), "{reason}");
         feed.send(2_000);
         fs::remove_file(&ballast).unwrap();
         feed.assert_all_stored();
@@ -173,8 +172,8 @@ mod sqlite {
     }
 
     #[test]
-    fn its_files_not_to_be_written_and_then_again() {
-        let small = Small::new();
+    fn temporarily_immutable_files_lose_no_readings() {
+        let small = SmallDisk::new();
         let site = &small.site;
         let _collector = site.collector();
         let number = |sql: &str| site.number(sql);
@@ -191,11 +190,11 @@ mod sqlite {
     }
 
     #[test]
-    fn its_collector_killed_in_the_middle_of_batches() {
+    fn killing_the_collector_mid_batch_keeps_the_database_consistent() {
         let site = Site::new();
         let number = |sql: &str| site.number(sql);
         let mut sent = 0;
-        for life in 0..5 {
+        for attempt in 0..5 {
             let collector = site.collector();
             let mut feed = Feed {
                 readings: sent,
@@ -205,9 +204,9 @@ mod sqlite {
             sent = feed.readings;
             collector.kill();
             site.assert_intact();
-            // What was stored is whole: each reading with what it needs, and no state without history.
-            let lonely = "SELECT count(*) FROM sample WHERE resource_id NOT IN (SELECT internal_id FROM resource)";
-            assert_eq!(site.number(lonely), 0, "life {life}");
+            // The stored data is consistent: every sample has its resource.
+            let orphans = "SELECT count(*) FROM sample WHERE resource_id NOT IN (SELECT internal_id FROM resource)";
+            assert_eq!(site.number(orphans), 0, "run {attempt}");
         }
         let _collector = site.collector();
         let mut again = Feed::new(&site, &number);
@@ -226,16 +225,16 @@ mod mariadb {
     use std::process::{Child, ChildStdin, ChildStdout, Stdio};
     use std::time::Duration;
 
-    /// What a collector may have resident while its queues are full: 20,000 messages and their states
-    /// come to some 40 MB, and a tenth of a second of datagrams to another 25.
+    /// The maximum resident memory of a collector with full queues. 20,000 messages and their states take about 40 MB,
+    /// and a tenth of a second of datagrams another 25 MB.
     const RESIDENT_LIMIT_KB: u64 = 200_000;
 
-    /// A collector on a server, whose tables are made first: it doesn't make them by itself.
+    /// Creates the schema, which a collector does not do on a server, and starts a collector.
     fn collector(site: &Site, server: &Server) -> Process {
         site.collector_with(&prepared(site, server))
     }
 
-    /// Makes the tables; returns what a collector's file has to say of the server.
+    /// Creates the schema, and returns the collector's configuration lines for the server.
     fn prepared(site: &Site, server: &Server) -> String {
         let lines = format!("[database]\nconnection = {}", server.url());
         let mut dbsync = Command::new(program("ceilometer-collector-ha"));
@@ -245,7 +244,7 @@ mod mariadb {
         lines
     }
 
-    /// A collector that has stored something already.
+    /// A running collector and its database server.
     struct Running {
         site: Site,
         server: Server,
@@ -268,7 +267,7 @@ mod mariadb {
         }
     }
 
-    /// Sends until something failed, and a little more.
+    /// Sends readings until a batch fails, and then some more.
     fn send_until_it_fails(feed: &mut Feed<'_>) {
         feed.send(1_000);
         wait_for_failures(feed.site);
@@ -276,7 +275,7 @@ mod mariadb {
     }
 
     #[test]
-    fn killed_in_the_middle_of_batches_and_started_again() {
+    fn killing_the_server_mid_batch_loses_no_readings() {
         let Running {
             site,
             server,
@@ -295,7 +294,7 @@ mod mariadb {
     }
 
     #[test]
-    fn stopped_in_good_order_and_started_again() {
+    fn a_clean_server_restart_loses_no_readings() {
         let Running {
             site,
             server,
@@ -313,7 +312,7 @@ mod mariadb {
     }
 
     #[test]
-    fn its_tables_follow_an_upgrade_and_nobody_elses_do() {
+    fn the_collector_upgrades_its_schema_but_does_not_create_one() {
         let site = Site::new();
         let server = Server::start();
         let lines = prepared(&site, &server);
@@ -335,16 +334,16 @@ mod mariadb {
                 .arg("--config-file")
                 .arg(site.collector_config(&lines)),
         );
-        let words = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert_eq!(refused.status.code(), Some(1), "{words}");
+        let stderr_text = String::from_utf8_lossy(&refused.stderr).into_owned();
+        assert_eq!(refused.status.code(), Some(1), "{stderr_text}");
         assert!(
-            words.contains("run ceilometer-collector-ha dbsync"),
-            "{words}"
+            stderr_text.contains("run ceilometer-collector-ha dbsync"),
+            "{stderr_text}"
         );
     }
 
     #[test]
-    fn away_when_the_collector_starts() {
+    fn a_server_unavailable_at_startup_loses_no_readings() {
         let site = Site::new();
         let mut server = Server::start();
         let lines = prepared(&site, &server);
@@ -361,7 +360,7 @@ mod mariadb {
     }
 
     #[test]
-    fn its_disk_full_and_then_not() {
+    fn a_full_disk_loses_no_readings() {
         let site = Site::new();
         let _disk = Disk::of(256 << 20, &site.path("disk"));
         let server = Server::start_in(&site.path("disk"), &[]);
@@ -373,18 +372,18 @@ mod mariadb {
         feed.assert_all_stored();
         let ballast = site.path("disk/ballast");
         fill(&ballast);
-        // What InnoDB has in its files already is used up first.
+        // InnoDB first uses up the free space within its files.
         feed.send(15_000);
         wait_for_failures(&site);
         feed.send(1_000);
         fs::remove_file(&ballast).unwrap();
-        // InnoDB ends itself where it can't even write down what it gives up.
+        // InnoDB aborts if it cannot even log a rollback.
         server.borrow_mut().start_if_it_ended();
         feed.assert_all_stored();
     }
 
     #[test]
-    fn read_only_and_then_not() {
+    fn a_temporarily_read_only_server_loses_no_readings() {
         let running = Running::new(Server::start());
         let number = |sql: &str| running.server.number(sql);
         let mut feed = Feed::new(&running.site, &number);
@@ -396,7 +395,7 @@ mod mariadb {
     }
 
     #[test]
-    fn stalled_for_half_a_minute_with_more_than_may_wait() {
+    fn a_long_stall_bounds_memory_and_drops_only_history() {
         let running = Running::new(Server::start());
         let number = |sql: &str| running.server.number(sql);
         let mut feed = Feed::new(&running.site, &number);
@@ -404,7 +403,7 @@ mod mariadb {
         feed.assert_all_stored();
         running.server.signal(Signal::SIGSTOP);
         let since = clock::now();
-        // More than may wait, and then on and on: whoever sends is always heard.
+        // Overflow the queue and keep sending: the collector must still receive every datagram.
         feed.send(30_000);
         while clock::now() < since + Duration::from_secs(30) {
             feed.send(50);
@@ -431,7 +430,7 @@ mod mariadb {
     }
 
     #[test]
-    fn all_its_connections_taken_by_others() {
+    fn connection_exhaustion_loses_no_readings() {
         let Running {
             site,
             server,
@@ -441,14 +440,14 @@ mod mariadb {
         let mut feed = Feed::new(&site, &number);
         feed.send(500);
         feed.assert_all_stored();
-        // Stopped, it can't be the first to connect again.
+        // Suspend the collector, so that it cannot reconnect before the other clients.
         collector.signal(Signal::SIGSTOP);
-        let of_ours = format!("FROM information_schema.processlist WHERE user = '{USER}'");
-        for id in server.sql(&format!("SELECT id {of_ours}")) {
+        let of_collector = format!("FROM information_schema.processlist WHERE user = '{USER}'");
+        for id in server.sql(&format!("SELECT id {of_collector}")) {
             server.sql(&format!("KILL {id}"));
         }
         wait_until("its connections to be gone", || {
-            match server.number(&format!("SELECT count(*) {of_ours}")) {
+            match server.number(&format!("SELECT count(*) {of_collector}")) {
                 0 => Ok(()),
                 left => Err(format!("{left} are left")),
             }
@@ -458,15 +457,15 @@ mod mariadb {
         send_until_it_fails(&mut feed);
         wait_until("the reason to be logged", || {
             let log = collector.log();
-            let is_said = log.contains("Too many connections");
-            is_said.then_some(()).ok_or(log)
+            let is_logged = log.contains("Too many connections");
+            is_logged.then_some(()).ok_or(log)
         });
         drop(others);
         feed.assert_all_stored();
     }
 
     #[test]
-    fn a_deadlock_with_another_program() {
+    fn a_deadlock_with_another_program_loses_no_readings() {
         let Running {
             site,
             server,
@@ -476,14 +475,14 @@ mod mariadb {
         let mut feed = Feed::new(&site, &number);
         feed.send(500);
         feed.assert_all_stored();
-        // InnoDB ends the transaction that has changed less: the other one shall have changed more.
+        // InnoDB rolls back the smaller transaction, so make the other client's larger than the collector's.
         server.sql("CREATE TABLE ballast (a INT) ENGINE = InnoDB");
         let mut other = Client::connect(&server);
-        other.tell(&format!(
+        other.execute(&format!(
             "START TRANSACTION; INSERT INTO ballast SELECT seq FROM {}",
             sequence(20_000)
         ));
-        other.tell("SELECT seq FROM ha_observer WHERE observer = 'node-0' FOR UPDATE");
+        other.execute("SELECT seq FROM ha_observer WHERE observer = 'node-0' FOR UPDATE");
         feed.send(1_000);
         wait_until("the collector to wait for the other one", || {
             let waiting = "FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'";
@@ -492,17 +491,17 @@ mod mariadb {
                 _ => Ok(()),
             }
         });
-        other.tell("SELECT id FROM ha_writer FOR UPDATE; COMMIT");
+        other.execute("SELECT id FROM ha_writer FOR UPDATE; COMMIT");
         wait_until("the reason to be logged", || {
             let log = collector.log();
-            let is_said = log.contains("Deadlock found");
-            is_said.then_some(()).ok_or(log)
+            let is_logged = log.contains("Deadlock found");
+            is_logged.then_some(()).ok_or(log)
         });
         feed.assert_all_stored();
     }
 
     #[test]
-    fn two_collectors_that_both_hear_everything_and_one_is_killed() {
+    fn killing_one_of_two_redundant_collectors_loses_no_readings() {
         let server = Server::start();
         let number = |sql: &str| server.number(sql);
         let (one, two) = (Site::new(), Site::new());
@@ -511,7 +510,7 @@ mod mariadb {
         let mut second = Feed::new(&two, &number);
         for _ in 0..3 {
             let killed = collector(&two, &server);
-            // Its own count begins anew with each of its lives.
+            // The collector's datagram counter restarts with each process.
             second.datagrams = 0;
             for _ in 0..5 {
                 first.send(400);
@@ -547,17 +546,20 @@ mod mariadb {
                 stdin,
                 answers,
             };
-            client.tell("SELECT 'connected'");
+            client.execute("SELECT 'connected'");
             client
         }
 
-        /// Runs statements and waits until they are through.
-        fn tell(&mut self, statements: &str) {
-            writeln!(self.stdin, "{statements}; SELECT 'through';").expect("tell the client");
+        /// Runs statements and waits until they finish.
+        fn execute(&mut self, statements: &str) {
+            writeln!(self.stdin, "{statements}; SELECT 'through';").expect("write to the client");
             let mut line = String::new();
             while line.trim() != "through" {
                 line.clear();
-                let read = self.answers.read_line(&mut line).expect("hear the client");
+                let read = self
+                    .answers
+                    .read_line(&mut line)
+                    .expect("read from the client");
                 assert!(read > 0, "the client ended in: {statements}");
             }
         }

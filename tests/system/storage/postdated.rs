@@ -7,7 +7,7 @@ use ceilometer_ha::model::{Received, UtcTime};
 
 use crate::support::store::{on_each_engine, query, reading_of, unnumbered};
 
-/// Six samples from `first` on, the first of them `seconds` after `now`.
+/// Six samples numbered from `first`, the earliest dated `seconds` after `now`.
 fn six(host: &str, first: u64, volume: f64, (now, seconds): (UtcTime, i64)) -> Vec<Received> {
     let sample = |(seq, index): (u64, i64)| Received {
         volume: Some(volume),

@@ -1,4 +1,4 @@
-//! The quarantine: what can't be stored leaves the stream, once, and costs nobody else anything.
+//! Checks that a message that cannot be stored is quarantined once and does not affect other messages.
 
 use crate::support::store::{Scratch, about, by_path, on_each_engine, reading_of};
 use ceilometer_ha::model::{Identity, Received, Value};
@@ -8,7 +8,7 @@ use proptest::test_runner::TestRunner;
 use std::collections::BTreeSet;
 use tokio::runtime::Handle;
 
-/// What the engine is made to refuse.
+/// The volume that a trigger makes the engine reject.
 const POISON: f64 = 666.0;
 
 const IS_POISON: &str = "NEW.volume = 666";
@@ -17,7 +17,7 @@ fn good(seq: u64) -> Received {
     reading_of("n", 1, seq)
 }
 
-/// Refused by our own checks.
+/// A reading that fails validation.
 fn infinite(seq: u64) -> Received {
     Received {
         volume: Some(f64::INFINITY),
@@ -25,7 +25,7 @@ fn infinite(seq: u64) -> Received {
     }
 }
 
-/// Refused by the engine.
+/// A reading that the engine rejects.
 fn poison(seq: u64) -> Received {
     Received {
         volume: Some(POISON),
@@ -45,25 +45,25 @@ async fn kept(db: &Database) -> Vec<(String, String)> {
 }
 
 on_each_engine! {
-    async fn what_no_table_holds_is_kept_once_with_its_reason(scratch: Scratch) {
+    async fn an_invalid_message_is_quarantined_once_with_its_reason(scratch: Scratch) {
         let db = scratch.open().await;
         let report = db.store(&[good(1), infinite(2), good(3)]).await.unwrap();
         assert_eq!(report.stored, 2);
         assert_eq!(report.refused, [(1, RowRefusal::VolumeNotFinite)]);
         assert_eq!((report.quarantined, report.quarantine_size), (1, Some(1)));
 
-        // The same by another path, and again after an answer that was lost.
+        // The same message arrives over another path, and again as a redelivery.
         for again in [by_path("management", infinite(2)), infinite(2)] {
             let report = db.store(&[again]).await.unwrap();
             assert_eq!(report.refused.len(), 1);
             assert_eq!((report.quarantined, report.quarantine_size), (0, Some(1)));
         }
-        let nobody = Received {
+        let plain = Received {
             identity: None,
             resource_id: "x".repeat(256),
             ..good(9)
         };
-        db.store(&[nobody]).await.unwrap();
+        db.store(&[plain]).await.unwrap();
         let rows = db.quarantined().await.unwrap();
         assert_eq!(rows.len(), 2);
         assert_eq!(rows[0].observer, None, "the newest first");
@@ -92,7 +92,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn purging_drops_what_is_named_and_says_what_there_was(scratch: Scratch) {
+    async fn purge_deletes_the_given_ids_and_returns_them(scratch: Scratch) {
         let db = scratch.open().await;
         let batch: Vec<Received> = (1..=4).map(infinite).collect();
         db.store(&batch).await.unwrap();
@@ -119,13 +119,13 @@ on_each_engine! {
         assert_eq!(report.quarantine_size, Some(1));
         assert!(
             db.quarantined().await.unwrap()[0].id > four,
-            "no number comes twice"
+            "IDs are not reused"
         );
     }
 }
 
 on_each_engine! {
-    async fn what_the_engine_refuses_costs_itself_and_its_words_are_kept(scratch: Scratch) {
+    async fn rows_the_engine_rejects_are_quarantined_with_its_error(scratch: Scratch) {
         let db = scratch.open().await;
         scratch.refuse("INSERT", "sample", IS_POISON).await;
         let mut batch: Vec<Received> = (1..=700).map(good).collect();
@@ -149,17 +149,17 @@ on_each_engine! {
         assert_eq!(stored.len(), 696);
         assert_eq!(db.fleet().await.unwrap().states[0].seq, 699);
         let poisoned = db.quarantined().await.unwrap();
-        let words = &poisoned
+        let error_text = &poisoned
             .iter()
             .find(|row| row.message_id == "n-1-401")
             .unwrap()
             .detail;
         assert!(
-            words.contains("failed to store samples") && words.contains("no beasts here"),
-            "{words}"
+            error_text.contains("failed to store samples") && error_text.contains("no beasts here"),
+            "{error_text}"
         );
 
-        // Again: what was stored is a duplicate, what was refused is refused.
+        // On a second attempt, the stored messages are duplicates and the rejected ones are rejected again.
         let again = db.store(&batch).await.unwrap();
         assert_eq!(
             (again.stored, again.duplicates, again.quarantined),
@@ -170,9 +170,9 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn an_id_that_went_stale_costs_nobody_anything(scratch: Scratch) {
+    async fn a_stale_cached_id_loses_no_reading(scratch: Scratch) {
         let db = scratch.open().await;
-        // Within our own transaction, so that nobody is seen to have written.
+        // The trigger deletes within the collector's own transaction, so its cache is not invalidated.
         scratch
             .run(
                 "CREATE TRIGGER gone AFTER INSERT ON ha_path FOR EACH ROW BEGIN \
@@ -189,9 +189,9 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn what_is_wrong_with_the_whole_database_puts_nothing_aside(scratch: Scratch) {
+    async fn database_wide_errors_quarantine_nothing(scratch: Scratch) {
         let db = scratch.open().await;
-        for (spoil, mend) in [
+        for (damage, repair) in [
             (
                 "ALTER TABLE sample RENAME TO away",
                 "ALTER TABLE away RENAME TO sample",
@@ -211,12 +211,12 @@ on_each_engine! {
                  ALTER TABLE ha_observer RENAME COLUMN gone TO received_at",
             ),
         ] {
-            scratch.run(spoil).await;
+            scratch.run(damage).await;
             let error = db.store(&[good(1), infinite(2)]).await.unwrap_err();
-            assert_eq!(error.kind(), StoreErrorKind::Lasting, "{spoil}: {error}");
-            scratch.run(mend).await;
-            assert_eq!(db.quarantined().await.unwrap(), [], "{spoil}");
-            assert_eq!(samples(&scratch).await.len(), 0, "{spoil}");
+            assert_eq!(error.kind(), StoreErrorKind::Lasting, "{damage}: {error}");
+            scratch.run(repair).await;
+            assert_eq!(db.quarantined().await.unwrap(), [], "{damage}");
+            assert_eq!(samples(&scratch).await.len(), 0, "{damage}");
         }
         let report = db.store(&[good(1), infinite(2)]).await.unwrap();
         assert_eq!((report.stored, report.quarantined), (1, 1));
@@ -224,7 +224,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn one_that_cant_even_be_kept_is_counted_and_ends(scratch: Scratch) {
+    async fn a_message_that_cannot_be_quarantined_is_dropped_and_counted(scratch: Scratch) {
         let db = scratch.open().await;
         scratch.refuse("INSERT", "sample", IS_POISON).await;
         scratch.refuse("INSERT", "ha_quarantine", "1 = 1").await;
@@ -237,7 +237,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn the_oldest_of_more_than_a_thousand_go_and_are_counted(scratch: Scratch) {
+    async fn the_oldest_beyond_a_thousand_are_evicted_and_counted(scratch: Scratch) {
         let db = scratch.open().await;
         let batch: Vec<Received> = (1..=1000).map(infinite).collect();
         let report = db.store(&batch).await.unwrap();
@@ -251,10 +251,10 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_life_that_is_forgotten_is_refused_into_quarantine(scratch: Scratch) {
+    async fn a_reading_of_an_evicted_epoch_is_quarantined(scratch: Scratch) {
         let db = scratch.open().await;
-        for life in 1..=65 {
-            db.store(&[reading_of("n", life, 1)]).await.unwrap();
+        for epoch in 1..=65 {
+            db.store(&[reading_of("n", epoch, 1)]).await.unwrap();
         }
         let report = db.store(&[reading_of("n", 1, 2)]).await.unwrap();
         assert_eq!(report.refused, [(0, RowRefusal::EpochForgotten)]);
@@ -266,7 +266,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn how_many_there_are_is_known_from_the_first_batch_on_and_after_others_changed_it(scratch: Scratch) {
+    async fn the_size_is_reported_at_first_and_after_external_changes(scratch: Scratch) {
         let one = scratch.open().await;
         one.store(&[infinite(1)]).await.unwrap();
         let two = Database::open(&scratch.url).await.unwrap();
@@ -274,24 +274,24 @@ on_each_engine! {
         assert_eq!(sizes(&two, 2).await, Some(1), "the first batch counts");
         assert_eq!(sizes(&two, 3).await, None, "nothing has changed");
         one.purge_quarantine(None).await.unwrap();
-        assert_eq!(sizes(&two, 4).await, Some(0), "somebody has written");
+        assert_eq!(sizes(&two, 4).await, Some(0), "another connection has written");
     }
 }
 
-/// What is sent: its kind, and whether it comes by a second path too.
+/// Generates messages as a kind and whether the message also arrives over a second path.
 fn sent() -> impl Strategy<Value = Vec<(u8, bool)>> {
     prop::collection::vec((0..6_u8, any::<bool>()), 1..40)
 }
 
 async fn run(scratch: &Scratch, db: &Database, sent: Vec<(u8, bool)>, cuts: Vec<usize>) {
     scratch.empty().await;
-    let (mut messages, mut stored, mut aside) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut messages, mut stored, mut rejected) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for (seq, (kind, twice)) in (1..).zip(sent) {
         let message = match kind {
             0 => poison(seq),
             1 => infinite(seq),
             2 => about("cpu", "vm", 1.0, good(seq)),
-            // Of a host without an agent of ours: about others a plain sender says nothing.
+            // Use a host without an agent, because plain samples about authenticated hosts are rejected.
             3 => Received {
                 identity: None,
                 resource_id: "old".to_owned(),
@@ -305,7 +305,7 @@ async fn run(scratch: &Scratch, db: &Database, sent: Vec<(u8, bool)>, cuts: Vec<
             _ => good(seq),
         };
         let is_bad = matches!(kind, 0 | 1 | 3);
-        if is_bad { &mut aside } else { &mut stored }.insert(message.message_id.clone());
+        if is_bad { &mut rejected } else { &mut stored }.insert(message.message_id.clone());
         if twice {
             messages.push(by_path("management", message.clone()));
         }
@@ -316,16 +316,16 @@ async fn run(scratch: &Scratch, db: &Database, sent: Vec<(u8, bool)>, cuts: Vec<
         let (batch, later) = rest.split_at(size.min(rest.len()));
         rest = later;
         let report = db.store(batch).await.unwrap();
-        let told = report.stored + report.duplicates + report.refused.len();
-        assert_eq!(told, batch.len(), "each is told once");
+        let counted = report.stored + report.duplicates + report.refused.len();
+        assert_eq!(counted, batch.len(), "each message is counted once");
     }
     let found = samples(scratch).await;
     assert_eq!(found.len(), stored.len(), "nothing is stored twice");
     assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), stored);
     let found = kept(db).await;
-    assert_eq!(found.len(), aside.len(), "nothing is kept twice");
+    assert_eq!(found.len(), rejected.len(), "nothing is kept twice");
     let found: BTreeSet<String> = found.into_iter().map(|(id, _)| id).collect();
-    assert_eq!(found, aside);
+    assert_eq!(found, rejected);
     let newest = messages
         .iter()
         .filter(|message| stored.contains(&message.message_id))
@@ -335,12 +335,12 @@ async fn run(scratch: &Scratch, db: &Database, sent: Vec<(u8, bool)>, cuts: Vec<
 }
 
 on_each_engine! {
-    async fn whatever_is_bad_everything_else_is_stored_once(scratch: Scratch) {
+    async fn valid_messages_are_stored_once_despite_invalid_ones(scratch: Scratch) {
         let db = scratch.open().await;
         scratch.refuse("INSERT", "sample", IS_POISON).await;
         let config = ProptestConfig { cases: 40, ..ProptestConfig::default() };
         let runs = (sent(), prop::collection::vec(0..20_usize, 0..5));
-        // The cases are blocking calls, each of which waits for work on this very runtime.
+        // The test cases block on work that runs on this same runtime.
         tokio::task::block_in_place(|| {
             TestRunner::new(config)
                 .run(&runs, |(sent, cuts)| {

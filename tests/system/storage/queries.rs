@@ -1,4 +1,4 @@
-//! Questions about history, against what a reader finds who looks at every sample one by one.
+//! Compares history queries with a naive model that scans every sample.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,13 +16,12 @@ use tokio::task::block_in_place;
 
 /// 2016-05-04T03:00:00.
 const BEGIN: i64 = 1_462_330_800_000_000;
-/// Moments are halves of a second, periods whole ones.
+/// Timestamps are multiples of half a second; periods are whole seconds.
 const TICK: i64 = 500_000;
 
-/// A sample as the test knows it: which meter, resource, owner, cluster and number of vCPUs, when, how
-/// much.
+/// The model's representation of a sample.
 #[derive(Debug, Clone)]
-struct Known {
+struct ModelSample {
     id: usize,
     meter: u8,
     resource: u8,
@@ -33,7 +32,7 @@ struct Known {
     volume: Option<u8>,
 }
 
-impl Known {
+impl ModelSample {
     fn received(&self) -> Received {
         let mut metadata = vec![
             ("vcpus".to_owned(), Value::Int(self.vcpus.into())),
@@ -90,7 +89,7 @@ impl Known {
     }
 }
 
-fn known() -> impl Strategy<Value = Vec<Known>> {
+fn known() -> impl Strategy<Value = Vec<ModelSample>> {
     let one = (
         0..3_u8,
         0..4_u8,
@@ -104,7 +103,7 @@ fn known() -> impl Strategy<Value = Vec<Known>> {
         let known = all.into_iter().enumerate();
         known
             .map(
-                |(id, (meter, resource, project, cluster, vcpus, tick, volume))| Known {
+                |(id, (meter, resource, project, cluster, vcpus, tick, volume))| ModelSample {
                     id,
                     meter,
                     resource,
@@ -119,9 +118,9 @@ fn known() -> impl Strategy<Value = Vec<Known>> {
     })
 }
 
-/// A condition as text and as what it means.
+/// A filter condition, which can be rendered as text and evaluated by the model.
 #[derive(Debug, Clone)]
-enum Wish {
+enum Criterion {
     Resource(u8, bool),
     Project(u8, bool),
     Meter(u8),
@@ -131,33 +130,33 @@ enum Wish {
     Share(&'static str, u8),
     Public(bool),
     Time(&'static str, i64),
-    Nobody,
+    NoMatch,
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn criterion() -> impl Strategy<Value = Criterion> {
     let operator = || prop::sample::select(vec!["=", "!=", "<", "<=", ">", ">="]);
     let order = prop::sample::select(vec!["<", "<=", ">", ">="]);
     prop_oneof![
-        (0..4_u8, any::<bool>()).prop_map(|(r, is)| Wish::Resource(r, is)),
-        (0..2_u8, any::<bool>()).prop_map(|(p, is)| Wish::Project(p, is)),
-        (0..3_u8).prop_map(Wish::Meter),
-        (0..60_usize).prop_map(Wish::Message),
-        (0..2_u8, any::<bool>()).prop_map(|(c, is)| Wish::Cluster(c, is)),
-        (operator(), 1..3_u8).prop_map(|(op, n)| Wish::Vcpus(op, n)),
-        (operator(), 1..3_u8).prop_map(|(op, n)| Wish::Share(op, n)),
-        any::<bool>().prop_map(Wish::Public),
-        (order, 0..20_i64).prop_map(|(op, tick)| Wish::Time(op, tick)),
-        Just(Wish::Nobody),
+        (0..4_u8, any::<bool>()).prop_map(|(r, is)| Criterion::Resource(r, is)),
+        (0..2_u8, any::<bool>()).prop_map(|(p, is)| Criterion::Project(p, is)),
+        (0..3_u8).prop_map(Criterion::Meter),
+        (0..60_usize).prop_map(Criterion::Message),
+        (0..2_u8, any::<bool>()).prop_map(|(c, is)| Criterion::Cluster(c, is)),
+        (operator(), 1..3_u8).prop_map(|(op, n)| Criterion::Vcpus(op, n)),
+        (operator(), 1..3_u8).prop_map(|(op, n)| Criterion::Share(op, n)),
+        any::<bool>().prop_map(Criterion::Public),
+        (order, 0..20_i64).prop_map(|(op, tick)| Criterion::Time(op, tick)),
+        Just(Criterion::NoMatch),
     ]
 }
 
-/// Some conditions, and often two that bound the time from below.
-fn wishes() -> impl Strategy<Value = Vec<Wish>> {
+/// Generates a few conditions, often with two lower bounds on the time.
+fn criteria() -> impl Strategy<Value = Vec<Criterion>> {
     let since = || {
         let order = prop::sample::select(vec![">", ">="]);
-        (order, 0..10_i64).prop_map(|(op, tick)| Wish::Time(op, tick))
+        (order, 0..10_i64).prop_map(|(op, tick)| Criterion::Time(op, tick))
     };
-    let any = prop::collection::vec(wish(), 0..3);
+    let any = prop::collection::vec(criterion(), 0..3);
     (any, prop::option::weighted(0.3, (since(), since()))).prop_map(|(mut all, both)| {
         all.extend(both.into_iter().flat_map(|(one, other)| [one, other]));
         all
@@ -176,54 +175,58 @@ fn compares<T: PartialOrd + Copy>(one: T, operator: &str, other: T) -> bool {
     }
 }
 
-impl Wish {
+impl Criterion {
     fn text(&self) -> String {
         let is = |is: bool| if is { "=" } else { "!=" };
         match self {
-            Wish::Resource(r, yes) => format!("resource_id{}r{r}", is(*yes)),
-            Wish::Project(p, yes) => format!("project{}p{p}", is(*yes)),
-            Wish::Meter(m) => format!("meter=m{m}"),
-            Wish::Message(id) => format!("message_id=message-{id}"),
-            Wish::Cluster(c, yes) => format!("metadata.user_metadata.cluster{}c{c}", is(*yes)),
-            Wish::Vcpus(op, n) => format!("metadata.vcpus{op}{n}"),
-            Wish::Share(op, n) => {
+            Criterion::Resource(r, yes) => format!("resource_id{}r{r}", is(*yes)),
+            Criterion::Project(p, yes) => format!("project{}p{p}", is(*yes)),
+            Criterion::Meter(m) => format!("meter=m{m}"),
+            Criterion::Message(id) => format!("message_id=message-{id}"),
+            Criterion::Cluster(c, yes) => format!("metadata.user_metadata.cluster{}c{c}", is(*yes)),
+            Criterion::Vcpus(op, n) => format!("metadata.vcpus{op}{n}"),
+            Criterion::Share(op, n) => {
                 format!("resource_metadata.share{op}float::{}", f64::from(*n) / 2.0)
             }
-            Wish::Public(yes) => format!("metadata.is_public=boolean::{yes}"),
-            Wish::Time(op, tick) => {
+            Criterion::Public(yes) => format!("metadata.is_public=boolean::{yes}"),
+            Criterion::Time(op, tick) => {
                 format!(
                     "timestamp{op}{}",
                     UtcTime::from_unix_micros(BEGIN + tick * TICK)
                 )
             }
-            // Quotes and wildcards are a value like any other.
-            Wish::Nobody => "user_id='; DROP TABLE sample --%".replace(';', ""),
+            // Quotes and wildcards must be treated as plain values.
+            Criterion::NoMatch => "user_id='; DROP TABLE sample --%".replace(';', ""),
         }
     }
 
-    fn holds(&self, known: &Known) -> bool {
+    fn holds(&self, known: &ModelSample) -> bool {
         match self {
-            Wish::Resource(r, yes) => (known.resource == *r) == *yes,
-            Wish::Project(p, yes) => known.project.is_some_and(|project| (project == *p) == *yes),
-            Wish::Meter(m) => known.meter == *m,
-            Wish::Message(id) => known.id == *id,
-            Wish::Cluster(c, yes) => known.cluster.is_some_and(|cluster| (cluster == *c) == *yes),
-            Wish::Vcpus(op, n) | Wish::Share(op, n) => compares(known.vcpus, op, *n),
-            Wish::Public(yes) => (known.vcpus > 1) == *yes,
-            Wish::Time(op, tick) => known.tick.is_some_and(|at| compares(at, op, *tick)),
-            Wish::Nobody => false,
+            Criterion::Resource(r, yes) => (known.resource == *r) == *yes,
+            Criterion::Project(p, yes) => {
+                known.project.is_some_and(|project| (project == *p) == *yes)
+            }
+            Criterion::Meter(m) => known.meter == *m,
+            Criterion::Message(id) => known.id == *id,
+            Criterion::Cluster(c, yes) => {
+                known.cluster.is_some_and(|cluster| (cluster == *c) == *yes)
+            }
+            Criterion::Vcpus(op, n) | Criterion::Share(op, n) => compares(known.vcpus, op, *n),
+            Criterion::Public(yes) => (known.vcpus > 1) == *yes,
+            Criterion::Time(op, tick) => known.tick.is_some_and(|at| compares(at, op, *tick)),
+            Criterion::NoMatch => false,
         }
     }
 }
 
-/// Stores these samples and nothing else.
-async fn store(scratch: &Scratch, db: &Database, known: &[Known]) {
+/// Replaces the database's content with these samples.
+async fn store(scratch: &Scratch, db: &Database, known: &[ModelSample]) {
     scratch.empty().await;
-    let batch: Vec<Received> = known.iter().map(Known::received).collect();
+    let batch: Vec<Received> = known.iter().map(ModelSample::received).collect();
     assert_eq!(db.store(&batch).await.unwrap().stored, batch.len());
 }
 
-fn place(columns: &[query::Column], name: &str) -> usize {
+fn column_index(columns: &[query::Column], name: &str) -> usize {
     columns
         .iter()
         .position(|column| column.name == name)
@@ -231,9 +234,9 @@ fn place(columns: &[query::Column], name: &str) -> usize {
 }
 
 fn texts(rows: &[Row], columns: &[query::Column], name: &str) -> Vec<String> {
-    let place = place(columns, name);
+    let column_index = column_index(columns, name);
     rows.iter()
-        .map(|row| match &row[place] {
+        .map(|row| match &row[column_index] {
             Json::String(text) => text.clone(),
             Json::Null => "None".to_owned(),
             other => panic!("{name} is {other:?}"),
@@ -271,40 +274,45 @@ async fn all_meters(db: &Database, filter: &Filter) -> Vec<Row> {
     all
 }
 
-async fn answers_are_right(
+async fn assert_results_match(
     scratch: &Scratch,
     db: &Database,
-    known: Vec<Known>,
-    wishes: Vec<Wish>,
+    known: Vec<ModelSample>,
+    criteria: Vec<Criterion>,
     limit: u64,
 ) {
     store(scratch, db, &known).await;
-    let query: Vec<String> = wishes.iter().map(Wish::text).collect();
+    let query: Vec<String> = criteria.iter().map(Criterion::text).collect();
     let filter: Filter = query.join("; ").parse().unwrap();
-    let meant = |known: &Known| wishes.iter().all(|wish| wish.holds(known));
+    let matching = |known: &ModelSample| criteria.iter().all(|criterion| criterion.holds(known));
 
-    // Newest first; those without a date are the oldest.
-    let mut expected: Vec<&Known> = known.iter().filter(|known| meant(known)).collect();
+    // Newest first; samples without a timestamp come last.
+    let mut expected: Vec<&ModelSample> = known.iter().filter(|known| matching(known)).collect();
     expected.sort_by_key(|known| Reverse((known.tick, known.id)));
     let ids: Vec<String> = expected.iter().map(|known| known.message()).collect();
     let limited = usize::try_from(limit).unwrap().min(ids.len());
     let rows = all_samples(db, &filter, limit).await;
     assert_eq!(texts(&rows, query::SAMPLES, "message_id"), ids[..limited]);
 
-    resources_are_right(db, &filter, &known, &expected).await;
-    meters_are_right(db, &filter, &known, meant).await;
+    assert_resources_match(db, &filter, &known, &expected).await;
+    assert_meters_match(db, &filter, &known, matching).await;
     for period in [None, Some(1), Some(3), Some(7)] {
-        statistics_are_right(db, &filter, &wishes, &expected, period).await;
+        assert_statistics_match(db, &filter, &criteria, &expected, period).await;
     }
 }
 
-async fn resources_are_right(db: &Database, filter: &Filter, known: &[Known], meant: &[&Known]) {
+async fn assert_resources_match(
+    db: &Database,
+    filter: &Filter,
+    known: &[ModelSample],
+    matching: &[&ModelSample],
+) {
     let rows = all_resources(db, filter).await;
     let moments = |resource: &str| -> Vec<UtcTime> {
-        let of = meant.iter().filter(|known| known.resource() == resource);
+        let of = matching.iter().filter(|known| known.resource() == resource);
         of.filter_map(|known| known.at()).collect()
     };
-    let expected: BTreeSet<String> = meant.iter().map(|known| known.resource()).collect();
+    let expected: BTreeSet<String> = matching.iter().map(|known| known.resource()).collect();
     let found = texts(&rows, query::RESOURCES, "resource_id");
     assert_eq!(found, expected.into_iter().collect::<Vec<_>>());
     let projects = texts(&rows, query::RESOURCES, "project_id");
@@ -313,14 +321,14 @@ async fn resources_are_right(db: &Database, filter: &Filter, known: &[Known], me
         let first = moments(resource).into_iter().min();
         let last = moments(resource).into_iter().max();
         assert_eq!(
-            row[place(query::RESOURCES, "first_sample_timestamp")],
+            row[column_index(query::RESOURCES, "first_sample_timestamp")],
             time(first)
         );
         assert_eq!(
-            row[place(query::RESOURCES, "last_sample_timestamp")],
+            row[column_index(query::RESOURCES, "last_sample_timestamp")],
             time(last)
         );
-        // As its newest sample of that moment has it, whatever the question was.
+        // The owner comes from the resource's newest sample at that time, regardless of the filter.
         let newest = known
             .iter()
             .filter(|known| &known.resource() == resource)
@@ -334,18 +342,18 @@ async fn resources_are_right(db: &Database, filter: &Filter, known: &[Known], me
     }
 }
 
-async fn meters_are_right(
+async fn assert_meters_match(
     db: &Database,
     filter: &Filter,
-    known: &[Known],
-    meant: impl Fn(&Known) -> bool,
+    known: &[ModelSample],
+    matching: impl Fn(&ModelSample) -> bool,
 ) {
     let rows = all_meters(db, filter).await;
     let mut newest = BTreeMap::new();
     for known in known {
         newest.insert((known.resource(), known.meter()), known);
     }
-    newest.retain(|_, known| meant(known));
+    newest.retain(|_, known| matching(known));
     let found: Vec<(String, String)> = texts(&rows, query::METERS, "resource_id")
         .into_iter()
         .zip(texts(&rows, query::METERS, "name"))
@@ -353,14 +361,14 @@ async fn meters_are_right(
     assert_eq!(found, newest.into_keys().collect::<Vec<_>>());
 }
 
-/// Count, least, greatest, sum, first and last moment of each group and period.
+/// The count, minimum, maximum, sum, and first and last time of one group and period.
 type Sums = (i64, f64, f64, f64, Option<i64>, Option<i64>);
 
-async fn statistics_are_right(
+async fn assert_statistics_match(
     db: &Database,
     filter: &Filter,
-    wishes: &[Wish],
-    meant: &[&Known],
+    criteria: &[Criterion],
+    matching: &[&ModelSample],
     period: Option<u64>,
 ) {
     let length = period.map(Duration::from_secs);
@@ -368,21 +376,21 @@ async fn statistics_are_right(
         .statistics(filter, length, &[Field::Resource])
         .await
         .unwrap();
-    let asked = wishes.iter().filter_map(|wish| match wish {
-        Wish::Time(">" | ">=", tick) => Some(*tick),
+    let asked = criteria.iter().filter_map(|criterion| match criterion {
+        Criterion::Time(">" | ">=", tick) => Some(*tick),
         _ => None,
     });
     let start = asked
         .max()
-        .or(meant.iter().filter_map(|known| known.tick).min());
+        .or(matching.iter().filter_map(|known| known.tick).min());
     let mut expected: BTreeMap<(Option<i64>, String), Sums> = BTreeMap::new();
-    for known in meant {
+    for known in matching {
         let nth = match (period, known.tick, start) {
             (None, _, _) => None,
             (Some(period), Some(tick), Some(start)) => {
                 Some((tick - start) / (2 * i64::try_from(period).unwrap()))
             }
-            // What has no date is in no period.
+            // A sample without a timestamp belongs to no period.
             (Some(_), ..) => continue,
         };
         let group = expected.entry((nth, known.resource())).or_insert((
@@ -405,7 +413,7 @@ async fn statistics_are_right(
     expected.retain(|_, sums| sums.0 > 0);
     assert_eq!(rows.len(), expected.len());
     for (row, ((nth, resource), (count, min, max, sum, first, last))) in rows.iter().zip(expected) {
-        let cell = |name| row[place(query::STATISTICS, name)].clone();
+        let cell = |name| row[column_index(query::STATISTICS, name)].clone();
         let at = |tick: i64| UtcTime::from_unix_micros(BEGIN + tick * TICK);
         let time = |tick: Option<i64>| Json::from(tick.map(at));
         assert_eq!(
@@ -439,27 +447,27 @@ async fn statistics_are_right(
 }
 
 on_each_engine! {
-    async fn whatever_is_asked_is_what_a_reader_of_every_sample_finds(scratch: Scratch) {
+    async fn query_results_match_a_naive_model(scratch: Scratch) {
         let db = scratch.open().await;
         let config = ProptestConfig {
             cases: 64,
             failure_persistence: None,
             ..ProptestConfig::default()
         };
-        let cases = (known(), wishes(), 1..80_u64);
-        let found = TestRunner::new(config).run(&cases, |(known, wishes, limit)| {
-            let case = answers_are_right(&scratch, &db, known, wishes, limit);
+        let cases = (known(), criteria(), 1..80_u64);
+        let found = TestRunner::new(config).run(&cases, |(known, criteria, limit)| {
+            let case = assert_results_match(&scratch, &db, known, criteria, limit);
             block_in_place(|| Handle::current().block_on(case));
             Ok(())
         });
         found.unwrap();
     }
 
-    async fn many_samples_come_page_by_page_none_twice_and_none_missing(scratch: Scratch) {
+    async fn sample_pages_have_no_duplicates_or_gaps(scratch: Scratch) {
         let db = scratch.open().await;
-        // More than two pages, many of one moment, and many of none.
-        let known: Vec<Known> = (0..2500)
-            .map(|id| Known {
+        // More than two pages, with many equal timestamps and many missing ones.
+        let known: Vec<ModelSample> = (0..2500)
+            .map(|id| ModelSample {
                 id,
                 meter: 0,
                 resource: u8::try_from(id % 200).unwrap(),
@@ -471,9 +479,9 @@ on_each_engine! {
             })
             .collect();
         store(&scratch, &db, &known).await;
-        let mut expected: Vec<&Known> = known.iter().collect();
+        let mut expected: Vec<&ModelSample> = known.iter().collect();
         expected.sort_by_key(|known| Reverse((known.tick, known.id)));
-        let expected: Vec<String> = expected.into_iter().map(Known::message).collect();
+        let expected: Vec<String> = expected.into_iter().map(ModelSample::message).collect();
         let filter = Filter::default();
         let rows = all_samples(&db, &filter, u64::MAX).await;
         assert_eq!(texts(&rows, query::SAMPLES, "message_id"), expected);
@@ -482,12 +490,12 @@ on_each_engine! {
         assert_eq!(first.len(), 1000, "what is in memory at once is bounded");
     }
 
-    async fn more_resources_than_fit_a_page_are_all_there(scratch: Scratch) {
+    async fn resources_are_complete_across_pages(scratch: Scratch) {
         let db = scratch.open().await;
-        let known: Vec<Known> = (0..=255_u8)
+        let known: Vec<ModelSample> = (0..=255_u8)
             .flat_map(|resource| [0, 1].map(|meter| (resource, meter)))
             .enumerate()
-            .map(|(id, (resource, meter))| Known {
+            .map(|(id, (resource, meter))| ModelSample {
                 id,
                 meter,
                 resource,

@@ -1,5 +1,4 @@
-//! What retention deletes and what it leaves, in a real database that is looked at by a connection of
-//! its own.
+//! Checks what retention deletes and keeps, through a separate connection to a real database.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,12 +13,12 @@ use proptest::test_runner::TestRunner;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-/// Samples are kept for so long in these tests.
+/// The retention period in these tests.
 const KEEP: Duration = Duration::from_secs(1800);
-/// An age within it, and one beyond it, in seconds.
+/// Ages in seconds within and beyond the retention period.
 const FRESH: i64 = 60;
 const OLD: i64 = 3600;
-/// Microseconds.
+/// One day in microseconds.
 const DAY: i64 = 24 * 3600 * 1_000_000;
 
 fn cases(cases: u32) -> ProptestConfig {
@@ -30,7 +29,7 @@ fn cases(cases: u32) -> ProptestConfig {
     }
 }
 
-/// The whole numbers in the first column of a query's rows.
+/// The integers in the first column of a query's rows.
 async fn numbers(scratch: &Scratch, text: &str) -> Vec<i64> {
     let rows = scratch.look(text).await;
     rows.iter().map(|row| row.parse().unwrap()).collect()
@@ -40,13 +39,13 @@ async fn count(scratch: &Scratch, table: &str) -> i64 {
     numbers(scratch, &format!("SELECT count(*) FROM {table}")).await[0]
 }
 
-/// So many seconds ago, as a value in SQL.
+/// The SQL literal for the time `age` seconds ago.
 fn moment(scratch: &Scratch, age: i64) -> String {
     let at = UtcTime::from_unix_micros(clock::utc().unix_micros() - age * 1_000_000);
     format!("'{}'", scratch.moment(at))
 }
 
-/// Makes all history so many seconds older.
+/// Sets the recording time of all samples to `seconds` ago.
 async fn age(scratch: &Scratch, seconds: i64) {
     let recorded = moment(scratch, seconds);
     scratch
@@ -62,7 +61,7 @@ async fn insert(scratch: &Scratch, table: &str, rows: &[String]) {
     }
 }
 
-/// Adds samples with these ages, numbered on.
+/// Appends samples with consecutive IDs, given as (age, count) groups.
 async fn add(scratch: &Scratch, ages: &[(i64, usize)]) {
     let make = "INSERT INTO resource (resource_id) SELECT 'n' FROM (SELECT count(*) AS n FROM resource) AS r WHERE n = 0;\
          INSERT INTO meter (name) SELECT 'm' FROM (SELECT count(*) AS n FROM meter) AS m WHERE n = 0";
@@ -88,7 +87,7 @@ fn reading(observer: &str, seq: u64) -> Received {
     reading_of(observer, EPOCH, seq)
 }
 
-/// Goes through a whole pass. As a collector does, it tries again what a lock held up.
+/// Runs a pass to completion, retrying transient errors as a collector does.
 async fn pass(db: &Database, mut sweep: Sweep) -> Expired {
     let mut swept = Expired::default();
     while !sweep.is_over() {
@@ -135,7 +134,7 @@ fn is_kept((_, _, recorded, taken): &Aged) -> bool {
     recorded.or(*taken).is_some_and(|age| age < OLD)
 }
 
-/// Fills the tables with these samples, and with resources and meters that have some or none.
+/// Fills the tables with these samples, and with resources and meters of which some are unused.
 async fn fill(scratch: &Scratch, samples: &[Aged]) {
     scratch.empty().await;
     let of = |values: fn(i64) -> String, count: i64| -> Vec<String> {
@@ -171,7 +170,7 @@ async fn fill(scratch: &Scratch, samples: &[Aged]) {
     insert(scratch, table, &rows).await;
 }
 
-async fn what_goes_is_what_a_model_says(scratch: &Scratch, db: &Database, all: Vec<Aged>) {
+async fn assert_deletions_match_model(scratch: &Scratch, db: &Database, all: Vec<Aged>) {
     fill(scratch, &all).await;
     db.store(&[reading("node-1", 1)]).await.unwrap();
     scratch
@@ -183,7 +182,7 @@ async fn what_goes_is_what_a_model_says(scratch: &Scratch, db: &Database, all: V
     let samples: Vec<i64> = kept.iter().map(|(id, _)| *id).collect();
     let resources: BTreeSet<i64> = kept.iter().map(|(_, row)| row.0).collect();
     let meters: BTreeSet<i64> = kept.iter().map(|(_, row)| row.1).collect();
-    // And the resource and the meter of the reading whose sample is gone.
+    // Add one for the resource and the meter of the reading whose sample was deleted above.
     let gone =
         |all: i64, kept: usize| u64::try_from(all).unwrap() + 1 - u64::try_from(kept).unwrap();
     let expected = Expired {
@@ -193,7 +192,11 @@ async fn what_goes_is_what_a_model_says(scratch: &Scratch, db: &Database, all: V
         ..Expired::default()
     };
     let reader = Database::open_read_only(&scratch.url).await.unwrap();
-    assert_eq!(pass(&reader, Sweep::dry(KEEP)).await, expected, "foretold");
+    assert_eq!(
+        pass(&reader, Sweep::dry(KEEP)).await,
+        expected,
+        "the dry run predicts the deletions"
+    );
     let left = count(scratch, "sample").await;
     assert_eq!(left, i64::try_from(all.len()).unwrap());
 
@@ -223,7 +226,7 @@ async fn what_goes_is_what_a_model_says(scratch: &Scratch, db: &Database, all: V
     assert_eq!(present(db).await, before);
 }
 
-/// The host that each sample of history is about, by message.
+/// Maps each sample's message ID to its host.
 async fn hosts(scratch: &Scratch) -> BTreeMap<String, String> {
     let text = "SELECT message_id, resource.resource_id FROM sample \
                 JOIN resource ON resource.internal_id = sample.resource_id \
@@ -240,23 +243,23 @@ fn expected_hosts<const N: usize>(all: [(&str, u64); N]) -> BTreeMap<String, Str
 }
 
 on_each_engine! {
-    async fn what_is_past_its_time_goes_with_all_that_belonged_to_it_alone(scratch: Scratch) {
+    async fn expired_samples_and_their_orphaned_rows_are_deleted(scratch: Scratch) {
         let db = scratch.open().await;
         let mut runner = TestRunner::new(cases(24));
         let found = runner.run(&samples(), |samples| {
-            let case = what_goes_is_what_a_model_says(&scratch, &db, samples);
+            let case = assert_deletions_match_model(&scratch, &db, samples);
             block_in_place(|| Handle::current().block_on(case));
             Ok(())
         });
         found.unwrap();
     }
 
-    async fn the_present_and_what_was_seen_outlive_history(scratch: Scratch) {
+    async fn current_state_and_deduplication_records_outlive_history(scratch: Scratch) {
         let db = scratch.open().await;
         db.store(&[reading("node-1", 1)]).await.unwrap();
         let before = present(&db).await;
         age(&scratch, OLD).await;
-        // What was seen goes by another time than history, and not while there is a present.
+        // Deduplication records have their own retention, and are kept while the host has current state.
         scratch.run("UPDATE ha_seen SET seen_at = 0").await;
         let swept = pass(&db, whole()).await;
         let expected = Expired { samples: 1, resources: 1, meters: 1, ..Expired::default() };
@@ -266,7 +269,7 @@ on_each_engine! {
         assert_eq!((report.stored, report.duplicates), (0, 1));
     }
 
-    async fn what_was_seen_of_a_forgotten_observer_goes_after_a_day(scratch: Scratch) {
+    async fn deduplication_records_of_a_removed_host_expire_after_a_day(scratch: Scratch) {
         let db = scratch.open().await;
         for observer in ["forgotten", "observed", "stated"] {
             db.store(&[reading(observer, 1)]).await.unwrap();
@@ -287,7 +290,7 @@ on_each_engine! {
         assert_eq!(count(&scratch, "sample").await, 3, "without a time to live history stays");
     }
 
-    async fn message_ids_go_though_no_old_sender_speaks_any_more(scratch: Scratch) {
+    async fn message_ids_expire_without_new_plain_samples(scratch: Scratch) {
         let db = scratch.open().await;
         let old = clock::utc().unix_micros() - DAY - 1000;
         let mut rows: Vec<String> = (0..5000).map(|id| format!("('{id}', {old})")).collect();
@@ -298,7 +301,7 @@ on_each_engine! {
         assert_eq!(scratch.look("SELECT message_id FROM ha_seen_message").await, ["new"]);
     }
 
-    async fn a_pass_ends_where_nothing_has_expired_but_a_whole_one(scratch: Scratch) {
+    async fn only_a_full_pass_scans_beyond_an_unexpired_chunk(scratch: Scratch) {
         let db = scratch.open().await;
         // The clock was an hour behind for a while.
         add(&scratch, &[(OLD, 2100), (FRESH, 2000), (OLD, 500)]).await;
@@ -308,7 +311,7 @@ on_each_engine! {
             steps.push(db.sweep(&mut sweep).await.unwrap().samples);
         }
         assert_eq!(steps, [1000, 1000, 100, 0, 0, 0, 0], "each is small, the last are about changes, notifications and message ids");
-        assert_eq!(sweep.floor(), 2000, "up to which id nothing is left for certain");
+        assert_eq!(sweep.floor(), 2000, "all samples up to this ID are deleted");
         assert_eq!(count(&scratch, "sample").await, 2500);
 
         let swept = pass(&db, Sweep::new(Some(KEEP), Reach::Front, sweep.floor())).await;
@@ -317,7 +320,7 @@ on_each_engine! {
         assert_eq!(count(&scratch, "sample").await, 2000);
     }
 
-    async fn no_step_deletes_many_resources_at_once(scratch: Scratch) {
+    async fn each_step_deletes_a_bounded_number_of_resources(scratch: Scratch) {
         let db = scratch.open().await;
         let rows: Vec<String> = (0..1500).map(|id| format!("('r{id}')")).collect();
         insert(&scratch, "resource (resource_id)", &rows).await;
@@ -331,22 +334,22 @@ on_each_engine! {
         assert_eq!((most, all), (64, 1500));
     }
 
-    async fn ids_that_went_are_not_used_again_from_memory(scratch: Scratch) {
+    async fn deleted_ids_are_not_reused_from_the_cache(scratch: Scratch) {
         let one = scratch.open().await;
         let two = Database::open(&scratch.url).await.unwrap();
         one.store(&[reading("node-1", 1)]).await.unwrap();
         age(&scratch, OLD).await;
-        // The other one deletes what this one remembers, and SQLite gives its ids to something else.
+        // The second collector deletes rows that the first has cached, and SQLite reuses their IDs.
         assert_eq!(pass(&two, whole()).await.resources, 1);
         two.store(&[reading("node-2", 1)]).await.unwrap();
         add(&scratch, &[(OLD, 1)]).await;
-        // This one learns of it while it deletes a sample, which takes no id away itself.
+        // The first collector notices those writes while deleting a sample, which by itself frees no cached ID.
         let mut front = whole();
         assert_eq!(one.sweep(&mut front).await.unwrap().samples, 1);
         one.store(&[reading("node-1", 2)]).await.unwrap();
         assert_eq!(hosts(&scratch).await, expected_hosts([("node-1", 2), ("node-2", 1)]));
 
-        // And what it deleted itself, while nobody else wrote.
+        // The same must hold for rows that the first collector deletes itself, with no other writer.
         while count(&scratch, "sample").await > 0 {
             let all = Sweep::new(Some(Duration::ZERO), Reach::Whole, i64::MIN);
             pass(&one, all).await;
@@ -355,7 +358,7 @@ on_each_engine! {
         assert_eq!(hosts(&scratch).await, expected_hosts([("node-1", 3), ("node-3", 1)]));
     }
 
-    async fn two_collectors_that_delete_and_one_that_stores_do_each_other_no_harm(scratch: Scratch) {
+    async fn concurrent_retention_passes_and_writes_do_not_interfere(scratch: Scratch) {
         let storing = scratch.open().await;
         add(&scratch, &[(OLD, 20_000)]).await;
         let mut sweeps = Vec::new();
@@ -378,7 +381,7 @@ on_each_engine! {
         assert_eq!(numbers(&scratch, once).await, [3]);
     }
 
-    async fn a_pass_that_failed_goes_on_where_it_was(scratch: Scratch) {
+    async fn a_failed_pass_resumes_at_the_same_position(scratch: Scratch) {
         let db = scratch.open().await;
         add(&scratch, &[(OLD, 1500)]).await;
         let mut sweep = whole();
@@ -400,20 +403,20 @@ on_each_engine! {
 }
 
 mod long {
-    //! A day at a hundred hosts.
+    //! Simulates one day with a hundred hosts.
 
     use super::*;
 
     const HOSTS: u64 = 100;
-    /// Every so many seconds of the day are stored.
+    /// The simulated time between stored polls, in seconds.
     const STEP: i64 = 900;
     const STEPS: i64 = 24 * 3600 / STEP;
     /// Samples are kept for three hours.
     const KEPT_STEPS: i64 = 12;
-    /// What docs/reference/performance.md says that a sample costs, indexes included.
+    /// The size of a sample including indexes, as stated in docs/reference/performance.md.
     const SQLITE_SAMPLE_BYTES: i64 = 300;
     const MARIADB_SAMPLE_BYTES: i64 = 700;
-    /// What everything else may cost here: states, resources with their metadata, empty tables.
+    /// The allowance for everything else: states, resources with their metadata, and empty tables.
     const FIXED_BYTES: i64 = 4 << 20;
 
     /// The readings of one host in one round of the shipped pipeline: two gateways, five instances.
@@ -423,7 +426,7 @@ mod long {
         let mut put = |meter: &str, resource: String, metadata: Vec<(&str, String)>| {
             *seq += 1;
             let mut received = reading(&observer, *seq);
-            // As long as real ones.
+            // Use message IDs of realistic length.
             received.message_id = format!("{host:08x}-0000-4000-8000-{seq:012x}");
             received.meter.name = meter.to_owned();
             received.resource_id = resource;
@@ -448,17 +451,17 @@ mod long {
             }
         }
         for slot in 0..5 {
-            // One of them is replaced by another in each hour.
-            let life = if slot == 0 { step / 4 } else { 0 };
-            let uuid = format!("{host:08x}-{slot:04x}-4000-8000-{life:012x}");
+            // One instance is replaced every hour.
+            let generation = if slot == 0 { step / 4 } else { 0 };
+            let uuid = format!("{host:08x}-{slot:04x}-4000-8000-{generation:012x}");
             let mut metadata = tags();
-            metadata.push(("display_name", format!("instance-{slot}-{life}")));
+            metadata.push(("display_name", format!("instance-{slot}-{generation}")));
             put("instance.state", uuid, metadata);
         }
         all
     }
 
-    /// What the tables take up.
+    /// The size of the tables in bytes.
     async fn size(scratch: &Scratch) -> i64 {
         if scratch.is_sqlite() {
             let text = "SELECT page_count * page_size FROM pragma_page_count(), pragma_page_size()";
@@ -473,7 +476,7 @@ mod long {
     }
 
     on_each_engine! {
-        async fn a_compressed_day_at_a_hundred_hosts_stays_within_its_bound(scratch: Scratch) {
+        async fn a_simulated_day_of_a_hundred_hosts_stays_within_its_size_bound(scratch: Scratch) {
             let db = scratch.open().await;
             let mut seqs = vec![0; usize::try_from(HOSTS).unwrap()];
             let (mut floor, mut of_a_step) = (i64::MIN, 0);
@@ -486,7 +489,7 @@ mod long {
                 }
                 of_a_step = i64::try_from(batch.len()).unwrap();
                 assert_eq!(db.store(&batch).await.unwrap().stored, batch.len());
-                // The day ends now.
+                // Backdate the samples so that the simulated day ends now.
                 let ago = (STEPS - 1 - step) * STEP;
                 let at = moment(&scratch, ago);
                 let text = format!("UPDATE sample SET recorded_at = {at} WHERE id > {before}");
@@ -501,10 +504,10 @@ mod long {
             }
             let kept = count(&scratch, "sample").await;
             assert_eq!(kept, KEPT_STEPS * of_a_step);
-            // Of the five instances of a host four lived all day, of the fifth those of the last hours.
+            // Four of a host's five instances ran all day. Of the fifth slot, only the last hours' instances remain.
             let instances = "SELECT count(*) FROM resource WHERE resource_id LIKE '%-4000-%'";
-            let lives = 4 + KEPT_STEPS / 4;
-            let expected = lives * i64::try_from(HOSTS).unwrap();
+            let per_host = 4 + KEPT_STEPS / 4;
+            let expected = per_host * i64::try_from(HOSTS).unwrap();
             assert_eq!(numbers(&scratch, instances).await, [expected]);
             let (size, held) = (size(&scratch).await, kept + of_a_step);
             let sample = if scratch.is_sqlite() { SQLITE_SAMPLE_BYTES } else { MARIADB_SAMPLE_BYTES };

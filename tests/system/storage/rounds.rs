@@ -1,4 +1,4 @@
-//! States that come together share the row of their round. What the present shows must not depend on it.
+//! Checks that `ha_present` shows the same whether or not states that are polled together share a round's row.
 
 use std::sync::LazyLock;
 
@@ -22,23 +22,23 @@ const METERS: [&str; 9] = [
     "room.noise",
     "room.light",
 ];
-/// What the present says of a host, but for its name and when each reading was taken.
+/// Selects a host's current state, without its name and the readings' timestamps.
 const SHOWN: &str = "SELECT meter, value, since, rounds, epoch, seq, cluster, metadata, paths, \
      verdict, \
      round((SELECT now FROM ha_clock) - age * 1e6) FROM ha_present WHERE observer =";
 
-/// One look of a host, a reading for each meter.
+/// One poll of a host, with a reading for each meter.
 #[derive(Debug, Clone)]
-struct Look {
-    readings: Vec<Looked>,
-    /// Whether the collector is another one from here on, that remembers nothing.
+struct Poll {
+    readings: Vec<Delivery>,
+    /// Whether the collector restarts with an empty cache before this poll.
     is_restarted: bool,
-    /// Whether the batch goes on with the next look, as where the collector is behind.
-    goes_on: bool,
+    /// Whether the batch also includes the next poll, as when the collector lags.
+    shares_batch: bool,
 }
 
-/// A reading that comes, and says what it said before.
-const USUAL: Looked = Looked {
+/// A reading that is delivered normally with an unchanged value.
+const USUAL: Delivery = Delivery {
     volume: Some(1),
     is_lost: false,
     comes_twice: false,
@@ -46,61 +46,61 @@ const USUAL: Looked = Looked {
     is_last: false,
 };
 
-/// What becomes of one reading of a look.
+/// The value and delivery of one reading of a poll.
 #[derive(Debug, Clone, Copy)]
-struct Looked {
-    /// None: it wasn't made at all.
+struct Delivery {
+    /// None if the reading is not taken.
     volume: Option<u8>,
     is_lost: bool,
-    /// Whether another path brings it as well, at once.
+    /// Whether a duplicate arrives at the same time over another path.
     comes_twice: bool,
     is_moved_to_another_cluster: bool,
-    /// Whether the batch ends with it.
+    /// Whether the batch ends with this reading.
     is_last: bool,
 }
 
-fn looks() -> impl Strategy<Value = Vec<Look>> {
+fn polls() -> impl Strategy<Value = Vec<Poll>> {
     let rarely = || prop::bool::weighted(0.04);
     let volume = prop_oneof![1 => Just(None), 12 => Just(Some(1)), 2 => (0..3_u8).prop_map(Some)];
-    let looked = (volume, rarely(), rarely(), rarely(), rarely());
-    let looked = looked.prop_map(|(volume, is_lost, comes_twice, moved, is_last)| Looked {
+    let delivery = (volume, rarely(), rarely(), rarely(), rarely());
+    let delivery = delivery.prop_map(|(volume, is_lost, comes_twice, moved, is_last)| Delivery {
         volume,
         is_lost,
         comes_twice,
         is_moved_to_another_cluster: moved,
         is_last,
     });
-    let readings = prop::collection::vec(looked, METERS.len());
-    let look = (readings, rarely(), prop::bool::weighted(0.3));
-    let look = look.prop_map(|(readings, is_restarted, goes_on)| Look {
+    let readings = prop::collection::vec(delivery, METERS.len());
+    let poll = (readings, rarely(), prop::bool::weighted(0.3));
+    let poll = poll.prop_map(|(readings, is_restarted, shares_batch)| Poll {
         readings,
         is_restarted,
-        goes_on,
+        shares_batch,
     });
-    prop::collection::vec(look, 1..14)
+    prop::collection::vec(poll, 1..14)
 }
 
-/// The reading of a host, taken some microseconds apart from the others of its look where nothing is to be shared.
-fn reading(host: &str, look: i64, place: usize, seq: u64, looked: Looked) -> Received {
+/// Builds a reading. For the host `apart`, a poll's timestamps differ by microseconds, so that its states share no row.
+fn reading(host: &str, poll: i64, place: usize, seq: u64, delivery: Delivery) -> Received {
     static BEGAN: LazyLock<i64> = LazyLock::new(|| clock::utc().unix_micros());
-    let at = *BEGAN - 60 * SECOND + look * SECOND;
+    let at = *BEGAN - 60 * SECOND + poll * SECOND;
     let apart = match host {
         "apart" => i64::try_from(place).unwrap() + 1,
         _ => 0,
     };
-    let cluster = ["west", "east"][usize::from(looked.is_moved_to_another_cluster)];
+    let cluster = ["west", "east"][usize::from(delivery.is_moved_to_another_cluster)];
     let metadata = [
         ("cluster", Value::from(cluster)),
         ("interval", Value::from(1.0)),
     ];
-    let volume = looked.volume.map(f64::from);
+    let volume = delivery.volume.map(f64::from);
     Received {
         meter: ReceivedMeter {
             name: METERS[place].to_owned(),
             kind: None,
             unit: None,
         },
-        // What is measured is hardly ever the same twice.
+        // A measurement rarely repeats its value.
         volume: volume.map(|volume| match METERS[place] {
             "storage_gateway.rtt" => f64::from(u32::try_from(seq % 7).unwrap()),
             _ => volume,
@@ -119,34 +119,34 @@ async fn store(db: &Database, batch: &mut Vec<Received>) {
     }
 }
 
-async fn check(scratch: &Scratch, looks: Vec<Look>) {
+async fn check(scratch: &Scratch, polls: Vec<Poll>) {
     scratch.empty().await;
     let mut db = Database::open(&scratch.url).await.unwrap();
     let (mut seq, mut batch) = (0, Vec::new());
-    for (number, look) in (0..).zip(looks) {
-        if look.is_restarted {
+    for (number, poll) in (0..).zip(polls) {
+        if poll.is_restarted {
             store(&db, &mut batch).await;
             db = Database::open(&scratch.url).await.unwrap();
         }
-        for (place, looked) in look.readings.into_iter().enumerate() {
-            if looked.volume.is_none() {
+        for (place, delivery) in poll.readings.into_iter().enumerate() {
+            if delivery.volume.is_none() {
                 continue;
             }
             seq += 1;
             for host in ["apart", "together"] {
-                let reading = reading(host, number, place, seq, looked);
-                if looked.comes_twice {
+                let reading = reading(host, number, place, seq, delivery);
+                if delivery.comes_twice {
                     batch.push(by_path("other", reading.clone()));
                 }
-                if !looked.is_lost {
+                if !delivery.is_lost {
                     batch.push(reading);
                 }
             }
-            if looked.is_last {
+            if delivery.is_last {
                 store(&db, &mut batch).await;
             }
         }
-        if look.goes_on {
+        if poll.shares_batch {
             continue;
         }
         store(&db, &mut batch).await;
@@ -157,13 +157,13 @@ async fn check(scratch: &Scratch, looks: Vec<Look>) {
 }
 
 on_each_engine! {
-    async fn the_present_is_the_same_whoever_shares_a_row(scratch: Scratch) {
+    async fn current_state_is_the_same_with_and_without_shared_rows(scratch: Scratch) {
         scratch.open().await;
         let config = ProptestConfig { cases: 60, ..ProptestConfig::default() };
         tokio::task::block_in_place(|| {
             TestRunner::new(config)
-                .run(&looks(), |looks| {
-                    Handle::current().block_on(check(&scratch, looks));
+                .run(&polls(), |polls| {
+                    Handle::current().block_on(check(&scratch, polls));
                     Ok(())
                 })
                 .unwrap();
@@ -172,26 +172,26 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_round_without_a_change_is_one_row(scratch: Scratch) {
+    async fn an_unchanged_poll_writes_only_the_shared_row(scratch: Scratch) {
         let db = scratch.open().await;
-        let store = async |looks: std::ops::Range<i64>| {
-            let readings = looks.flat_map(|look| {
+        let store = async |polls: std::ops::Range<i64>| {
+            let readings = polls.flat_map(|poll| {
                 let numbers = (1..).zip([0, 1, 2, 3, 5]);
-                let first = 5 * u64::try_from(look).unwrap();
-                numbers.map(move |(n, place)| reading("n", look, place, first + n, USUAL))
+                let first = 5 * u64::try_from(poll).unwrap();
+                numbers.map(move |(n, place)| reading("n", poll, place, first + n, USUAL))
             });
             db.store(&readings.collect::<Vec<_>>()).await.unwrap();
         };
-        for look in 0..3 {
-            store(look..look + 1).await;
+        for poll in 0..3 {
+            store(poll..poll + 1).await;
         }
         let own = "SELECT meter, seq FROM ha_state ORDER BY seq";
         let written = scratch.look(own).await;
-        // Several rounds come with one batch where the database is slow.
-        for looks in [3..4, 4..6, 6..9] {
-            store(looks).await;
+        // A batch holds several polls when the database is slow.
+        for polls in [3..4, 4..6, 6..9] {
+            store(polls).await;
         }
-        assert_eq!(scratch.look(own).await, written, "only the round's row was");
+        assert_eq!(scratch.look(own).await, written, "only the round's row was written");
         assert_eq!(
             scratch.look("SELECT meter, rounds, seq FROM ha_present ORDER BY seq").await,
             [
@@ -206,11 +206,11 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn what_is_measured_is_shown_also_if_it_came_into_a_round_that_began_without_it(scratch: Scratch) {
+    async fn a_measurement_that_joins_an_existing_round_is_shown(scratch: Scratch) {
         let db = scratch.open().await;
-        for (look, places) in [(0, &[5][..]), (1, &[3, 5]), (2, &[3, 5])] {
-            let numbers = (1 + 10 * u64::try_from(look).unwrap()..).zip(places);
-            let readings = numbers.map(|(seq, place)| reading("n", look, *place, seq, USUAL));
+        for (poll, places) in [(0, &[5][..]), (1, &[3, 5]), (2, &[3, 5])] {
+            let numbers = (1 + 10 * u64::try_from(poll).unwrap()..).zip(places);
+            let readings = numbers.map(|(seq, place)| reading("n", poll, *place, seq, USUAL));
             db.store(&readings.collect::<Vec<_>>()).await.unwrap();
         }
         let measured = "SELECT value, seq FROM ha_present WHERE meter = 'storage_gateway.rtt'";
@@ -219,14 +219,14 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn readings_numbered_far_apart_are_shown_and_harm_nobody(scratch: Scratch) {
+    async fn readings_with_distant_sequence_numbers_are_shown_correctly(scratch: Scratch) {
         let db = scratch.open().await;
         let most = i64::MAX.unsigned_abs();
-        for look in 0..4 {
+        for poll in 0..4 {
             let numbers = [(0, 1), (1, most - 49), (5, most - 48)];
             let readings = numbers.map(|(place, first)| {
-                let seq = first + 10 * u64::try_from(look).unwrap();
-                reading("n", look, place, seq, USUAL)
+                let seq = first + 10 * u64::try_from(poll).unwrap();
+                reading("n", poll, place, seq, USUAL)
             });
             db.store(&readings).await.unwrap();
         }
@@ -241,9 +241,9 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_host_that_is_not_reached_in_time_costs_no_row_of_the_others_looked_at(scratch: Scratch) {
+    async fn a_late_probe_of_one_host_rewrites_no_other_hosts_row(scratch: Scratch) {
         let db = scratch.open().await;
-        let store = async |look: i64, hosts: &[&str]| {
+        let store = async |poll: i64, hosts: &[&str]| {
             let readings = (1..).zip(hosts).map(|(n, host)| Received {
                 resource_id: (*host).to_owned(),
                 meter: ReceivedMeter {
@@ -251,12 +251,12 @@ on_each_engine! {
                     kind: None,
                     unit: None,
                 },
-                ..reading("n", look, 0, 10 * u64::try_from(look).unwrap() + n, USUAL)
+                ..reading("n", poll, 0, 10 * u64::try_from(poll).unwrap() + n, USUAL)
             });
             db.store(&readings.collect::<Vec<_>>()).await.unwrap();
         };
-        for look in 0..3 {
-            store(look, &["a", "b", "c"]).await;
+        for poll in 0..3 {
+            store(poll, &["a", "b", "c"]).await;
         }
         let own = "SELECT resource_id, seq FROM ha_state ORDER BY resource_id";
         let written = scratch.look(own).await;

@@ -22,11 +22,11 @@ const TIMEOUT: i64 = 3 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// Its network drops everything.
+    /// The collector's network drops everything.
     CutOff,
-    /// Its process is stopped, and later reads what arrived meanwhile.
+    /// The collector is suspended, and later reads what arrived meanwhile.
     Paused,
-    /// Its process is killed and restarted.
+    /// The collector is killed and restarted.
     Down,
 }
 
@@ -91,7 +91,7 @@ impl Collector {
         faults.all(|(fault, _)| fault.end <= steps.start || fault.start >= steps.end)
     }
 
-    /// Whether it has been healthy throughout, with a reading from a living host in every second.
+    /// Whether the collector was healthy throughout, with a reading from a live host in every second.
     fn was_listening(&self, steps: Range<i64>) -> bool {
         let has_arrival = |from| {
             let mut arrivals = self.arrivals.iter();
@@ -266,12 +266,12 @@ async fn run_seeds(scratch: Scratch, seeds: Range<u8>) {
 }
 
 #[tokio::test]
-async fn received_hosts_are_never_silent_and_dead_ones_stay_so_on_sqlite() {
+async fn only_unreceived_hosts_are_reported_silent_on_sqlite() {
     run_seeds(Scratch::sqlite(), 0..4).await;
 }
 
 #[tokio::test]
-async fn received_hosts_are_never_silent_and_dead_ones_stay_so_on_mariadb() {
+async fn only_unreceived_hosts_are_reported_silent_on_mariadb() {
     run_seeds(Scratch::mariadb(), 1..3).await;
 }
 

@@ -1,4 +1,4 @@
-//! A collector's handling of outdated databases and of messages in the format of release 3bc7489.
+//! A collector's handling of outdated databases and of messages in the format of release 0.1.
 
 use ceilometer_ha::model::{Reading, Secret};
 use ceilometer_ha::wire::{self, Signing, msgpack, proof, signature};

@@ -212,7 +212,7 @@ on_each_engine! {
         }
     }
 
-    async fn colliding_version_numbers_are_told_apart(scratch: Scratch) {
+    async fn colliding_version_numbers_are_distinguished(scratch: Scratch) {
         let mut scratch = scratch;
         let fresh = fresh_schema(&scratch).await;
         let to_2 = "DELETE FROM ha_schema WHERE version = 3; DROP TABLE ha_host_key;
@@ -233,7 +233,7 @@ on_each_engine! {
             content.assert_kept(&scratch, downgrade).await;
         }
 
-        // What 3bc7489's dbsync adds to a migrated database.
+        // The row that the dbsync of release 0.1 adds to a migrated database.
         let stray = "INSERT INTO ha_schema VALUES (3, 'keys that hosts prove themselves by, and retired epochs', 0)";
         let content = Content::read(&scratch).await;
         scratch.run(stray).await;

@@ -69,7 +69,7 @@ fn wait_for_storage(scratch: &Scratch, expected: &[&str]) {
     wait_for_rows(scratch, query, expected);
 }
 
-/// Upgrades the collector of a 3bc7489 installation, then its agent, then rolls the agent back.
+/// Upgrades the collector of a release 0.1 installation, then its agent, then rolls the agent back.
 fn upgrade_from_3bc7489(
     scratch: &Scratch,
     site: &Site,

@@ -48,7 +48,7 @@ impl MysqlSession {
             }
             result => result,
         };
-        self.migration_lock = Some(self.judged(lock)?);
+        self.migration_lock = Some(self.record_result(lock)?);
         Ok(())
     }
 

@@ -29,30 +29,28 @@ use crate::config::{Connection, Endpoint, MysqlConnection, TlsMode};
 use crate::model::Secret;
 use crate::storage::error::{StoreError, StoreErrorKind};
 
-/// How long a server may take to let us in. Then the next one is tried.
+/// The timeout for connecting and logging in, after which the next server is tried.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a server may take for one statement. One that takes longer hangs, or its disk does: the
-/// connection is given up, and so is what was done of its transaction.
+/// The timeout for one statement. A server that exceeds it is assumed to hang, or its disk is. The connection is
+/// dropped, along with its open transaction.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(10);
 
-/// How long a server may take for one statement that changes a table. A table of some hundred million
-/// rows takes hours to be copied.
+/// The timeout for one DDL statement. Copying a table with hundreds of millions of rows takes hours.
 const MIGRATION_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
-/// How long closing may take.
+/// The timeout for closing a connection.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 
-/// How many seconds a statement waits for another collector's turn. It is well below
-/// [`STATEMENT_LIMIT`], so that the server says what it waited for.
+/// How many seconds a statement waits for another collector's lock. It is well below [`STATEMENT_LIMIT`], so that the
+/// server reports a lock timeout first.
 const LOCK_SECONDS: u32 = 3;
 
-/// How many seconds a transaction may be idle before the server ends it. A batch goes from statement
-/// to statement within milliseconds; only a collector that was stopped is slower, and it must not hold
-/// the other one up.
+/// How many seconds a transaction may be idle before the server ends it. A batch's statements follow each other within
+/// milliseconds. Only a suspended collector is slower, and it must not block the others.
 const IDLE_SECONDS_MAX: u32 = 5;
 
-/// How many prepared statements a connection keeps: more than there are texts.
+/// The size of the prepared statement cache, which exceeds the number of distinct statements.
 const STATEMENTS_MAX: usize = 256;
 
 /// A connection idle for longer is pinged before use, since a server or proxy may have closed it.
@@ -62,55 +60,55 @@ const PING_AFTER: Duration = Duration::from_secs(2);
 /// `ER_ACCESS_DENIED_ERROR`.
 const ACCESS_DENIED: u16 = 1045;
 
-/// Errors that say that a database is not there, or not for this user.
+/// Errors for a database that does not exist or that the user may not access.
 const NO_DATABASE: [u16; 2] = [1044, 1049];
 
-/// Errors after which another server may do better: read-only, no part of its cluster, shutting down.
-const ELSEWHERE: [u16; 5] = [1047, 1053, 1290, 1792, 1836];
+/// Errors that call for failover to another server: read-only, cut off from its cluster, or shutting down.
+const FAILOVER_ERRORS: [u16; 5] = [1047, 1053, 1290, 1792, 1836];
 
-/// Errors about what was made by a run that didn't get to its end: the table, column or index is there.
-const THERE_ALREADY: [u16; 3] = [1050, 1060, 1061];
+/// Errors for a table, column or index that already exists, as after an interrupted migration.
+const ALREADY_EXISTS: [u16; 3] = [1050, 1060, 1061];
 
-/// Stands in our tables' texts for a collation of whole UTF-8 that compares bytes, blanks at the end
-/// included. Each engine has a name of its own for it.
+/// The placeholder in DDL for a binary `utf8mb4` collation in which trailing spaces are significant. MySQL and MariaDB
+/// name it differently.
 const COLLATION: &str = "OUR_COLLATION";
 
-/// The servers of a database, and which of them was good last.
+/// The servers of a database, and the index of the one to try first.
 #[derive(Debug, Clone)]
 pub(crate) struct MysqlServers {
     connection: Arc<MysqlConnection>,
-    good: Arc<AtomicUsize>,
+    preferred: Arc<AtomicUsize>,
 }
 
 impl MysqlServers {
     pub(super) fn new(connection: MysqlConnection) -> Self {
         MysqlServers {
             connection: Arc::new(connection),
-            good: Arc::default(),
+            preferred: Arc::default(),
         }
     }
 
-    /// Its name for people, without a password.
+    /// The database's display name, without the password.
     pub(super) fn shown(&self) -> String {
         Connection::Mysql((*self.connection).clone()).to_string()
     }
 
-    /// Connects to the server that was good last, or to the next one that is; none that only reads
-    /// is good for anything but reading. Of their errors the first that somebody has to mend is given, or the last one.
+    /// Connects to the last working server, or else to the next one that works. Read-only servers are accepted only for
+    /// reading. If all fail, returns the first permanent error, or else the last error.
     pub(super) async fn connect(&self, access: Access) -> Result<MysqlSession, StoreError> {
         let endpoints = self.connection.endpoints.iter().enumerate();
-        let first = self.good.load(Ordering::Relaxed);
+        let first = self.preferred.load(Ordering::Relaxed);
         let in_turn = endpoints.clone().skip(first).chain(endpoints.take(first));
         let mut failure: Option<StoreError> = None;
         for (index, endpoint) in in_turn {
             match self.connect_to(index, endpoint, access).await {
                 Ok(session) => {
-                    self.good.store(index, Ordering::Relaxed);
+                    self.preferred.store(index, Ordering::Relaxed);
                     return Ok(session);
                 }
                 Err(error) => {
-                    let to_mend = failure.filter(|error| error.kind() == StoreErrorKind::Lasting);
-                    failure = Some(to_mend.unwrap_or(error));
+                    let permanent = failure.filter(|error| error.kind() == StoreErrorKind::Lasting);
+                    failure = Some(permanent.unwrap_or(error));
                 }
             }
         }
@@ -125,12 +123,12 @@ impl MysqlServers {
     ) -> Result<MysqlSession, StoreError> {
         let connecting = async {
             let mut conn = self.log_in(endpoint).await?;
-            let look = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
-            let row = look.fetch_one(&mut conn).await?;
+            let query = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
+            let row = query.fetch_one(&mut conn).await?;
             let is_mariadb = row.try_get_unchecked::<i64, _>(0)? != 0;
             // A number, except on MariaDB 12: OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
             let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
-            let cluster = ClusterNode::look(&mut conn).await?;
+            let cluster = ClusterNode::detect(&mut conn).await?;
             let settings = raw_sql(AssertSqlSafe(settings(access, is_mariadb, cluster)));
             settings.execute(&mut conn).await?;
             Ok((conn, is_mariadb, is_read_only, cluster))
@@ -144,7 +142,7 @@ impl MysqlServers {
         if is_read_only && access != Access::Read {
             return Err(StoreError::ReadOnlyServer(endpoint.to_string()));
         }
-        // What no other session is called. It needn't be unguessable.
+        // The session's name must be unique, but need not be unpredictable.
         let name = || RandomState::new().build_hasher().finish();
         Ok(MysqlSession {
             conn,
@@ -211,7 +209,7 @@ impl MysqlServers {
             .username(user)
             .database(database)
             .statement_cache_capacity(STATEMENTS_MAX)
-            // Ours are said below, all in one place.
+            // Disable sqlx's session settings; `settings` defines all of them in one place.
             .pipes_as_concat(false)
             .no_engine_substitution(false)
             .set_names(false)
@@ -240,22 +238,22 @@ impl MysqlServers {
     }
 }
 
-/// What a server is in a Galera cluster.
+/// A server's status in a Galera cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClusterNode {
-    /// It is in none.
+    /// The server is not a cluster node.
     None,
-    /// It belongs to the majority, and has what the others have.
+    /// The node belongs to the primary component and is synchronized.
     Ready,
-    /// It was cut off, or is still getting the state of the others. It lets everybody in, and refuses what they ask.
+    /// The node is cut off or still receiving a state transfer. It accepts logins but rejects queries.
     Outside,
 }
 
 impl ClusterNode {
-    async fn look(conn: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
-        // These answer in any state, and MySQL knows neither.
-        let look = "SHOW GLOBAL VARIABLES LIKE 'wsrep_on'; SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
-        let rows = raw_sql(look).fetch_all(conn).await?;
+    async fn detect(conn: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
+        // These statements work in any node state, and return no rows on plain MySQL.
+        let query = "SHOW GLOBAL VARIABLES LIKE 'wsrep_on'; SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
+        let rows = raw_sql(query).fetch_all(conn).await?;
         let answers = rows.iter().map(|row| row.try_get_unchecked::<String, _>(1));
         let answers: Vec<String> = answers.collect::<Result<_, _>>()?;
         Ok(
@@ -268,17 +266,17 @@ impl ClusterNode {
     }
 }
 
-/// What a session must be like, whatever the server's own settings are.
+/// The statements that configure a session, regardless of the server's defaults.
 fn settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
     let collation = collation(is_mariadb);
-    // A writer sees what the one before it has committed. A reader sees one moment.
+    // A writer must see the previous writer's commits. A reader needs a consistent snapshot.
     let isolation = match access {
         Access::Read => "REPEATABLE READ",
         Access::Migrate | Access::Write => "READ COMMITTED",
     };
     let idle = match access {
         Access::Write if is_mariadb => format!(", idle_transaction_timeout = {IDLE_SECONDS_MAX}"),
-        // A node that is behind the others answers when it has caught up.
+        // Make a lagging node catch up before it answers.
         Access::Read if cluster == ClusterNode::Ready => ", wsrep_sync_wait = 1".to_owned(),
         Access::Migrate | Access::Write | Access::Read => String::new(),
     };
@@ -291,7 +289,7 @@ fn settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
     )
 }
 
-/// Waits for a server, but not for ever.
+/// Applies a timeout to a database call.
 async fn within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, sqlx::Error>>,
@@ -313,7 +311,8 @@ fn number(error: &sqlx::Error) -> Option<u16> {
     Some(refused.number())
 }
 
-/// The collation that [`COLLATION`] stands for. Sessions speak in it too, so that values are compared as our columns are.
+/// The collation that [`COLLATION`] stands for. Sessions use it too, so that parameters compare like the `ha_*`
+/// columns.
 fn collation(is_mariadb: bool) -> &'static str {
     if is_mariadb {
         "utf8mb4_nopad_bin"
@@ -328,19 +327,19 @@ pub(crate) struct MysqlSession {
     conn: MySqlConnection,
     access: Access,
     is_mariadb: bool,
-    /// Whether nothing more can be expected of it.
+    /// Whether the connection is unusable.
     is_broken: bool,
-    /// What it is called in `ha_writer`.
+    /// The session's name in `ha_writer`.
     name: String,
-    /// How many transactions it has begun to write.
+    /// The number of write transactions that the session has begun.
     turn: u64,
-    /// The turn that it last committed, if it knows.
+    /// The number of the last committed write transaction, if known.
     written: Option<u64>,
-    /// When its last statement finished.
+    /// When the last statement finished.
     used_at: Instant,
     migration_lock: Option<MigrationLock>,
     servers: MysqlServers,
-    /// The server that it is connected to.
+    /// The connected server.
     endpoint: Endpoint,
     /// The index of the server to try first if this one hangs.
     next: usize,
@@ -353,18 +352,18 @@ impl MysqlSession {
             return true;
         }
         let result = within(CONNECT_LIMIT, self.conn.ping()).await;
-        self.judged(result).is_ok()
+        self.record_result(result).is_ok()
     }
 
     pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
         match self.access {
             Access::Migrate => self.lock_migration().await.map(|()| true),
-            Access::Write | Access::Read => self.take_turn().await,
+            Access::Write | Access::Read => self.lock_writer().await,
         }
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
-        // Without an answer nobody knows whose turn it was last.
+        // If the commit gets no reply, its outcome is unknown.
         self.written = None;
         if self.access == Access::Migrate {
             return self.unlock_migration().await;
@@ -389,15 +388,15 @@ impl MysqlSession {
         let query = sqlx::query_with(text, arguments::<MySql>(values)?);
         let limit = self.limit();
         let result = within(limit, query.execute(&mut self.conn)).await;
-        let done = self.judged(result)?;
+        let done = self.record_result(result)?;
         Ok(SqlDone {
             changed: done.rows_affected(),
             last_id: i64::try_from(done.last_insert_id()).unwrap_or(i64::MAX),
         })
     }
 
-    /// Runs statements without values. Those that make or change tables are run one by one; what a run that was ended
-    /// midway has made already is left as it is.
+    /// Runs statements without parameters. In a migration they run one by one, and objects that an interrupted run
+    /// already created are skipped.
     pub(super) async fn run_all(&mut self, texts: &str) -> Result<(), sqlx::Error> {
         if self.access != Access::Migrate {
             return self.run_text(AssertSqlSafe(texts)).await;
@@ -406,15 +405,15 @@ impl MysqlSession {
         let texts = texts.split(";\n").map(str::trim);
         for text in texts.filter(|text| !text.is_empty()) {
             match self.run_text(AssertSqlSafe(text.to_owned())).await {
-                Err(error) if number(&error).is_some_and(|it| THERE_ALREADY.contains(&it)) => {}
+                Err(error) if number(&error).is_some_and(|it| ALREADY_EXISTS.contains(&it)) => {}
                 result => result?,
             }
         }
         Ok(())
     }
 
-    /// Reads each row as it comes, as with SQLite.
-    pub(super) async fn ask<T>(
+    /// Converts each row as it arrives, to bound memory use.
+    pub(super) async fn fetch_all<T>(
         &mut self,
         text: SqlStr,
         values: Vec<SqlValue>,
@@ -424,7 +423,7 @@ impl MysqlSession {
         let limit = self.limit();
         let rows = query.fetch(&mut self.conn);
         let result = within(limit, rows.map_ok(|row| read(&row)).try_collect()).await;
-        self.judged(result)
+        self.record_result(result)
     }
 
     pub(super) async fn close(self) {
@@ -438,14 +437,14 @@ impl MysqlSession {
         }
     }
 
-    /// Gives the connection up after what a server doesn't say of a single statement.
-    fn judged<T>(&mut self, result: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
+    /// Marks the connection as broken after an error that is not specific to one statement.
+    fn record_result<T>(&mut self, result: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
         self.used_at = clock::now();
         if let Err(error) = &result {
-            self.is_broken |= number(error).is_none_or(|number| ELSEWHERE.contains(&number));
+            self.is_broken |= number(error).is_none_or(|number| FAILOVER_ERRORS.contains(&number));
             if matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut) {
-                // It may let us in again and hang again.
-                self.servers.good.store(self.next, Ordering::Relaxed);
+                // The server might accept a new connection and hang again, so try the next one first.
+                self.servers.preferred.store(self.next, Ordering::Relaxed);
             }
         }
         result
@@ -454,12 +453,13 @@ impl MysqlSession {
     async fn run_text(&mut self, texts: impl SqlSafeStr) -> Result<(), sqlx::Error> {
         let limit = self.limit();
         let result = within(limit, raw_sql(texts).execute(&mut self.conn)).await;
-        self.judged(result).map(|_| ())
+        self.record_result(result).map(|_| ())
     }
 
-    /// Waits for the other collectors, and writes down who has the turn. The text differs each time, so
-    /// that a Galera cluster sees a conflict where two of its nodes are written to at once.
-    async fn take_turn(&mut self) -> Result<bool, sqlx::Error> {
+    /// Begins a transaction, locks `ha_writer` and records this session as the writer. Returns whether another session
+    /// has written since. The stored value differs each time, so that Galera detects concurrent writes on two nodes as
+    /// a conflict.
+    async fn lock_writer(&mut self) -> Result<bool, sqlx::Error> {
         let written = self.written.map(|turn| format!("{} {turn}", self.name));
         self.turn += 1;
         let start = self.start_transaction();
@@ -470,7 +470,7 @@ impl MysqlSession {
         );
         let work = raw_sql(AssertSqlSafe(texts)).fetch_one(&mut self.conn);
         let result = within(STATEMENT_LIMIT, work).await;
-        let last: String = self.judged(result)?.try_get_unchecked(0)?;
+        let last: String = self.record_result(result)?.try_get_unchecked(0)?;
         Ok(written != Some(last))
     }
 
