@@ -1,6 +1,6 @@
 //! `compute-ha events`: lists state changes and Nova notifications in a time range.
 
-use super::ask;
+use super::with_database;
 use crate::clock;
 use crate::model::{Resolved, parse_time_range};
 use crate::program::format::{self, Format};
@@ -9,7 +9,7 @@ use crate::status::i18n::Language;
 use crate::status::{self, DetailedEvent};
 use crate::storage::{Database, StoreError};
 
-/// What is asked for.
+/// The arguments of `compute-ha events`.
 #[derive(Debug, clap::Args)]
 pub struct EventsArgs {
     /// Start of the range: a time such as "2026-03-01 02:00" (UTC unless it has an offset), yesterday, or an age such
@@ -30,19 +30,19 @@ pub struct EventsArgs {
     format: Format,
 }
 
-/// Checks that a text means a moment.
+/// Checks the syntax of a time argument.
 fn time(text: &str) -> Result<String, String> {
     parse_time_range(text, text, clock::utc()).map(|_| text.to_owned())
 }
 
-/// Shows them, the newest first.
+/// Prints the events, newest first.
 pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     let doing = "reading events";
     parse_time_range(&args.since, &args.until, clock::utc())
         .map_err(|why| DaemonError::failed(doing, why))?;
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
-        let read = ask(doing, database, async |database| read(database, args).await);
+        let read = with_database(doing, database, async |database| read(database, args).await);
         let events = (read.await?).map_err(|why| DaemonError::failed(doing, why))?;
         output::write(&format::text(args.format, &events, |options| {
             let events = Vec::from_iter(events.iter().map(|one| one.event.clone()));
@@ -51,14 +51,14 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     })
 }
 
-/// The events, or why the host name is not usable.
+/// Reads the events. The inner error reports an unknown or ambiguous host name.
 async fn read(
     database: &Database,
     args: &EventsArgs,
 ) -> Result<Result<Vec<DetailedEvent>, String>, StoreError> {
     let status = database.status().await?;
-    let stretch = parse_time_range(&args.since, &args.until, status.now);
-    let stretch = stretch.unwrap_or((status.now, status.now));
+    let range = parse_time_range(&args.since, &args.until, status.now);
+    let range = range.unwrap_or((status.now, status.now));
     let host = match args
         .host
         .as_deref()
@@ -68,10 +68,10 @@ async fn read(
         Ok(host) => host,
         Err(why) => return Ok(Err(why)),
     };
-    let changes = database.changes(stretch, host).await?;
-    let notifications = database.notifications(stretch).await?;
-    let events = status::events(&status, stretch, host, &changes, &notifications);
-    let events = status::with_details(Language::English, &status, events, &changes, stretch.1);
+    let changes = database.changes(range, host).await?;
+    let notifications = database.notifications(range).await?;
+    let events = status::events(&status, range, host, &changes, &notifications);
+    let events = status::with_details(Language::English, &status, events, &changes, range.1);
     let unknown = host.filter(|host| status.resolve(host) == Resolved::Unknown);
     Ok(match unknown {
         Some(host) if events.is_empty() => Err(format!("unknown host {host}")),

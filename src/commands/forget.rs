@@ -1,11 +1,11 @@
 //! `compute-ha forget`: removes a decommissioned host's current state.
 
-use super::{ask, log, unknown_host};
+use super::{log, unknown_host, with_database};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::text::{age, printable};
 use crate::storage::{Database, ForgetOptions, Forgetting};
 
-/// Whom to forget, and how.
+/// The arguments of `compute-ha forget`.
 #[derive(Debug, clap::Args)]
 pub struct ForgetArgs {
     /// Host name, as shown by `compute-ha status`
@@ -20,7 +20,7 @@ pub struct ForgetArgs {
     dry_run: bool,
 }
 
-/// Forgets it, or says why not: then the exit code is 1.
+/// Removes the host. If the removal is refused, prints the reason and exits with code 1.
 pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
     let (host, shown) = (&args.host, printable(&args.host));
     let options = ForgetOptions {
@@ -30,7 +30,7 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
     let what = format!("removing host {shown}");
     super::run(config, async |settings| {
         let database = Database::open(&settings.database.connection);
-        let outcome = ask(&what, database, async |database| {
+        let outcome = with_database(&what, database, async |database| {
             database.forget(host, options).await
         });
         let forgotten = match outcome.await? {
@@ -39,12 +39,12 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
                 observer,
                 age_seconds,
             } => {
-                let why = heard_lately(host, &observer, age_seconds);
+                let why = recently_seen_message(host, &observer, age_seconds);
                 return Err(DaemonError::failed(what, why));
             }
             Forgetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
         };
-        let words = format!(
+        let summary = format!(
             "{} states reported by it, {} reported by other hosts, {} delivery paths, {} polling rounds; \
              last seen {} ago. History is kept",
             forgotten.states,
@@ -54,16 +54,16 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
             age(forgotten.last_heard_seconds)
         );
         if args.dry_run {
-            return output::say!("would remove {shown}: {words}");
+            return output::say!("would remove {shown}: {summary}");
         }
         log(settings, || {
-            tracing::warn!(host, "host removed: {words}");
+            tracing::warn!(host, "host removed: {summary}");
         })?;
-        output::say!("removed {shown}: {words}")
+        output::say!("removed {shown}: {summary}")
     })
 }
 
-fn heard_lately(host: &str, observer: &str, age_seconds: f64) -> String {
+fn recently_seen_message(host: &str, observer: &str, age_seconds: f64) -> String {
     let age = age(age_seconds);
     if observer == host {
         return format!(

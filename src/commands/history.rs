@@ -3,13 +3,13 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use super::ask;
+use super::with_database;
 use crate::clock;
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::query::{self, Answer, Column, Comparison, Condition, Field, Filter, Format, Row};
 use crate::storage::{Database, Resources, Samples, StoreError};
 
-/// What every question has.
+/// The arguments common to all history queries.
 #[derive(Debug, clap::Args)]
 pub struct Question {
     /// Filter of the form FIELD OP VALUE; separate conditions with semicolons, and all must match. Fields:
@@ -28,7 +28,7 @@ fn filter(text: &str) -> Result<Filter, query::QueryError> {
     Filter::parse_at(text, Some(clock::utc()))
 }
 
-/// `samples`
+/// The arguments of `compute-ha samples`.
 #[derive(Debug, clap::Args)]
 pub struct SamplesArgs {
     #[command(flatten)]
@@ -43,7 +43,7 @@ pub struct SamplesArgs {
     limit: u64,
 }
 
-/// `meters` and `resources`
+/// The arguments of `compute-ha meters` and `compute-ha resources`.
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub struct ListArgs {
     limit: Option<u64>,
 }
 
-/// `statistics`
+/// The arguments of `compute-ha statistics`.
 #[derive(Debug, clap::Args)]
 pub struct StatisticsArgs {
     #[command(flatten)]
@@ -75,7 +75,10 @@ pub struct StatisticsArgs {
 
 /// Shows samples.
 pub fn samples(config: &ConfigArgs, args: SamplesArgs) -> Result<(), DaemonError> {
-    let (question, mut page) = (args.question.of(args.meter), Samples::newest(args.limit));
+    let (question, mut page) = (
+        args.question.for_meter(args.meter),
+        Samples::newest(args.limit),
+    );
     question.show(config, query::SAMPLES, Some(args.limit), async |database| {
         let rows = database.samples(&question.query, &mut page).await?;
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
@@ -100,11 +103,11 @@ pub fn resources(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError
 
 /// Shows statistics of a meter.
 pub fn statistics(config: &ConfigArgs, args: StatisticsArgs) -> Result<(), DaemonError> {
-    let question = args.question.of(Some(args.meter));
+    let question = args.question.for_meter(Some(args.meter));
     let period = (args.period > 0).then(|| Duration::from_secs(args.period.into()));
-    let mut is_over = false;
+    let mut is_done = false;
     question.show(config, query::STATISTICS, None, async |database| {
-        if std::mem::replace(&mut is_over, true) {
+        if std::mem::replace(&mut is_done, true) {
             return Ok(None);
         }
         let rows = database.statistics(&question.query, period, &args.groupby);
@@ -113,14 +116,14 @@ pub fn statistics(config: &ConfigArgs, args: StatisticsArgs) -> Result<(), Daemo
 }
 
 impl Question {
-    /// The same about this meter alone, if there is one.
-    fn of(mut self, meter: Option<String>) -> Self {
+    /// Restricts the query to `meter`, if one is given.
+    fn for_meter(mut self, meter: Option<String>) -> Self {
         let condition = meter.map(|meter| Condition::Text(Field::Meter, Comparison::Equal, meter));
         self.query.conditions.extend(condition);
         self
     }
 
-    /// Shows page after page on stdout, until there is none or enough is shown.
+    /// Prints result pages to stdout until they are exhausted or `limit` rows are printed.
     fn show(
         &self,
         config: &ConfigArgs,
@@ -132,14 +135,14 @@ impl Question {
             let mut answer = Answer::new(self.format, columns, io::stdout().is_terminal());
             let mut left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
             let database = Database::open_read_only(&settings.database.connection);
-            let shown = ask("reading history", database, async |database| {
+            let shown = with_database("reading history", database, async |database| {
                 while left > 0
                     && let Some(mut rows) = next_page(database).await?
                 {
                     rows.truncate(left);
                     left -= rows.len();
-                    if let Err(unread) = output::write(&answer.rows(&rows)) {
-                        return Ok(Err(unread));
+                    if let Err(error) = output::write(&answer.rows(&rows)) {
+                        return Ok(Err(error));
                     }
                 }
                 Ok(output::write(&answer.end()))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::{ask, log};
+use super::{log, with_database};
 use crate::config::Settings;
 use crate::model::is_host_name;
 use crate::program::format::{Format, answer};
@@ -15,7 +15,7 @@ use crate::status::text::{age, printable};
 use crate::storage::{Database, HostKeyUse, key_users};
 use crate::wire::keys::{KeyRing, master_line, retired_line};
 
-/// What is done with keys.
+/// The subcommands of `compute-ha key`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Print a host's key, to be stored in its [publisher] host_key_file
@@ -47,7 +47,7 @@ pub enum Command {
     },
 }
 
-/// Does it.
+/// Runs a `compute-ha key` subcommand.
 pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let Some(path) = settings.collector.trust.host_keys_file.as_deref() else {
@@ -59,7 +59,8 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             Command::Rotate => rotate(settings, path),
             Command::Retire { number, host } => {
                 retire(settings, path, *number, host.as_deref())?;
-                // What isn't known here `compute-ha doctor` tells on a collector.
+                // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any
+                // rejected readings.
                 let users = uses(settings).await.map(key_users).unwrap_or_default();
                 let mut users = users.get(number).cloned().unwrap_or_default();
                 users.retain(|user| host.as_ref().is_none_or(|host| host == user));
@@ -73,23 +74,23 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             }
             Command::List { format } => {
                 let ring = keys::ring(path)?;
-                let listed = Listed::of(&ring, &uses(settings).await?);
+                let listed = KeyListing::of(&ring, &uses(settings).await?);
                 answer(*format, &listed, |_| listed.table())
             }
         }
     })
 }
 
-/// Which keys hosts used.
+/// Reads from the database which keys each host has used.
 async fn uses(settings: &Settings) -> Result<Vec<HostKeyUse>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     let read = async |database: &Database| database.host_key_uses().await;
-    ask("reading key usage", database, read).await
+    with_database("reading key usage", database, read).await
 }
 
 fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> {
     let failed = |why| DaemonError::failed(format!("issuing a key for {}", printable(host)), why);
-    // A keys file has blanks between its words.
+    // Fields in the keys file are separated by spaces, and `#` starts a comment.
     if host.starts_with('#') || host.contains(' ') || !is_host_name(host) {
         return Err(failed("invalid host name"));
     }
@@ -99,7 +100,7 @@ fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> 
     let Some(file) = to else {
         return output::write(&key.issued());
     };
-    key_files::write_host_key(file, &key).map_err(|error| not_written(file, error))?;
+    key_files::write_host_key(file, &key).map_err(|error| write_error(file, error))?;
     let (number, host, file) = (key.number(), printable(host), file.display());
     output::say!("wrote key {number} for {host} to {file}")
 }
@@ -114,7 +115,7 @@ fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
     let secret =
         secret::random().map_err(|error| DaemonError::failed("reading random bytes", error))?;
     key_files::append(path, &master_line(number, &secret))
-        .map_err(|error| not_written(path, error))?;
+        .map_err(|error| write_error(path, error))?;
     log(settings, || {
         tracing::warn!("host keys changed: master key {number} added");
     })?;
@@ -132,9 +133,9 @@ fn retire(
     let of = host.map_or_else(String::new, |host| format!(" of {}", printable(host)));
     let failed = |why| DaemonError::failed(format!("retiring key {number}{of}"), why);
     let ring = keys::ring(path)?;
-    let is_it = |of: &str, known| known == number && host.is_none_or(|host| host == of);
+    let is_match = |of: &str, known| known == number && host.is_none_or(|host| host == of);
     let is_known = ring.masters().any(|(known, _)| known == number)
-        || ring.keys().any(|(of, known)| is_it(of, known));
+        || ring.keys().any(|(of, known)| is_match(of, known));
     if !is_known {
         return Err(failed("the keys file has no key with that number"));
     }
@@ -150,35 +151,35 @@ fn retire(
         ));
     }
     key_files::append(path, &retired_line(number, host))
-        .map_err(|error| not_written(path, error))?;
+        .map_err(|error| write_error(path, error))?;
     log(settings, || {
         tracing::warn!("host keys changed: key {number}{of} retired");
     })?;
     output::say!("retired key {number}{of}; it stays valid until every collector has reloaded")
 }
 
-fn not_written(path: &Path, error: io::Error) -> DaemonError {
+fn write_error(path: &Path, error: io::Error) -> DaemonError {
     DaemonError::failed(format!("writing {}", path.display()), error)
 }
 
-/// What is known of keys, without the keys. Its fields are a contract.
+/// The output of `compute-ha key list`, without key material. The JSON field names are a stable interface.
 #[derive(Debug, Serialize)]
-struct Listed {
+struct KeyListing {
     keys: Vec<ListedKey>,
     hosts: Vec<ListedUse>,
 }
 
-/// A number that the keys file has, or that a host used.
+/// A key number in the keys file.
 #[derive(Debug, Serialize)]
 struct ListedKey {
     number: u32,
     is_master: bool,
     is_retired: bool,
-    /// Hosts that have a line of their own.
+    /// Hosts with an individual key of this number in the keys file.
     hosts: BTreeSet<String>,
 }
 
-/// That a host used a key.
+/// A host's use of one key.
 #[derive(Debug, Serialize)]
 struct ListedUse {
     host: String,
@@ -188,7 +189,7 @@ struct ListedUse {
     last_used_seconds_ago: f64,
 }
 
-impl Listed {
+impl KeyListing {
     fn of(ring: &KeyRing, uses: &[HostKeyUse]) -> Self {
         let mut keys: BTreeMap<u32, ListedKey> = BTreeMap::new();
         let mut add = |number, is_master, is_retired, host: Option<&str>| {
@@ -213,7 +214,7 @@ impl Listed {
             first_used_seconds_ago: one.first_seconds_ago,
             last_used_seconds_ago: one.last_seconds_ago,
         });
-        Listed {
+        KeyListing {
             hosts: uses.collect(),
             keys: keys.into_values().collect(),
         }

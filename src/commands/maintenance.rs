@@ -3,7 +3,7 @@
 use nix::unistd::{User, getuid};
 use serde::Serialize;
 
-use super::{ask, log, unknown_host};
+use super::{log, unknown_host, with_database};
 use crate::clock;
 use crate::config::Settings;
 use crate::model::{Direction, Maintenance, UtcTime, parse_time};
@@ -14,10 +14,10 @@ use crate::status::identity::ambiguous_words;
 use crate::status::text::printable;
 use crate::storage::{Database, MaintenanceChange};
 
-/// The longest reason, in characters: the size of its column.
+/// Maximum length of a reason, in characters: the size of its database column.
 const REASON_CHARS_MAX: usize = 255;
 
-/// The longest maintenance period, in days, so that a mistyped year cannot mute a host for good.
+/// Maximum maintenance period, in days, so that a mistyped year cannot mute a host indefinitely.
 const MAINTENANCE_DAYS_MAX: u32 = 366;
 
 /// The arguments of `compute-ha maintenance`.
@@ -75,7 +75,7 @@ async fn change(
 ) -> Result<(), DaemonError> {
     let what = format!("changing the maintenance of {}", printable(name));
     let database = Database::open(&settings.database.connection);
-    let outcome = ask(&what, database, async |database| {
+    let outcome = with_database(&what, database, async |database| {
         let now = database.now().await?;
         let window = match window(settings, args, now) {
             Ok(window) => window,
@@ -95,7 +95,7 @@ async fn change(
         }
         MaintenanceChange::Unknown(nearest) => return Err(unknown_host(what, &nearest)),
     };
-    let words = match window {
+    let message = match window {
         Some(Maintenance { until, reason, .. }) => {
             let (until, reason) = (until.to_second_text(), printable(&reason));
             format!("{host} is in maintenance until {until} UTC: {reason}")
@@ -103,12 +103,12 @@ async fn change(
         None => format!("{host} is no longer in maintenance"),
     };
     log(settings, || {
-        tracing::warn!(host, user = operator(settings), "{words}");
+        tracing::warn!(host, user = operator(settings), "{message}");
     })?;
-    output::say!("{words}")
+    output::say!("{message}")
 }
 
-/// The period to store, or None to end maintenance. `now` is the database's time, by which it expires.
+/// Returns the period to store, or `None` to end maintenance. `now` is the database's time, which determines expiry.
 fn window(
     settings: &Settings,
     args: &MaintenanceArgs,
@@ -134,7 +134,7 @@ fn window(
     }))
 }
 
-/// The user who runs the command, looking through sudo, as `user@host`.
+/// Returns the invoking user as `user@host`. Under sudo, this is the original user.
 pub(super) fn operator(settings: &Settings) -> String {
     let account = || Some(User::from_uid(getuid()).ok()??.name);
     let user = std::env::var("SUDO_USER").ok().or_else(account);

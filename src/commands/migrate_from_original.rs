@@ -17,16 +17,16 @@ use crate::storage::{Database, StoreError};
 const AGENT: &str = "ceilometer-polling-ha";
 const COLLECTOR: &str = "ceilometer-collector-ha";
 
-/// What the original's code did, where its files don't say otherwise.
-const MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
-/// Ceilometer's port, where the original's collector named none.
+/// The original's hard-coded behaviour, applied unless its files override it.
+const ORIGINAL_RATIO_MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
+/// Ceilometer's default port, applied if the original collector configured none.
 const PORT: &str = "[collector]\nudp_port = 4952\n";
-/// The same for a secret that everybody may know: the hosts that aren't migrated yet have it as well.
-const WEAK: &str = "[publisher]\nallow_weak_secret = true\n";
-/// Ceilometer's secret, where the original's files set none.
+/// Allows a publicly known secret, which must stay in use while unmigrated hosts share it.
+const ALLOW_WEAK_SECRET: &str = "[publisher]\nallow_weak_secret = true\n";
+/// Ceilometer's default secret, applied if the original's files set none.
 const SECRET: &str = "[publisher]\ntelemetry_secret = change this for valid signing\n";
 
-/// Why the new file has options that the original didn't know.
+/// Options that the migration adds, each with its explanation.
 const ADDED: &[(&str, &str)] = &[
     (
         "ping_ratio_meaning",
@@ -38,11 +38,11 @@ const ADDED: &[(&str, &str)] = &[
     ),
 ];
 
-/// The interval of the shipped pipeline.
+/// The polling interval of the shipped pipeline.
 const SHIPPED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What somebody has to know who decides.
-const SOONER: &str = "With `interval: 1`, storage loss is detected within three seconds; then set [database] \
+/// Advice for the operator when the original pipeline polls more slowly than the shipped one.
+const INTERVAL_ADVICE: &str = "With `interval: 1`, storage loss is detected within three seconds; then set [database] \
      history_interval = 30 on the collectors, for HA tools that count samples";
 const EVERY_READING: &str = "[database] history_interval is not set, so a database taken over from Ceilometer \
      keeps every reading. Set it to 30 to keep one sample per meter every 30 s";
@@ -62,7 +62,7 @@ const OTHER_PORT: &str = "a udp:// publisher sends to port 4952. If its URL has 
 const DEFAULT_PIPELINE: &str = "[DEFAULT] pipeline_cfg_file is not set. Ceilometer's default is pipeline.yaml; \
      if the original used that file, pass it with --pipeline";
 
-/// What to read beside the configuration, and where to write.
+/// The arguments of `compute-ha migrate-from-original`.
 #[derive(Debug, clap::Args)]
 pub struct MigrateArgs {
     /// Original pipeline file. Default: pipeline_cfg_file of the original configuration
@@ -79,14 +79,14 @@ pub struct MigrateArgs {
     output: Option<PathBuf>,
 }
 
-/// Says what becomes of the original, and writes it if that was asked for.
+/// Prints the migration plan and, with `--output`, writes the converted files.
 pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let mut job = match &args.upstart_job {
         Some(path) => Job::parse(&files::read(path)?.text),
         None => Job::default(),
     };
     let texts = read_sources(config, args, &mut job)?;
-    // Only the options are of interest here; problems are reported for the daemon that is found.
+    // This pass only reads the options. Problems are reported below, once the daemon is identified.
     let found = load(&texts, Purpose::Agent, false, "")?;
     let has_gateways = !found.settings.compute.storage_server_address.is_empty();
     let purpose = match has_gateways {
@@ -120,24 +120,24 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let mut written = vec![(CONFIGURATION, text.clone())];
     let new = config::load(purpose, &[ConfigText { path, text }], &[], "", false)
         .map_err(DaemonError::Config)?;
-    tell_options(&kept, &old, &new)?;
+    print_options(&kept, &old, &new)?;
 
-    let mut decide = job.notes;
-    decide.extend(new.warnings.iter().map(Problem::to_string));
-    decide.extend(altered(&kept, &new));
+    let mut to_review = job.notes;
+    to_review.extend(new.warnings.iter().map(Problem::to_string));
+    to_review.extend(altered(&kept, &new));
     if lacks_secret {
-        decide.push(DEFAULT_SECRET.to_owned());
+        to_review.push(DEFAULT_SECRET.to_owned());
     } else if secret.is_some_and(|secret| secret.is_default) {
-        decide.push(EMPTY_SECRET.to_owned());
+        to_review.push(EMPTY_SECRET.to_owned());
     }
     let mut daemons = Vec::new();
     let has = |name| kept.iter().any(|option| option.spec.name == name);
     let mut uses_broker = is_collector && old.settings.broker.is_chosen;
     if is_collector {
         daemons.push(COLLECTOR);
-        tell("database", [ask_database(&old.settings.database)?])?;
+        print_section("database", [check_database(&old.settings.database)?])?;
         if !has("history_interval") {
-            decide.push(EVERY_READING.to_owned());
+            to_review.push(EVERY_READING.to_owned());
         }
     }
     if is_agent {
@@ -147,9 +147,9 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
             true => "needs no changes",
             false => "is copied unchanged, with the warnings below",
         };
-        tell("pipeline", [format!("{} {verdict}", file.path.display())])?;
+        print_section("pipeline", [format!("{} {verdict}", file.path.display())])?;
         written.push((PIPELINE, file.text));
-        decide.extend(warnings.iter().map(Problem::to_string));
+        to_review.extend(warnings.iter().map(Problem::to_string));
         let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
         uses_broker |= publishers
             .clone()
@@ -164,25 +164,27 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
             (has_other_port, OTHER_PORT),
             (is_default_file, DEFAULT_PIPELINE),
         ];
-        decide.extend(notes.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+        to_review.extend(notes.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
         let intervals = pipeline.sources.iter().map(|source| source.interval);
         let interval = intervals.min().unwrap_or_default();
         let every = interval.as_secs_f64();
         if interval > SHIPPED_INTERVAL {
-            decide.push(format!("{PIPELINE} polls every {every} s. {SOONER}"));
+            to_review.push(format!(
+                "{PIPELINE} polls every {every} s. {INTERVAL_ADVICE}"
+            ));
         }
         if has("reserved_metadata_keys") {
-            decide.push(NO_USER_METADATA.to_owned());
+            to_review.push(NO_USER_METADATA.to_owned());
         }
     }
     if uses_broker && option(&old, "metering_topic").is_none() {
-        decide.push(TOPIC.to_owned());
+        to_review.push(TOPIC.to_owned());
     }
-    tell("to review", decide)?;
+    print_section("to review", to_review)?;
     match &args.output {
-        Some(folder) if !config.check_config => {
-            config_files::create(folder, &written)?;
-            tell_next(folder, &daemons, args)
+        Some(directory) if !config.check_config => {
+            config_files::create(directory, &written)?;
+            print_next_steps(directory, &daemons, args)
         }
         _ => output::say!(
             "nothing was written; use --output DIR to write the files and list the next steps"
@@ -190,18 +192,25 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     }
 }
 
-/// Which options the new file has and the old one had.
-fn tell_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), DaemonError> {
-    let (added, same): (Vec<&SetOption>, Vec<&SetOption>) =
-        kept.iter().partition(|option| why(option).is_some());
+/// Prints which options are unchanged, added, and corrected or removed.
+fn print_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), DaemonError> {
+    let (added, same): (Vec<&SetOption>, Vec<&SetOption>) = kept
+        .iter()
+        .partition(|option| reason_added(option).is_some());
     let shown = |option: &SetOption| format!("{} = {}", option.spec.title(), option.shown);
-    let explained = |option| format!("{}. {}", shown(option), why(option).unwrap_or_default());
-    let is_left = |old: &&Problem| !new.warnings.iter().any(|new| new.message == old.message);
-    let corrected = old.warnings.iter().filter(is_left);
+    let explained = |option| {
+        format!(
+            "{}. {}",
+            shown(option),
+            reason_added(option).unwrap_or_default()
+        )
+    };
+    let is_resolved = |old: &&Problem| !new.warnings.iter().any(|new| new.message == old.message);
+    let corrected = old.warnings.iter().filter(is_resolved);
     let title = "unchanged (defaults not shown)";
-    tell(title, same.into_iter().map(shown))?;
-    tell("added", added.into_iter().map(explained))?;
-    tell("corrected or removed", corrected.map(Problem::to_string))
+    print_section(title, same.into_iter().map(shown))?;
+    print_section("added", added.into_iter().map(explained))?;
+    print_section("corrected or removed", corrected.map(Problem::to_string))
 }
 
 /// Reads the configuration in the original's order, with the job's command-line options last.
@@ -253,7 +262,7 @@ fn option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
         .find(|option| option.spec.name == name)
 }
 
-/// Names the options whose value does not survive being written and read again.
+/// Returns a warning for each option whose value changes when the new file is written and read back.
 fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
     let is_same = |old: &SetOption, new: &SetOption| {
         old.spec.title() == new.spec.title() && old.value.expose() == new.value.expose()
@@ -270,48 +279,48 @@ fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
     .collect()
 }
 
-/// Reads the original's files on top of those of its `defaults` that differ from ours.
+/// Loads the original's files on top of `defaults`, the original's defaults that differ from this project's.
 fn load(
     texts: &[ConfigText],
     purpose: Purpose,
     strict: bool,
     defaults: &str,
 ) -> Result<Loaded, DaemonError> {
-    let above = |text: String| {
-        // Relative paths start where the first file is.
+    let load_over = |text: String| {
+        // Relative paths are resolved against the first file's directory.
         let path = texts.first().map(|first| first.path.clone());
         let path = path.unwrap_or_default();
         let files = [&[ConfigText { path, text }], texts].concat();
         config::load(purpose, &files, &[], "", strict)
     };
-    let meaning = format!("{MEANING}{defaults}");
-    above(meaning.clone())
-        .or_else(|_| above(meaning + WEAK))
+    let meaning = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
+    load_over(meaning.clone())
+        .or_else(|_| load_over(meaning + ALLOW_WEAK_SECRET))
         .map_err(DaemonError::Config)
 }
 
-/// The options that the new file has.
+/// Selects the options to write to the new file.
 fn kept(options: &[SetOption]) -> Vec<&SetOption> {
     let has_ratio = options
         .iter()
         .any(|option| option.spec.name == "ping_loss_ratio" && !option.is_default);
     let is_kept = |option: &&SetOption| match option.spec.name {
-        // The new one lies beside the new file, under its default name.
+        // The new pipeline is written next to the new configuration file, under its default name.
         "pipeline_cfg_file" => false,
-        // At the default ratio both meanings are the same.
+        // At the default `ping_loss_ratio`, both meanings are equivalent.
         "ping_ratio_meaning" => has_ratio,
-        // That a broker is named has an effect, whatever its name is.
+        // Setting any broker option enables the broker, even with the default value.
         _ => !option.is_default || option.spec.group == "oslo_messaging_rabbit",
     };
     options.iter().filter(is_kept).collect()
 }
 
-fn why(option: &SetOption) -> Option<&'static str> {
+fn reason_added(option: &SetOption) -> Option<&'static str> {
     let added = ADDED.iter().find(|(name, _)| *name == option.spec.name);
     added.map(|(_, why)| *why)
 }
 
-/// The text of the new file.
+/// Renders the new configuration file.
 fn configuration(options: &[&SetOption]) -> String {
     let mut text = "# Options not listed here use their defaults.\n".to_owned();
     let mut group = "";
@@ -320,11 +329,11 @@ fn configuration(options: &[&SetOption]) -> String {
             group = option.spec.group;
             text += &format!("\n[{group}]\n");
         }
-        if let Some(why) = why(option) {
+        if let Some(why) = reason_added(option) {
             text += &format!("# {why}\n");
         }
         let value = option.value.expose().replace('$', "$$");
-        // Blanks and quotes at its ends belong to the value only within another pair of quotes.
+        // Leading and trailing spaces or quotes are preserved only if the value is quoted.
         let is_bare = value.trim() == value && !value.starts_with(['"', '\'']);
         let quote = if is_bare { "" } else { "\"" };
         text += &format!("{} = {quote}{value}{quote}\n", option.spec.name);
@@ -332,7 +341,7 @@ fn configuration(options: &[&SetOption]) -> String {
     text
 }
 
-/// The original's pipeline, and its warnings.
+/// Reads and parses the original's pipeline, and returns it with its warnings.
 fn read_pipeline(
     settings: &Settings,
     args: &MigrateArgs,
@@ -351,8 +360,8 @@ fn read_pipeline(
     Ok((file, pipeline, warnings))
 }
 
-/// Whether the database can be taken over, as far as can be seen without a change.
-fn ask_database(settings: &DatabaseSettings) -> Result<String, DaemonError> {
+/// Checks read-only whether the database can be taken over, and describes the result.
+fn check_database(settings: &DatabaseSettings) -> Result<String, DaemonError> {
     let opened = signals::runtime()?.block_on(async {
         let database = Database::open_read_only(&settings.connection).await?;
         database.close().await;
@@ -368,8 +377,8 @@ fn ask_database(settings: &DatabaseSettings) -> Result<String, DaemonError> {
     Ok(format!("{}: {found}", settings.shown()))
 }
 
-/// Shows a part of the plan, unless there is nothing in it.
-fn tell(title: &str, lines: impl IntoIterator<Item = String>) -> Result<(), DaemonError> {
+/// Prints one section of the plan, unless it is empty.
+fn print_section(title: &str, lines: impl IntoIterator<Item = String>) -> Result<(), DaemonError> {
     let lines: String = lines
         .into_iter()
         .map(|line| format!("  {line}\n"))
@@ -380,8 +389,12 @@ fn tell(title: &str, lines: impl IntoIterator<Item = String>) -> Result<(), Daem
     }
 }
 
-/// Says what is left to do, by the commands.
-fn tell_next(folder: &Path, daemons: &[&str], args: &MigrateArgs) -> Result<(), DaemonError> {
+/// Prints the remaining migration steps as commands.
+fn print_next_steps(
+    directory: &Path,
+    daemons: &[&str],
+    args: &MigrateArgs,
+) -> Result<(), DaemonError> {
     for daemon in daemons {
         let job = PathBuf::from(format!("/etc/init/{daemon}.conf"));
         let job = args.upstart_job.as_ref().unwrap_or(&job);
@@ -392,7 +405,7 @@ fn tell_next(folder: &Path, daemons: &[&str], args: &MigrateArgs) -> Result<(), 
             ),
             format!(
                 "install -b -g ceilometer-ha -m 640 {}/* /etc/ceilometer",
-                folder.display()
+                directory.display()
             ),
             format!("{daemon} --check-config"),
         ];
@@ -404,7 +417,7 @@ fn tell_next(folder: &Path, daemons: &[&str], args: &MigrateArgs) -> Result<(), 
         lines.push(format!(
             "systemctl enable {daemon} && systemctl restart {daemon}"
         ));
-        tell(&format!("next steps on each {daemon} host"), lines)?;
+        print_section(&format!("next steps on each {daemon} host"), lines)?;
     }
     Ok(())
 }

@@ -30,7 +30,7 @@ use crate::status::text::printable;
 use crate::storage::{Database, StoreError};
 use crate::wire::Signing;
 
-/// Runs a command that works on the database. If the configuration was only to be checked, it is shown instead.
+/// Loads the configuration and runs a database command. With `--check-config`, prints the configuration instead.
 fn run(
     config: &ConfigArgs,
     command: impl AsyncFnOnce(&Settings) -> Result<(), DaemonError>,
@@ -41,37 +41,37 @@ fn run(
     }
 }
 
-/// Asks a database that is being opened, and closes it. `what` is said to have failed if it did.
-pub(crate) async fn ask<T>(
+/// Opens the database, runs `query` and closes it. `what` names the operation in errors.
+pub(crate) async fn with_database<T>(
     what: &str,
     database: impl Future<Output = Result<Database, StoreError>>,
-    question: impl AsyncFnOnce(&Database) -> Result<T, StoreError>,
+    query: impl AsyncFnOnce(&Database) -> Result<T, StoreError>,
 ) -> Result<T, DaemonError> {
     let failed = |error| DaemonError::failed(what, error);
     let database = database.await.map_err(failed)?;
-    let answer = question(&database).await;
+    let answer = query(&database).await;
     database.close().await;
     answer.map_err(failed)
 }
 
-/// Sends readings to publishers' URLs, by default to the UDP port of `[collector]` on this machine, and says what was
-/// done. Fails if some didn't leave or, with a broker, weren't confirmed.
+/// Sends readings to the publisher URLs, by default to the local UDP port of `[collector]`, and prints a summary. Fails
+/// if any reading was not sent or, with a broker, not confirmed.
 fn send(
     config: &ConfigArgs,
     (urls, default_options): (&[String], &str),
     readings: impl FnOnce(&Settings, &Signing, Sending, &Stop) -> Result<(String, Sent), DaemonError>,
 ) -> Result<(), DaemonError> {
     let Loaded { settings, .. } = files::load_settings(config, Purpose::Wire)?;
-    let here = || {
-        // One that stands for all of this machine's can't be sent to.
-        let own = settings.collector.udp_address;
-        let own = own.filter(|address| !address.is_unspecified());
-        let own = own.unwrap_or(Ipv4Addr::LOCALHOST.into());
-        let own = SocketAddr::new(own, settings.collector.udp_port);
-        format!("udp://{own}{default_options}")
+    let local_url = || {
+        // A wildcard address is not a valid destination, so fall back to localhost.
+        let address = settings.collector.udp_address;
+        let address = address.filter(|address| !address.is_unspecified());
+        let address = address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let address = SocketAddr::new(address, settings.collector.udp_port);
+        format!("udp://{address}{default_options}")
     };
     let urls = match urls {
-        [] => vec![here()],
+        [] => vec![local_url()],
         urls => urls.to_vec(),
     };
     let read = |url: &String| Publisher::read(url, &settings.publisher_notifier.metering_topic);
@@ -102,14 +102,14 @@ fn send(
     }
 }
 
-/// Logs what an operator changed, where there is a log beside the terminal.
+/// Logs an operator's change, if a log destination other than the terminal is configured.
 fn log(settings: &Settings, event: impl FnOnce()) -> Result<(), DaemonError> {
     let _log = logging::start_beside_a_terminal(&settings.log)?;
     event();
     Ok(())
 }
 
-/// That something can't be done with a host that nobody knows.
+/// Builds the error for an unknown host, suggesting the `nearest` names.
 fn unknown_host(what: String, nearest: &[String]) -> DaemonError {
     let mut why = "unknown host".to_owned();
     if !nearest.is_empty() {

@@ -1,16 +1,16 @@
 //! `compute-ha quarantine`: lists, shows and deletes messages that could not be stored.
 
-use super::{ask, log};
+use super::{log, with_database};
 use crate::program::format::{Format, answer};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::quarantine::{list_table, message_text};
 use crate::status::text::counted;
 use crate::storage::Database;
 
-/// What fails if a command does.
-const WHAT: &str = "accessing quarantined messages";
+/// The operation named in error messages.
+const OPERATION: &str = "accessing quarantined messages";
 
-/// What is asked of the quarantine.
+/// The subcommands of `compute-ha quarantine`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List quarantined messages, newest first
@@ -40,31 +40,32 @@ pub enum Command {
     },
 }
 
-/// Does it. A number that isn't there is exit code 1.
+/// Runs a `compute-ha quarantine` subcommand. An unknown message ID gives exit code 1.
 pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let connection = &settings.database.connection;
         let readable = Database::open_read_only(connection);
         match command {
             Command::List { format } => {
-                let rows = ask(WHAT, readable, async |database| {
+                let rows = with_database(OPERATION, readable, async |database| {
                     database.quarantined().await
                 });
                 let rows = rows.await?;
                 answer(*format, &rows, |options| list_table(&rows, options))
             }
             Command::Show { id, format } => {
-                let message = ask(WHAT, readable, async |database| {
+                let message = with_database(OPERATION, readable, async |database| {
                     database.quarantined_message(*id).await
                 });
-                let message = message.await?.ok_or_else(|| not_there(&[*id]))?;
+                let message = message.await?.ok_or_else(|| not_found(&[*id]))?;
                 answer(*format, &message, |_| message_text(&message))
             }
             Command::Purge { ids, .. } => {
                 let wanted = (!ids.is_empty()).then(|| ids.clone());
-                let purged = ask(WHAT, Database::open(connection), async |database| {
-                    database.purge_quarantine(wanted).await
-                });
+                let purged =
+                    with_database(OPERATION, Database::open(connection), async |database| {
+                        database.purge_quarantine(wanted).await
+                    });
                 let purged = purged.await?;
                 if !purged.is_empty() {
                     log(settings, || {
@@ -76,14 +77,14 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                 missing.retain(|id| !purged.contains(id));
                 match missing.is_empty() {
                     true => Ok(()),
-                    false => Err(not_there(&missing)),
+                    false => Err(not_found(&missing)),
                 }
             }
         }
     })
 }
 
-fn not_there(ids: &[i64]) -> DaemonError {
+fn not_found(ids: &[i64]) -> DaemonError {
     let ids = Vec::from_iter(ids.iter().map(i64::to_string)).join(", ");
-    DaemonError::failed(WHAT, format!("no message with ID {ids}"))
+    DaemonError::failed(OPERATION, format!("no message with ID {ids}"))
 }

@@ -1,11 +1,11 @@
 //! `compute-ha reset-identity`: accepts the new, lower epoch of a host that lost its state directory.
 
-use super::{ask, log, unknown_host};
+use super::{log, unknown_host, with_database};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::text::{age, printable};
 use crate::storage::{Database, Resetting};
 
-/// Whose identity, and whether to change it.
+/// The arguments of `compute-ha reset-identity`.
 #[derive(Debug, clap::Args)]
 pub struct ResetArgs {
     /// Host name, as shown by `compute-ha status`
@@ -16,14 +16,15 @@ pub struct ResetArgs {
     yes: bool,
 }
 
-/// Does it, or says why not: then the exit code is 1. Without `yes` it only says what it would do.
+/// Resets the identity, or without `--yes` only describes the reset. If it is refused, prints the reason and exits with
+/// code 1.
 pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
     let ResetArgs { host, yes } = args;
     let shown = printable(host);
     let what = format!("resetting the identity of {shown}");
     super::run(config, async |settings| {
         let database = Database::open(&settings.database.connection);
-        let outcome = ask(&what, database, async |database| {
+        let outcome = with_database(&what, database, async |database| {
             database.reset_identity(host, !yes).await
         });
         let reset = match outcome.await? {
@@ -45,7 +46,7 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             }
             Resetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
         };
-        let words = format!(
+        let summary = format!(
             "epoch {} (last seen {} ago) replaces {} as the current agent run; {} other runs no longer update the current state; \
              {} current values are cleared until the agent reports again. History is kept",
             reset.epoch,
@@ -55,11 +56,11 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             reset.states
         );
         if !yes {
-            return output::say!("would reset {shown}: {words}. Use --yes to apply");
+            return output::say!("would reset {shown}: {summary}. Use --yes to apply");
         }
         log(settings, || {
-            tracing::warn!(host, "host identity reset: {words}");
+            tracing::warn!(host, "host identity reset: {summary}");
         })?;
-        output::say!("reset {shown}: {words}")
+        output::say!("reset {shown}: {summary}")
     })
 }

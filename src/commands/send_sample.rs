@@ -10,17 +10,16 @@ use crate::program::sender::{Sending, Sent};
 use crate::program::{ConfigArgs, DaemonError, Stop, output};
 use crate::publisher::queue::Batch;
 
-/// What stands before the host in the observer's name. No host's name has an `@`, so that nobody takes
-/// such a reading for a node's.
+/// Prefix of the observer name. Host names cannot contain `@`, so a test reading is never mistaken for a node's.
 const OBSERVER: &str = "send-sample@";
-/// The most readings that are handed over at once; more go after them, and none is lost.
+/// Maximum number of readings per batch. Further readings follow in later batches, so none is lost.
 const BATCH_MAX: u64 = 64;
-/// How often a terminal is told how far it is.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// The fastest that may be asked for, in readings a second. An agent's sender reaches a third of it.
+/// Interval between progress updates on a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum `--rate`, in readings per second. The agent's sender achieves about a third of it.
 const RATE_MAX: f64 = 1e6;
 
-/// What to send.
+/// The arguments of `compute-ha send-sample`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct SendArgs {
     /// Publisher URL, as in pipeline_ha.yaml: udp://HOST:PORT or notifier://[?topic=TOPIC]. Default: the
@@ -53,7 +52,7 @@ pub struct SendArgs {
     metadata: Vec<(String, String)>,
 }
 
-/// Sends them and says what became of them: 0 if all left or, with a broker, were confirmed.
+/// Sends the readings and prints a summary. Succeeds if all were sent or, with a broker, confirmed.
 pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
     super::send(
         args,
@@ -62,7 +61,7 @@ pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
     )
 }
 
-/// Sends at the rate that was asked for until all is sent or somebody ends it, and says what was done.
+/// Sends at the requested rate until done or interrupted. Returns a summary and the send statistics.
 fn send_all(
     send: &SendArgs,
     settings: &Settings,
@@ -71,20 +70,20 @@ fn send_all(
 ) -> (String, Sent) {
     let observer = format!("{OBSERVER}{}", settings.host);
     let emitter = Emitter::new(&observer, clock::utc().unix_millis(), Metadata::new());
-    let begun = clock::now();
-    let (mut given, mut told) = (0, begun);
+    let started = clock::now();
+    let (mut given, mut last_progress) = (0, started);
     while given < send.count {
-        let due = due(send.rate, clock::now() - begun).clamp(given, send.count);
+        let due = due(send.rate, clock::now() - started).clamp(given, send.count);
         let now = (due - given).min(BATCH_MAX);
         if now > 0 {
             sending.send(&batch(send, &observer, &emitter, now), stop);
             given += now;
         }
-        if clock::now() - told >= PROGRESS_EVERY {
-            told = clock::now();
+        if clock::now() - last_progress >= PROGRESS_INTERVAL {
+            last_progress = clock::now();
             output::progress(&format!("{given} of {} readings", send.count));
         }
-        let next = begun + at_rate(send.rate, given);
+        let next = started + next_due(send.rate, given);
         if stop.wait_until(next) {
             break;
         }
@@ -92,7 +91,7 @@ fn send_all(
     output::progress("");
     let path = sending.path().to_owned();
     let outcome = sending.finish();
-    let took = clock::now() - begun;
+    let took = clock::now() - started;
     let rate = outcome.sent as f64 / took.as_secs_f64().max(1e-6);
     let Sent {
         sent,
@@ -134,15 +133,15 @@ fn batch(send: &SendArgs, observer: &str, emitter: &Emitter, count: u64) -> Batc
     batch
 }
 
-/// How many readings are due after this time; the first one at once.
+/// Returns how many readings are due after `elapsed`. The first is due immediately.
 fn due(rate: f64, elapsed: Duration) -> u64 {
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // saturates
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
     let due = (elapsed.as_secs_f64() * rate) as u64;
     due.saturating_add(1)
 }
 
-/// When the next reading after so many is due.
-fn at_rate(rate: f64, given: u64) -> Duration {
+/// Returns when the next reading is due, relative to the start, after `given` readings were submitted.
+fn next_due(rate: f64, given: u64) -> Duration {
     Duration::try_from_secs_f64(given as f64 / rate).unwrap_or(Duration::MAX / 4)
 }
 
@@ -172,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readings_are_due_at_the_rate_that_was_asked_for() {
+    fn readings_are_due_at_the_requested_rate() {
         let ms = Duration::from_millis;
         for (rate, elapsed, expected) in [
             (10.0, ms(0), 1),
@@ -183,14 +182,14 @@ mod tests {
             (RATE_MAX, ms(1000), 1_000_001),
         ] {
             assert_eq!(due(rate, elapsed), expected, "{rate} {elapsed:?}");
-            let next = at_rate(rate, expected);
+            let next = next_due(rate, expected);
             assert!(next > elapsed, "{rate} {elapsed:?}");
             assert!(due(rate, next + ms(1)) > expected, "{rate} {elapsed:?}");
         }
     }
 
     #[test]
-    fn arguments_are_numbers_and_pairs() {
+    fn volume_rate_and_metadata_arguments_are_validated() {
         assert_eq!(volume("-3"), Ok(Volume::Int(-3)));
         assert_eq!(volume("0.1234567"), Ok(Volume::Float(0.123_457)));
         assert!(volume("NaN").is_err() && volume("inf").is_err() && volume("x").is_err());

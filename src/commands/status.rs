@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::ask;
+use super::with_database;
 use crate::decider::Incident;
 use crate::log::Chain;
 use crate::model::Secret;
@@ -18,7 +18,7 @@ use crate::status::table::{render_problems_with, render_status};
 use crate::storage::Database;
 use crate::storage::journal::Journal;
 
-/// What is shown, and how.
+/// The arguments of `compute-ha status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
     /// Show only problems; exit 3 if any is urgent, 0 if none is, and 1 if the status cannot be read
@@ -34,7 +34,8 @@ pub struct StatusArgs {
     watch: Option<u32>,
 }
 
-/// Shows it once, or again and again. What is wrong, shown once and alone, decides how the program ends.
+/// Prints the status once or, with `--watch`, repeatedly. With `--problems` and without `--watch`, an urgent problem
+/// gives exit code 3.
 pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let connection = &settings.database.connection;
@@ -59,7 +60,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
     let mut ticks = tokio::time::interval(Duration::from_secs(seconds.into()));
     loop {
         ticks.tick().await;
-        // A database that is being restarted is shown as such, and looked at again.
+        // Show a database error, for example during a restart, and retry at the next tick.
         let text = match fleet(connection).await {
             Ok(view) => text(&view, &open_incidents(connection).await, args)?,
             Err(error) => format!("{}\n", Chain(&error)),
@@ -71,14 +72,14 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
     }
 }
 
-/// What the database knows of the fleet now.
+/// Reads the fleet's current status from the database.
 pub(crate) async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
     let database = Database::open_read_only(connection);
     let what = "reading host status";
-    ask(what, database, async |database| database.status().await).await
+    with_database(what, database, async |database| database.status().await).await
 }
 
-/// Those that need an operator come first. The status is shown without them if the journal cannot be read.
+/// Reads the open incidents, with those that need an operator first. Returns none if the journal cannot be read.
 async fn open_incidents(connection: &Secret) -> Vec<Incident> {
     let Ok(journal) = Journal::new(connection) else {
         return Vec::new();
@@ -104,7 +105,7 @@ fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<Str
     })
 }
 
-/// The text in place of what the screen shows.
+/// Prefixes the text with the escape sequence that clears the terminal.
 pub(crate) fn on_clear_screen(text: &str) -> String {
     format!("\x1b[H\x1b[2J{text}")
 }

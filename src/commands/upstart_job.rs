@@ -9,10 +9,10 @@ use crate::config::Purpose;
 use crate::config::lookup::find_by_any_name;
 use crate::config::spec::{DEFAULT, Form};
 
-/// A longer variable stays unresolved, so that repeated self-references cannot exhaust memory.
+/// Maximum length of a variable. A longer one stays unresolved, so that repeated self-references cannot exhaust memory.
 const VARIABLE_BYTES_MAX: usize = 4096;
 
-/// What a job passes to its daemon.
+/// The arguments that an upstart job passes to its daemon.
 #[derive(Debug, Default)]
 pub(super) struct Job {
     /// The daemon, if the job names it.
@@ -21,7 +21,7 @@ pub(super) struct Job {
     pub(super) sources: Vec<Source>,
     /// The other command-line options, in the syntax of a configuration file.
     pub(super) overrides: String,
-    /// What could not be converted. These lines contain no values, which may be secrets.
+    /// Notes on settings that could not be converted. They omit the values, which may be secrets.
     pub(super) notes: Vec<String>,
 }
 

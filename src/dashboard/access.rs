@@ -16,21 +16,21 @@ use sha2::{Digest, Sha256};
 use crate::config::DashboardSettings;
 use crate::model::Secret;
 
-/// Nothing is asked of anybody else's server, no script or style stands in a page, and no page stands in another one.
+/// The Content Security Policy: no third-party resources, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// Whom a proxy has logged in.
+/// The header in which a trusted proxy passes the authenticated user.
 const USER: &str = "x-forwarded-user";
 
-/// What somebody has to know who looks, or by whom he has to come.
+/// The access policy: the required token and the trusted proxies.
 #[derive(Debug, Clone)]
 pub(super) struct Access {
     token: Option<Secret>,
     proxies: Vec<IpAddr>,
 }
 
-/// Where a request comes from.
+/// The client's IP address.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Peer(pub(super) IpAddr);
 
@@ -42,36 +42,36 @@ impl Access {
         })
     }
 
-    /// The answer to who may not look.
+    /// Returns the error response for an unauthorized request, or `None` if access is allowed.
     fn refusal(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> Option<Response> {
         let user = headers.get(USER).filter(|user| !user.is_empty());
         if user.is_some() && peer.is_some_and(|peer| self.proxies.contains(&peer)) {
             return None;
         }
         match &self.token {
-            Some(token) if !is_known(token, headers) => {
-                let ask = [(
+            Some(token) if !has_token(token, headers) => {
+                let challenge = [(
                     WWW_AUTHENTICATE,
                     "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
                 )];
-                let words = "Authentication required: use any user name and [dashboard] token as the password.\n";
-                Some((StatusCode::UNAUTHORIZED, ask, words).into_response())
+                let message = "Authentication required: use any user name and [dashboard] token as the password.\n";
+                Some((StatusCode::UNAUTHORIZED, challenge, message).into_response())
             }
             None if !self.proxies.is_empty() => {
-                let words = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
-                Some((StatusCode::FORBIDDEN, words).into_response())
+                let message = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
+                Some((StatusCode::FORBIDDEN, message).into_response())
             }
-            None if !is_of_this_machine(headers) => {
-                let words = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
+            None if !is_ip_or_localhost(headers) => {
+                let message = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
                              or set [dashboard] token.\n";
-                Some((StatusCode::MISDIRECTED_REQUEST, words).into_response())
+                Some((StatusCode::MISDIRECTED_REQUEST, message).into_response())
             }
             _ => None,
         }
     }
 }
 
-/// Lets those in who may look, and tells browsers what the answer may do.
+/// Middleware that rejects unauthorized requests and adds security headers to every response.
 pub(super) async fn guard(
     State(access): State<Arc<Access>>,
     request: Request,
@@ -95,8 +95,8 @@ pub(super) async fn guard(
     response
 }
 
-/// Whether the token comes along: as a browser sends a password, or as programs do.
-fn is_known(token: &Secret, headers: &HeaderMap) -> bool {
+/// Whether the request carries the token, as a Basic password (browsers) or a Bearer token (API clients).
+fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
     let given = headers
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
@@ -112,12 +112,12 @@ fn is_known(token: &Secret, headers: &HeaderMap) -> bool {
         }
         _ => return false,
     };
-    // How long it takes to compare sums tells nothing of the token.
+    // Compare digests, so that the comparison time reveals nothing about the token.
     Sha256::digest(given) == Sha256::digest(token.expose())
 }
 
-/// Whether the address bar has an address or `localhost`: names lead wherever their owner wants, to this machine too.
-fn is_of_this_machine(headers: &HeaderMap) -> bool {
+/// Whether the `Host` header is an IP address or `localhost`. Any other name could be used for DNS rebinding.
+fn is_ip_or_localhost(headers: &HeaderMap) -> bool {
     let host = headers.get(HOST).and_then(|value| value.to_str().ok());
     let host = host.unwrap_or_default();
     let name = match host.strip_prefix('[') {
@@ -131,7 +131,7 @@ fn is_of_this_machine(headers: &HeaderMap) -> bool {
 mod tests {
     use super::*;
 
-    fn asked(token: Option<&str>, name: HeaderName, value: &str) -> Option<StatusCode> {
+    fn rejection_status(token: Option<&str>, name: HeaderName, value: &str) -> Option<StatusCode> {
         let access = Access {
             token: token.map(Secret::new),
             proxies: Vec::new(),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_asked_for_by_browsers_and_programs() {
+    fn token_is_accepted_as_bearer_or_basic_password() {
         let login = |text: &str| format!("Basic {}", BASE64_STANDARD.encode(text));
         let refused = Some(StatusCode::UNAUTHORIZED);
         for (given, expected) in [
@@ -159,7 +159,7 @@ mod tests {
             ("Digest s3cret".to_owned(), refused),
         ] {
             assert_eq!(
-                asked(Some("s3cret"), AUTHORIZATION, &given),
+                rejection_status(Some("s3cret"), AUTHORIZATION, &given),
                 expected,
                 "{given}"
             );
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_token_no_name_of_somebody_else_leads_here() {
+    fn without_a_token_foreign_host_names_are_rejected() {
         let refused = Some(StatusCode::MISDIRECTED_REQUEST);
         for (host, expected) in [
             ("localhost:8780", None),
@@ -177,28 +177,28 @@ mod tests {
             ("127.0.0.1.attacker.example", refused),
             ("", refused),
         ] {
-            assert_eq!(asked(None, HOST, host), expected, "{host}");
+            assert_eq!(rejection_status(None, HOST, host), expected, "{host}");
         }
     }
 
     #[test]
-    fn whom_a_named_proxy_has_logged_in_may_look() {
+    fn users_authenticated_by_a_trusted_proxy_are_allowed() {
         let access = Access {
             token: Some(Secret::new("s3cret")),
             proxies: vec![[192, 0, 2, 5].into()],
         };
-        let may_look = |peer: [u8; 4], user: &'static str| {
+        let is_allowed = |peer: [u8; 4], user: &'static str| {
             let name = HeaderName::from_static(USER);
             let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(user))]);
             access.refusal(&headers, Some(peer.into())).is_none()
         };
-        assert!(may_look([192, 0, 2, 5], "operator"));
-        assert!(!may_look([192, 0, 2, 5], ""));
-        assert!(!may_look([192, 0, 2, 6], "operator"));
+        assert!(is_allowed([192, 0, 2, 5], "operator"));
+        assert!(!is_allowed([192, 0, 2, 5], ""));
+        assert!(!is_allowed([192, 0, 2, 6], "operator"));
     }
 
     #[test]
-    fn where_proxies_log_people_in_nobody_else_gets_in_without_a_token() {
+    fn with_proxies_and_no_token_anonymous_requests_are_rejected() {
         let access = Access {
             token: None,
             proxies: vec![[192, 0, 2, 5].into()],

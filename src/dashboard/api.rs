@@ -37,7 +37,7 @@ use crate::status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedIns
 )]
 struct Api;
 
-/// `[dashboard] token`, where one is set.
+/// Adds the bearer security scheme for `[dashboard] token` to the OpenAPI description.
 struct Token;
 
 impl Modify for Token {
@@ -48,7 +48,7 @@ impl Modify for Token {
     }
 }
 
-/// The description, made from the code once.
+/// The OpenAPI description as JSON, generated once.
 static DESCRIPTION: LazyLock<String> =
     LazyLock::new(|| Api::openapi().to_json().unwrap_or_default());
 
@@ -77,16 +77,16 @@ pub(super) async fn fleet(
     State(cache): State<Arc<SnapshotCache>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.soon());
+    let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.latest_or_fallback());
     let (snapshot, open) = (snapshot?, open_incidents(&failover));
-    let answer = async {
+    let response = async {
         let fleet = &cache.fleet(&snapshot).await?;
         let incidents = &stories(open, &fleet.problems);
         block_in_place(|| json(&FleetWithIncidents { fleet, incidents }))
     };
     let mut hasher = DefaultHasher::new();
-    (snapshot.mark_of_all, open).hash(&mut hasher);
-    unless_known(hasher.finish(), &headers, answer).await
+    (snapshot.full_fingerprint, open).hash(&mut hasher);
+    with_etag(hasher.finish(), &headers, response).await
 }
 
 /// Pagination parameters.
@@ -101,7 +101,7 @@ pub(super) struct Pagination {
 }
 
 impl Pagination {
-    /// The part of a list that is in the order of its names. Those of one name stay together.
+    /// Returns the requested page of a list sorted by name. Entries with the same name stay on one page.
     pub(super) fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
         let begin = all.partition_point(|one| !self.after.is_empty() && name(one) <= &*self.after);
         let rest = all.get(begin..).unwrap_or_default();
@@ -147,24 +147,24 @@ impl<'a> DetailedHost<'a> {
 pub(super) async fn hosts(
     State(cache): State<Arc<SnapshotCache>>,
     Query(filter): Query<Filter>,
-    Query(part): Query<Pagination>,
+    Query(page): Query<Pagination>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    if let Some(trouble) = filter.trouble() {
-        return Err(ApiError::new(StatusCode::BAD_REQUEST, &trouble));
+    if let Some(error) = filter.validation_error() {
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, &error));
     }
     let snapshot = cache.latest().await?;
-    let answer = async {
+    let response = async {
         let hosts = filter.hosts(&snapshot.view, &snapshot.index).into_iter();
         let mut names = Vec::from_iter(hosts.map(|host| host.host.as_str()));
         names.sort_unstable();
-        let names = part.of(&names, |name| name).iter().copied().collect();
+        let names = page.of(&names, |name| name).iter().copied().collect();
         let status = cache.hosts(&snapshot, &names).await?;
         let mut hosts = Vec::from_iter(status.hosts.iter().map(|it| DetailedHost::of(&status, it)));
         hosts.sort_unstable_by_key(|it| &it.host.host);
         block_in_place(|| json(&hosts))
     };
-    unless_known(snapshot.mark_of_all, &headers, answer).await
+    with_etag(snapshot.full_fingerprint, &headers, response).await
 }
 
 /// Get one host.
@@ -207,7 +207,7 @@ pub(super) struct InstanceFilter {
 }
 
 impl InstanceFilter {
-    /// The hosts that must be read to list this page of instances.
+    /// Returns the hosts that must be read to list this page of instances.
     fn hosts<'a>(
         &'a self,
         snapshot: &'a FleetSnapshot,
@@ -242,7 +242,7 @@ impl InstanceFilter {
 struct DetailedInstance<'a> {
     #[serde(flatten)]
     instance: &'a PlacedInstanceView,
-    /// It is among the host's `affected_instances`: it depends on storage that has failed.
+    /// Whether the instance depends on failed storage, and is thus among the host's `affected_instances`.
     affected: bool,
 }
 
@@ -261,12 +261,12 @@ struct DetailedInstance<'a> {
 pub(super) async fn instances(
     State(cache): State<Arc<SnapshotCache>>,
     Query(filter): Query<InstanceFilter>,
-    Query(part): Query<Pagination>,
+    Query(page): Query<Pagination>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
-    let answer = async {
-        let hosts = filter.hosts(&snapshot, &part)?;
+    let response = async {
+        let hosts = filter.hosts(&snapshot, &page)?;
         let status = cache.hosts(&snapshot, &hosts).await?;
         let InstanceFilter { uuid, affected, .. } = &filter;
         let all = status.instances.iter();
@@ -277,9 +277,9 @@ pub(super) async fn instances(
             DetailedInstance { instance, affected }
         });
         let all = detailed.filter(|one| affected.is_none_or(|it| one.affected == it));
-        block_in_place(|| json(&part.of(&Vec::from_iter(all), |one| &one.instance.uuid)))
+        block_in_place(|| json(&page.of(&Vec::from_iter(all), |one| &one.instance.uuid)))
     };
-    unless_known(snapshot.mark_of_all, &headers, answer).await
+    with_etag(snapshot.full_fingerprint, &headers, response).await
 }
 
 /// The time parameters of [`EventQuery`].
@@ -303,15 +303,15 @@ pub(super) struct TimeRange {
 )]
 pub(super) async fn events(
     State(cache): State<Arc<SnapshotCache>>,
-    Query(stretch): Query<EventQuery>,
+    Query(query): Query<EventQuery>,
     Query(TimeRange { since, until }): Query<TimeRange>,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
     let times = parse_time_range(&since, &until, snapshot.view.now);
-    let times = times.map_err(|trouble| ApiError::new(StatusCode::BAD_REQUEST, &trouble))?;
+    let times = times.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
     json(
         &cache
-            .events(Language::English, &snapshot, times, stretch.host())
+            .events(Language::English, &snapshot, times, query.host())
             .await?,
     )
 }
@@ -337,7 +337,7 @@ pub(super) async fn follow_events(
             "too many open event streams; retry later",
         )
     };
-    // An event's id is the time at which it was told.
+    // An event's ID is the time at which it was sent, in Unix microseconds.
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let last = last.and_then(|id| id.parse().ok());
     let last = last.map(UtcTime::from_unix_micros);
@@ -353,7 +353,7 @@ pub(super) struct AgentTargets {
     labels: BTreeMap<&'static str, String>,
 }
 
-/// At which port agents serve their metrics.
+/// The query parameter for the agents' metrics port.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
@@ -402,26 +402,31 @@ pub(super) async fn agents(
     json(&agents)
 }
 
-/// The description of all that.
+/// Serves the OpenAPI description.
 pub(super) async fn description() -> Response {
     ([(CONTENT_TYPE, "application/json")], DESCRIPTION.as_str()).into_response()
 }
 
-/// An answer with the mark of its snapshot, or the word that nothing but ages has changed since the one that the asker has.
-async fn unless_known(
-    mark: u64,
+/// Returns the response with `hash` as a weak ETag, or 304 if `If-None-Match` matches, which means that only ages have
+/// changed.
+async fn with_etag(
+    hash: u64,
     headers: &HeaderMap,
-    answer: impl Future<Output = Result<Response, ApiError>>,
+    response: impl Future<Output = Result<Response, ApiError>>,
 ) -> Result<Response, ApiError> {
-    let mark = format!("W/\"{mark:016x}\"");
+    let etag = format!("W/\"{hash:016x}\"");
     let known = headers.get(IF_NONE_MATCH).and_then(|it| it.to_str().ok());
-    let is_known = known.is_some_and(|known| known.split(',').any(|one| one.trim() == mark));
-    let answer = match is_known {
+    let is_unchanged = known.is_some_and(|known| known.split(',').any(|one| one.trim() == etag));
+    let response = match is_unchanged {
         true => StatusCode::NOT_MODIFIED.into_response(),
-        false => answer.await?,
+        false => response.await?,
     };
-    // `no-store` would keep a browser from sending the mark along.
-    Ok(([(ETAG, mark.as_str()), (CACHE_CONTROL, "no-cache")], answer).into_response())
+    // `no-store` would prevent browsers from sending `If-None-Match`.
+    Ok((
+        [(ETAG, etag.as_str()), (CACHE_CONTROL, "no-cache")],
+        response,
+    )
+        .into_response())
 }
 
 pub(super) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
@@ -441,7 +446,7 @@ impl ApiError {
     }
 }
 
-/// Why the database couldn't be read.
+/// Converts a database read error into a 503 response.
 impl From<Arc<str>> for ApiError {
     fn from(why: Arc<str>) -> Self {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, &why)

@@ -41,7 +41,7 @@ impl Span {
         }
     }
 
-    /// Few enough labels to fit on a phone.
+    /// Returns the tick interval, chosen so that the labels fit on a phone.
     fn tick_seconds(self) -> i64 {
         match self {
             Span::FiveMinutes => 60,
@@ -80,7 +80,7 @@ impl TimeAxis {
     pub(super) fn ticks(self) -> Markup {
         let step = self.span.tick_seconds() * 1_000_000;
         let [first, last] = [self.start(), self.end].map(|at| at.unix_micros().div_euclid(step));
-        // Part of `2026-03-01 02:00:00`.
+        // The label is this byte range of a time such as `2026-03-01 02:00:00`.
         let (format, part) = match self.span {
             Span::Week => ("date", 5..16),
             _ => ("time", 11..16),

@@ -11,13 +11,13 @@ use crate::status::i18n::{Language, tr};
 use crate::status::text::{age, printable};
 use crate::status::{gateway_status, probes};
 
-/// The two charts of one gateway. A service or path has no loss ratio, and so only one.
+/// The loss and round-trip time charts of one gateway. A service or path has only a response time chart.
 pub(super) struct GatewayCharts<'a> {
     pub(super) language: Language,
     pub(super) axis: TimeAxis,
     pub(super) name: &'a str,
     pub(super) series: &'a GatewaySeries,
-    /// When the host was not reporting.
+    /// The periods in which the host was not reporting.
     pub(super) no_data: &'a [Period],
 }
 
@@ -33,7 +33,7 @@ impl Scale {
         label: |ratio| format!("{} %", (ratio * 1000.0).round() / 10.0),
     };
 
-    /// The smallest scale with round quarters that holds a round-trip time in microseconds.
+    /// Returns the smallest scale with round tick values that fits `highest`, a round-trip time in microseconds.
     fn rtt(highest: f64) -> Scale {
         let mut tops =
             (2..9).flat_map(|power| [1.0, 2.0, 4.0].map(|digit| digit * 10_f64.powi(power)));
@@ -144,7 +144,7 @@ impl GatewayCharts<'_> {
         });
         let corners =
             corners.map(|(at, value)| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value)));
-        // A polyline takes no percentages, hence the nested coordinate system.
+        // A polyline does not accept percentages, hence the nested coordinate system.
         html! { svg viewBox="0 0 100 100" preserveAspectRatio="none" { polyline points=(Vec::from_iter(corners).join(" ")) {} } }
     }
 

@@ -37,7 +37,7 @@ impl Context {
         self.banner.map(render).unwrap_or_default()
     }
 
-    /// A message without arguments.
+    /// Returns the translation of a message without arguments.
     pub(super) fn text(self, key: &str) -> String {
         self.language.text(key)
     }

@@ -6,13 +6,13 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::context::Context;
-use super::layout::{self, host_link, moment, table, with_code};
+use super::layout::{self, host_link, table, timestamp, with_code};
 use super::snapshot::FleetSnapshot;
 use crate::model::UtcTime;
 use crate::status::i18n::{Language, tr};
 use crate::status::{self, DetailedEvent, Event};
 
-/// How many hosts of an event are named with links.
+/// Maximum number of host links per event.
 const LINKS_MAX: usize = 20;
 
 /// The time range and host to list events for.
@@ -28,11 +28,11 @@ pub(super) struct EventQuery {
     host: String,
 }
 
-/// From when to when, and what happened then; or what is wrong with these times.
+/// The time range and its events, or the reason why the range is invalid.
 pub(super) type EventsResult = Result<((UtcTime, UtcTime), Vec<DetailedEvent>), String>;
 
 impl EventQuery {
-    /// From when to when, or what is wrong with that.
+    /// Parses the time range. The error is a message in `language`.
     pub(super) fn times(
         &self,
         language: Language,
@@ -41,7 +41,7 @@ impl EventQuery {
         status::time_range(language, &self.since, &self.until, now)
     }
 
-    /// The host, if one is named.
+    /// Returns the host filter, if one is set.
     pub(super) fn host(&self) -> Option<&str> {
         Some(self.host.trim()).filter(|host| !host.is_empty())
     }
@@ -50,8 +50,8 @@ impl EventQuery {
 pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
-    stretch: &EventQuery,
-    happened: &EventsResult,
+    query: &EventQuery,
+    result: &EventsResult,
 ) -> Markup {
     let field = |label: &str, name: &str, value: &str, example: &str| {
         html! { label { (cx.text(label)) " " input name=(name) value=(value) placeholder=(example); } }
@@ -60,7 +60,7 @@ pub(super) fn page(
         html! {
             @for event in events {
                 tr {
-                    th scope="row" { (moment(event.at)) }
+                    th scope="row" { (timestamp(event.at)) }
                     td .wide { (event.words) }
                     td .wide { (hosts(cx, event)) }
                 }
@@ -68,17 +68,17 @@ pub(super) fn page(
         }
     };
     let main = html! {
-        h1 { @if let Some(host) = stretch.host() { (tr!(cx.language, "events-of-host", host = host)) } @else { (cx.text("page-events")) } }
+        h1 { @if let Some(host) = query.host() { (tr!(cx.language, "events-of-host", host = host)) } @else { (cx.text("page-events")) } }
         form {
-            (field("events-since", "since", &stretch.since, "24h"))
-            (field("events-until", "until", &stretch.until, &cx.text("events-now")))
-            (field("column-host", "host", &stretch.host, &cx.text("page-all")))
+            (field("events-since", "since", &query.since, "24h"))
+            (field("events-until", "until", &query.until, &cx.text("events-now")))
+            (field("column-host", "host", &query.host, &cx.text("page-all")))
             button { (cx.text("page-apply")) }
         }
         p .faint { (with_code(&cx.text("events-hint"))) }
-        @match happened {
-            Err(trouble) => p .lost { (trouble) },
-            Ok(((from, to), events)) if events.is_empty() => p { (cx.text("events-none")) " " (moment(*from)) " – " (moment(*to)) },
+        @match result {
+            Err(error) => p .lost { (error) },
+            Ok(((from, to), events)) if events.is_empty() => p { (cx.text("events-none")) " " (timestamp(*from)) " – " (timestamp(*to)) },
             Ok((_, events)) => (table(cx, &cx.text("events-caption"), &["column-time", "column-event", "column-hosts"], &rows(events))),
         }
     };

@@ -16,8 +16,8 @@ use super::failover::{
     overview,
 };
 use super::layout::{
-    self, NaturalKey, class_of, escaped, host_link, host_path, lasting, maintenance_badge,
-    natural_key, state_label, table, with_code,
+    self, NaturalKey, class_of, host_link, host_path, live_duration, maintenance_badge,
+    natural_key, state_label, table, url_encode, with_code,
 };
 use super::snapshot::FleetSnapshot;
 use crate::status::i18n::{code_name, tr};
@@ -26,13 +26,14 @@ use crate::status::{
     FleetView, HostState, HostView, Incident, InstanceIndex, Problem, ProblemKind, incidents_in,
 };
 
-/// How many hosts the table shows; filters lead to the others.
+/// Maximum number of hosts in the table. Filters give access to the rest.
 const LISTED_MAX: usize = 200;
 
-/// From how many hosts on the fleet is shown in small as well: fewer are seen at a glance in the table.
-const SMALL_FROM: usize = 20;
+/// Minimum number of hosts for the cluster map. For fewer, the table is enough.
+const MAP_HOSTS_MIN: usize = 20;
 
-/// Up to how many hosts each cell has its host's name. In a larger fleet only those have it that are in trouble.
+/// Maximum number of hosts for which every map cell has a name tooltip. In a larger fleet, only unhealthy hosts have
+/// one.
 const NAMED_MAX: usize = 1000;
 
 /// Host filters. An empty value matches all hosts.
@@ -77,12 +78,12 @@ pub(super) fn page(
             p { (cx.text("fleet-empty-advice")) }
         } @else {
             (counts(cx, &view.hosts))
-            @if view.hosts.len() >= SMALL_FROM { (cluster_map(cx, &shown)) }
+            @if view.hosts.len() >= MAP_HOSTS_MIN { (cluster_map(cx, &shown)) }
             (form(cx, view, filter))
             (hosts(cx, snapshot, failover, &shown))
         }
     };
-    // It is all that a tab in the background shows.
+    // A background tab shows only the title, so it includes the count.
     let title = match urgent {
         0 if open > 0 => tr!(cx.language, "incident-count", count = open),
         0 => cx.text("page-fleet"),
@@ -91,7 +92,7 @@ pub(super) fn page(
     layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
-/// What somebody wants to know first.
+/// Returns the page heading, which summarizes the fleet's health. `count` is the number of urgent incidents.
 fn heading(
     cx: Context,
     snapshot: &FleetSnapshot,
@@ -129,7 +130,7 @@ fn incidents(
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @for incident in incidents {
                     li .urgent[incident.is_urgent(problems)] {
-                        (incident_words(cx, incident))
+                        (incident_link(cx, incident))
                         details { summary { (cx.text("fleet-advice")) } p { (with_code(&view.incident_advice(cx.language, incident))) } }
                     }
                 }
@@ -138,8 +139,8 @@ fn incidents(
     }
 }
 
-/// The sentence, which leads to the host or to the hosts.
-fn incident_words(cx: Context, incident: &Incident) -> Markup {
+/// Renders an incident's description as a link to the affected host or hosts.
+fn incident_link(cx: Context, incident: &Incident) -> Markup {
     let path = match &incident.hosts[..] {
         [] => return html! { span { (incident.words) } },
         [host] => host_path(host),
@@ -168,7 +169,8 @@ fn tally<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<Option<HostS
     counts
 }
 
-/// A cell for each host, by cluster and name, so that each keeps its place whatever happens to it.
+/// Renders one cell per host, sorted by cluster and name so that a cell keeps its position when the host's state
+/// changes.
 fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
     let has_names = hosts.len() <= NAMED_MAX;
     let mut clusters: BTreeMap<(NaturalKey<'_>, &str), Vec<&HostView>> = BTreeMap::new();
@@ -186,7 +188,7 @@ fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
                 div {
                     h2 {
                         @match hosts.first().and_then(|host| host.cluster.as_deref()) {
-                            Some(cluster) => a translate="no" href=(format!("?cluster={}", escaped(cluster))) { (cluster) },
+                            Some(cluster) => a translate="no" href=(format!("?cluster={}", url_encode(cluster))) { (cluster) },
                             None => (cx.text("fleet-no-cluster")),
                         }
                     }
@@ -203,7 +205,7 @@ fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
     }
 }
 
-/// How many there are of each state, in words.
+/// Describes how many hosts are in each state.
 fn states(cx: Context, hosts: &[&HostView]) -> String {
     let counts = tally(hosts.iter().copied());
     let counts = counts.iter().map(|(state, count)| {
@@ -273,8 +275,8 @@ fn hosts(
             tr {
                 th scope="row" { (host_link(cx, &host.host)) }
                 td { (host_badges(cx, failover, host)) (maintenance_badge(cx, snapshot.details(host))) }
-                td { (lasting(view.now, host.storage.verdict_seconds)) }
-                td { (lasting(view.now, host.heard_seconds)) }
+                td { (live_duration(view.now, host.storage.verdict_seconds)) }
+                td { (live_duration(view.now, host.heard_seconds)) }
                 td { (gateways(cx, host)) }
                 td { (host.instances.as_ref().filter(|it| !it.stale || incident_of(failover, &host.host).is_none()).map_or("–".to_owned(), |it| it.there.to_string())) }
                 td translate="no" { (host.cluster.as_deref().unwrap_or("–")) }
@@ -294,7 +296,7 @@ fn hosts(
     table(cx, &caption, &columns, &rows)
 }
 
-/// How many of its gateways answer a host.
+/// Describes how many of a host's gateways respond.
 fn gateways(cx: Context, host: &HostView) -> String {
     let current = host.gateways.iter().filter(|gateway| !gateway.stale);
     let answering = current.clone().filter(|gateway| gateway.answers).count();
@@ -310,8 +312,8 @@ fn gateways(cx: Context, host: &HostView) -> String {
 }
 
 impl Filter {
-    /// What is asked for that there is not.
-    pub(super) fn trouble(&self) -> Option<String> {
+    /// Returns an error message if the state or problem filter is invalid.
+    pub(super) fn validation_error(&self) -> Option<String> {
         let Filter { state, problem, .. } = self;
         let is_state = HostState::ALL.iter().any(|it| it.as_str() == state);
         let is_problem = ProblemKind::ALL.iter().any(|it| code_name(*it) == *problem);
@@ -325,7 +327,7 @@ impl Filter {
         })
     }
 
-    /// Those that it chooses, in the order of their problems.
+    /// Returns the matching hosts in the view's order, which is by severity.
     pub(super) fn hosts<'v>(
         &self,
         view: &'v FleetView,
@@ -334,18 +336,19 @@ impl Filter {
         let name = self.name.trim().to_lowercase();
         let has_name = |text: &str| text.to_lowercase().contains(&name);
         let with_instance = index.search(&name);
-        let troubled = view.problems.iter();
-        let troubled = troubled
+        let with_problem = view.problems.iter();
+        let with_problem = with_problem
             .filter(|problem| !self.problem.is_empty() && code_name(problem.kind) == self.problem);
-        let troubled: BTreeSet<&str> = troubled.filter_map(|one| one.host.as_deref()).collect();
-        let is_chosen = |host: &&HostView| {
+        let with_problem: BTreeSet<&str> =
+            with_problem.filter_map(|one| one.host.as_deref()).collect();
+        let is_match = |host: &&HostView| {
             let cluster = host.cluster.as_deref().unwrap_or_default();
             (has_name(&host.host) || with_instance.contains(host.host.as_str()))
                 && (self.cluster.is_empty() || self.cluster == cluster)
                 && (self.state.is_empty()
                     || self.state == host.state().map_or("no storage", HostState::as_str))
-                && (self.problem.is_empty() || troubled.contains(host.host.as_str()))
+                && (self.problem.is_empty() || with_problem.contains(host.host.as_str()))
         };
-        view.hosts.iter().filter(is_chosen).collect()
+        view.hosts.iter().filter(is_match).collect()
     }
 }

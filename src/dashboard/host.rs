@@ -6,7 +6,9 @@ use maud::{Markup, html};
 
 use super::context::Context;
 use super::failover::{FailoverResult, host_badges, incident_of, open_incidents, overview};
-use super::layout::{self, host_link, lasting, maintenance_badge, natural_key, table, with_code};
+use super::layout::{
+    self, host_link, live_duration, maintenance_badge, natural_key, table, with_code,
+};
 use super::snapshot::FleetSnapshot;
 use super::timeline::History;
 use crate::decider::{Incident, InstanceState};
@@ -16,10 +18,11 @@ use crate::status::stories::unexplained;
 use crate::status::text::printable;
 use crate::status::{FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
 
-/// How many instances and how many readings are listed; the API has all.
+/// Maximum number of instances, and of readings, on the page. The API returns all of them.
 const LISTED_MAX: usize = 500;
 
-/// `host` is from `current`, which was read after the snapshot and has its instances.
+/// Renders the host page. `host` comes from `current`, which was read after the snapshot and includes the host's
+/// instances.
 pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
@@ -63,7 +66,7 @@ pub(super) fn page(
     layout::page_at(cx, current.now, None, &host.host, &main)
 }
 
-/// In place of the page of a host that nobody knows.
+/// Renders the page for an unknown host.
 pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Markup {
     let title = tr!(cx.language, "host-not-found", host = printable(name));
     let main = html! {
@@ -82,7 +85,7 @@ fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     };
     html! {
         li { (words) }
-        @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (lasting(current.now, storage.verdict_seconds)) } }
+        @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (live_duration(current.now, storage.verdict_seconds)) } }
     }
 }
 
@@ -113,10 +116,10 @@ fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
                     }
                     @if let Some(probed) = &gateway.probed { " (" (probed) ")" }
                 }
-                td { (lasting(now, Some(gateway.held_seconds).filter(|_| !gateway.stale))) }
+                td { (live_duration(now, Some(gateway.held_seconds).filter(|_| !gateway.stale))) }
                 td { (figure(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), 1, "%")) }
                 td { (figure(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), 2, "ms")) }
-                td { (lasting(now, Some(gateway.age_seconds))) }
+                td { (live_duration(now, Some(gateway.age_seconds))) }
             }
         }
     };
@@ -131,7 +134,7 @@ fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     table(cx, &cx.text("host-gateways"), &columns, &rows)
 }
 
-/// How it is heard, and how others see it.
+/// Renders the host's delivery paths and the results of external probes.
 fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let now = current.now;
     let rows = html! {
@@ -139,7 +142,7 @@ fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
             tr {
                 th scope="row" translate="no" { (path.path) }
                 td { span class=(if path.fresh { "reachable" } else { "unknown" }) { (cx.text(if path.fresh { "host-publisher-active" } else { "host-publisher-stale" })) } }
-                td { (lasting(now, Some(path.age_seconds))) }
+                td { (live_duration(now, Some(path.age_seconds))) }
             }
         }
         @for view in &host.outside {
@@ -152,7 +155,7 @@ fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
                         None => span .unknown { (cx.text("state-unknown")) },
                     }
                 }
-                td { (lasting(now, Some(view.age_seconds))) }
+                td { (live_duration(now, Some(view.age_seconds))) }
             }
         }
     };
@@ -189,7 +192,7 @@ fn instances(
     let disks = |instance: &PlacedInstanceView| details?.disks.get(&instance.uuid);
     let is_affected =
         |one: &PlacedInstanceView| details.is_some_and(|it| it.is_affected(&one.uuid));
-    let is_doubtful = |one: &PlacedInstanceView| {
+    let is_possibly_affected = |one: &PlacedInstanceView| {
         details.is_some_and(|it| it.impact.possibly_affected.contains(&one.uuid))
     };
     // Affected instances come first, and unnamed ones last, in UUID order.
@@ -208,12 +211,12 @@ fn instances(
                     (state(instance))
                     @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } }
                     @if is_affected(instance) { " " strong .lost { (cx.text("host-affected-instance")) } }
-                    @if is_doubtful(instance) { " " span .unknown { (cx.text("host-possibly-affected")) } }
+                    @if is_possibly_affected(instance) { " " span .unknown { (cx.text("host-possibly-affected")) } }
                 }
                 td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
                 td translate="no" { (disks(instance).map_or("–".to_owned(), |disks| disks.join(", "))) }
                 td { code { (instance.uuid) } }
-                td { (lasting(current.now, Some(instance.age_seconds))) }
+                td { (live_duration(current.now, Some(instance.age_seconds))) }
             }
         }
     };
@@ -233,7 +236,7 @@ fn instances(
     )
 }
 
-/// All that it says, as it said it.
+/// Renders the host's raw readings.
 fn readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
     let rows = states.iter().take(LISTED_MAX);
     let now = current.now;
@@ -243,8 +246,8 @@ fn readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
                 th scope="row" translate="no" { (printable(&row.meter)) }
                 td translate="no" { (printable(&row.resource_id)) }
                 td { (row.volume) }
-                td { (lasting(now, Some(now.seconds_since(row.since)))) }
-                td { (lasting(now, Some(row.age_seconds))) }
+                td { (live_duration(now, Some(now.seconds_since(row.since)))) }
+                td { (live_duration(now, Some(row.age_seconds))) }
                 td translate="no" { (printable(&row.quality)) }
             }
         }

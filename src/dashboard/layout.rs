@@ -20,7 +20,7 @@ pub(super) const SCRIPT: &str = include_str!("assets/live.js");
 static ASSET_VERSION: LazyLock<u64> =
     LazyLock::new(|| BuildHasherDefault::<DefaultHasher>::new().hash_one((STYLE, SCRIPT)));
 
-/// The pages that the navigation leads to, by path and name.
+/// The navigation entries: the path and the title's message key.
 const PAGES: [(&str, &str); 5] = [
     ("", "page-fleet"),
     ("incidents", "page-incidents"),
@@ -29,7 +29,7 @@ const PAGES: [(&str, &str); 5] = [
     ("pipeline", "page-pipeline"),
 ];
 
-/// A page of a snapshot. `path` says which of the pages it is, if it is one of them.
+/// Renders a page based on a snapshot. `path` identifies the current navigation entry, if any.
 pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
@@ -40,7 +40,7 @@ pub(super) fn page(
     page_at(cx, snapshot.view.now, path, title, main)
 }
 
-/// A page of data that was read at `now`.
+/// Renders a page whose data was read at `now`.
 pub(super) fn page_at(
     cx: Context,
     now: UtcTime,
@@ -53,7 +53,7 @@ pub(super) fn page_at(
     frame(cx, path, title, &clock, main)
 }
 
-/// The page in place of all others as long as the database can't be read.
+/// Renders the error page that replaces all others while the database cannot be read.
 pub(super) fn no_database(cx: Context, why: &str) -> Markup {
     let main = html! {
         h1 { (cx.text("page-no-database")) }
@@ -96,36 +96,36 @@ fn frame(cx: Context, path: Option<&str>, title: &str, clock: &Markup, main: &Ma
     }
 }
 
-/// A time for machines.
+/// Formats a time as ISO 8601, for HTML attributes.
 pub(super) fn iso(at: UtcTime) -> String {
     format!("{}Z", at.to_sql_text().replace(' ', "T"))
 }
 
-/// A time for people, to the second.
+/// Formats a time for display, to the second.
 fn clock(at: UtcTime) -> String {
     format!("{} UTC", at.to_second_text())
 }
 
-/// When something happened.
-pub(super) fn moment(at: UtcTime) -> Markup {
+/// Renders a date and time as a `time` element.
+pub(super) fn timestamp(at: UtcTime) -> Markup {
     html! { time datetime=(iso(at)) data-moment { (clock(at)) } }
 }
 
-/// The same without the date.
+/// Renders a time of day, without the date.
 pub(super) fn time_of_day(at: UtcTime) -> Markup {
     let text = at.to_second_text();
     let time = text.split_once(' ').map_or(&*text, |(_, time)| time);
     html! { time datetime=(iso(at)) title=(clock(at)) data-time { (time) } }
 }
 
-/// The whole seconds until `end`. The script goes on counting.
+/// Renders the whole seconds until `end`. The script keeps the countdown running.
 pub(super) fn countdown(now: UtcTime, end: UtcTime) -> Markup {
     let seconds = end.seconds_since(now).max(0.0).ceil();
     html! { time datetime=(iso(end)) data-countdown { (format!("{seconds} s")) } }
 }
 
-/// How long something has lasted, with when it began behind it. The script goes on counting.
-pub(super) fn lasting(now: UtcTime, seconds: Option<f64>) -> Markup {
+/// Renders a duration, with its start time as a tooltip. The script keeps the duration up to date.
+pub(super) fn live_duration(now: UtcTime, seconds: Option<f64>) -> Markup {
     let Some(seconds) = seconds.filter(|seconds| seconds.is_finite()) else {
         return html! { span .faint { "–" } };
     };
@@ -145,12 +145,12 @@ pub(super) fn state_label(cx: Context, state: Option<HostState>) -> String {
     })
 }
 
-/// The class of that state.
+/// Returns the CSS class for a host's state.
 pub(super) fn class_of(host: &HostView) -> &'static str {
     host.state().map_or("none", HostState::as_str)
 }
 
-/// The state as a badge.
+/// Renders a host's state as a badge.
 pub(super) fn badge(cx: Context, host: &HostView) -> Markup {
     html! { span class=(format!("badge {}", class_of(host))) { (state_label(cx, host.state())) } }
 }
@@ -169,17 +169,17 @@ pub(super) fn host_link(cx: Context, host: &str) -> Markup {
     html! { a href=(cx.url(&host_path(host))) translate="no" { (host) } }
 }
 
-/// Where the page of a host is.
+/// Returns the path of a host's page.
 pub(super) fn host_path(host: &str) -> String {
-    format!("hosts/{}", escaped(host))
+    format!("hosts/{}", url_encode(host))
 }
 
-/// A text as a part of a path or a query.
-pub(super) fn escaped(text: &str) -> String {
+/// Percent-encodes text for a URL path or query.
+pub(super) fn url_encode(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// A table that scrolls by itself where a screen is narrow. `columns` are message keys.
+/// Renders a table that scrolls horizontally on narrow screens. `columns` are message keys.
 pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup) -> Markup {
     html! {
         div .table role="region" aria-label=(caption) tabindex="0" {
@@ -201,10 +201,10 @@ pub(super) fn with_code(text: &str) -> Markup {
     }
 }
 
-/// Numbers and the texts behind them.
+/// A name split into pairs of a number and the text that follows it.
 pub(super) type NaturalKey<'n> = Vec<(u64, &'n str)>;
 
-/// By what names are ordered as people do it: rack-2 comes before rack-10.
+/// Returns the key for natural sort order, in which `rack-2` precedes `rack-10`.
 pub(super) fn natural_key(name: &str) -> NaturalKey<'_> {
     let is_digit = |c: char| c.is_ascii_digit();
     let mut parts = Vec::new();
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_in_the_order_of_their_numbers() {
+    fn names_sort_in_natural_order() {
         let mut names = ["rack-10", "rack-2b", "rack-2", "9", "rack", "10", ""];
         names.sort_by_key(|name| natural_key(name));
         assert_eq!(

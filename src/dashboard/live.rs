@@ -16,78 +16,82 @@ use crate::model::UtcTime;
 use crate::status;
 use crate::status::i18n::Language;
 
-/// Pages that may follow the fleet at once, so that connections are left for others. Further ones ask for themselves every few seconds.
+/// Maximum number of concurrent event streams, which leaves connections for other requests. Further pages poll every
+/// few seconds instead.
 const FOLLOWERS_MAX: usize = 512;
 
 static FOLLOWERS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
 
-/// An event for each snapshot that somebody would notice; the first one says where it begins.
+/// Streams a `change` event whenever the visible state changes. The first event carries the initial state's hash.
 pub(super) async fn changes(
     State(cache): State<Arc<SnapshotCache>>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, StatusCode> {
-    let place = FOLLOWERS.try_acquire();
-    let place = place.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
-    let begin = (cache.follow(), cache.failover.follow(), None, place);
-    let changes = unfold(begin, async |(mut cache, mut failover, known, place)| {
+    let permit = FOLLOWERS.try_acquire();
+    let permit = permit.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+    let state = (cache.follow(), cache.failover.follow(), None, permit);
+    let changes = unfold(state, async |(mut cache, mut failover, known, permit)| {
         loop {
             tokio::select! {
                 changed = cache.changed() => changed.ok()?,
                 changed = failover.changed() => changed.ok()?,
             }
-            let fleet_mark = match &*cache.borrow_and_update() {
-                Some(Ok(snapshot)) => snapshot.mark,
-                // The page then says why there is nothing to see.
+            let fleet_fingerprint = match &*cache.borrow_and_update() {
+                Some(Ok(snapshot)) => snapshot.fingerprint,
+                // The page then shows the database error.
                 _ => 0,
             };
-            let failover_mark = failover.borrow_and_update().as_ref().map(|it| it.mark);
-            let mark = fleet_mark ^ failover_mark.unwrap_or(0);
-            if known != Some(mark) {
+            let failover_fingerprint = failover
+                .borrow_and_update()
+                .as_ref()
+                .map(|it| it.fingerprint);
+            let fingerprint = fleet_fingerprint ^ failover_fingerprint.unwrap_or(0);
+            if known != Some(fingerprint) {
                 let event = Event::default()
                     .event("change")
-                    .data(format!("{mark:016x}"));
-                return Some((Ok(event), (cache, failover, Some(mark), place)));
+                    .data(format!("{fingerprint:016x}"));
+                return Some((Ok(event), (cache, failover, Some(fingerprint), permit)));
             }
         }
     });
     Ok(Sse::new(changes).keep_alive(KeepAlive::default()))
 }
 
-/// How much earlier than a snapshot something may have happened that it is the first to show, in seconds.
+/// Maximum delay, in seconds, between an event and the first snapshot that shows it.
 const LATE_SECONDS: f64 = 10.0;
 
-/// Every event that begins or ends from now on, or after the last one that was heard over an earlier connection. Then
-/// some may come twice.
+/// Streams every event that starts or ends from now on, or since `last` when a client reconnects. After a reconnect,
+/// some events may be repeated.
 pub(super) async fn events(
     cache: Arc<SnapshotCache>,
     last: Option<UtcTime>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, TryAcquireError> {
-    let place = FOLLOWERS.try_acquire()?;
-    let mut told = EventCursor {
+    let permit = FOLLOWERS.try_acquire()?;
+    let mut cursor = EventCursor {
         since: last,
         ..EventCursor::default()
     };
-    // Without an id nothing that happened until here is news.
-    let missed = told.next(&cache, Some(cache.latest().await)).await;
-    let begin = (cache.follow(), cache, told, place);
-    let batches = unfold(begin, async |(mut newest, cache, mut told, place)| {
+    // Without `Last-Event-ID`, this only records the existing events, which are not sent.
+    let missed = cursor.next(&cache, Some(cache.latest().await)).await;
+    let state = (cache.follow(), cache, cursor, permit);
+    let batches = unfold(state, async |(mut newest, cache, mut cursor, permit)| {
         newest.changed().await.ok()?;
         let found = newest.borrow_and_update().clone();
-        let new = told.next(&cache, found).await;
+        let new = cursor.next(&cache, found).await;
         Some((
             stream::iter(new.into_iter().map(Ok)),
-            (newest, cache, told, place),
+            (newest, cache, cursor, permit),
         ))
     });
-    // So that the answer begins now, and not with the first event.
-    let begun = [Event::default().comment("connected")].into_iter();
-    let begun = stream::iter(begun.chain(missed).map(Ok));
-    Ok(Sse::new(begun.chain(batches.flatten())).keep_alive(KeepAlive::default()))
+    // Send a comment, so that the response starts immediately and not with the first event.
+    let initial = [Event::default().comment("connected")].into_iter();
+    let initial = stream::iter(initial.chain(missed).map(Ok));
+    Ok(Sse::new(initial.chain(batches.flatten())).keep_alive(KeepAlive::default()))
 }
 
-/// What a follower of events knows.
+/// Tracks which events a client has already received.
 #[derive(Default)]
 struct EventCursor {
-    mark: u64,
+    fingerprint: u64,
     since: Option<UtcTime>,
     events: Vec<status::DetailedEvent>,
 }
@@ -99,21 +103,21 @@ impl EventCursor {
         };
         let now = snapshot.view.now;
         let is_first = self.since.is_none();
-        if !is_first && snapshot.mark_of_all == self.mark {
+        if !is_first && snapshot.full_fingerprint == self.fingerprint {
             return Vec::new();
         }
         let since = *self.since.get_or_insert(now);
-        let stretch = (since.before(LATE_SECONDS), now);
+        let range = (since.before(LATE_SECONDS), now);
         let Ok(events) = cache
-            .events(Language::English, &snapshot, stretch, None)
+            .events(Language::English, &snapshot, range, None)
             .await
         else {
             return Vec::new();
         };
-        // Only now: what couldn't be read is tried again at the next snapshot.
-        (self.mark, self.since) = (snapshot.mark_of_all, Some(now));
+        // Advance only after a successful read, so that a failed one is retried at the next snapshot.
+        (self.fingerprint, self.since) = (snapshot.full_fingerprint, Some(now));
         let known = std::mem::replace(&mut self.events, events);
-        // What an age was made of differs by a moment each time.
+        // Times that are derived from ages vary slightly between reads.
         let is_same = |one: &status::DetailedEvent, other: &status::DetailedEvent| {
             (one.kind, &one.hosts, &one.subject) == (other.kind, &other.hosts, &other.subject)
                 && one.at.seconds_since(other.at).abs() < 1.0

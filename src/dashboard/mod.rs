@@ -32,7 +32,7 @@ use crate::program::{ConfigArgs, DaemonError, check_config, process, signals};
 
 pub(crate) use self::server::Dashboard;
 
-/// Shows the fleet until it is told to end.
+/// Serves the dashboard until a termination signal arrives.
 pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
     let Some(Loaded { settings, .. }) = check_config::load(config, Purpose::Operator)? else {
         return Ok(());
@@ -43,7 +43,8 @@ pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
     };
     let runtime = signals::runtime()?;
     let end = End::listen(&runtime)?;
-    // Nobody who looks is cut off because somebody asks for a reload. There is none: a restart takes a second.
+    // Ignore SIGHUP, so that a reload request does not disconnect clients. Reloading is unsupported, since a restart
+    // takes only a second.
     let _hangups = Hangups::listen(&runtime)?;
     let _log = process::begin(&settings, None, &[])?;
     runtime.block_on(async {

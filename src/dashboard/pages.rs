@@ -37,13 +37,13 @@ pub(super) async fn fleet(
 ) -> Response {
     let snapshot = async {
         match filter == Filter::default() {
-            true => cache.soon().await,
+            true => cache.latest_or_fallback().await,
             // Filters need instances and problems, which a partial snapshot lacks.
             false => cache.latest().await,
         }
     };
-    let (snapshot, failover) = tokio::join!(snapshot, cache.failover.soon());
-    // Ten thousand hosts take tens of milliseconds.
+    let (snapshot, failover) = tokio::join!(snapshot, cache.failover.latest_or_fallback());
+    // Rendering 10,000 hosts blocks for tens of milliseconds.
     let render = || snapshot.map(|snapshot| fleet::page(cx, &snapshot, &failover, &filter));
     respond(cx, tokio::task::block_in_place(render))
 }
@@ -62,7 +62,7 @@ pub(super) async fn host(
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };
         let history = history(cx, &cache, &snapshot, (view, current.now), query.span).await?;
-        let failover = cache.failover.soon().await;
+        let failover = cache.failover.latest_or_fallback().await;
         let page = host::page(cx, &snapshot, &failover, &current, view, &history);
         Ok((StatusCode::OK, page))
     };

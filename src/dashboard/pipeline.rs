@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 
 use super::context::Context;
-use super::layout::{self, host_link, lasting, table, with_code};
+use super::layout::{self, host_link, live_duration, table, with_code};
 use super::snapshot::FleetSnapshot;
 use crate::status::i18n::tr;
 use crate::status::identity::CLOCK_OFF_SECONDS;
 use crate::status::text::age;
 use crate::status::{CollectorView, HostView, Problem, ProblemKind};
 
-/// What is wrong with the pipeline, and not with a host or its storage.
-const OF_PIPELINE: [ProblemKind; 6] = [
+/// The problem kinds that concern the pipeline rather than a host or its storage.
+const PIPELINE_PROBLEMS: [ProblemKind; 6] = [
     ProblemKind::CollectorSilent,
     ProblemKind::CollectorDeaf,
     ProblemKind::CollectorGone,
@@ -24,10 +24,10 @@ const OF_PIPELINE: [ProblemKind; 6] = [
     ProblemKind::PublisherQuiet,
 ];
 
-/// How many hosts with an old key are named.
+/// Maximum number of hosts listed per superseded key.
 const NAMED_MAX: usize = 20;
 
-/// The page, with the hosts that prove themselves by each key.
+/// Renders the pipeline page. `keys` maps each key number to the hosts that authenticate with it.
 pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
@@ -35,7 +35,7 @@ pub(super) fn page(
 ) -> Markup {
     let problems = snapshot.problems(cx.language).iter();
     let problems: Vec<&Problem> = problems
-        .filter(|problem| OF_PIPELINE.contains(&problem.kind))
+        .filter(|problem| PIPELINE_PROBLEMS.contains(&problem.kind))
         .collect();
     let main = html! {
         h1 {
@@ -74,8 +74,8 @@ fn collectors(cx: Context, snapshot: &FleetSnapshot) -> Markup {
                 th scope="row" translate="no" { (collector.collector) }
                 td { (state(collector)) }
                 td { (collector.hosts) }
-                td { (lasting(now, Some(collector.age_seconds))) }
-                td { (lasting(now, collector.heard_seconds)) }
+                td { (live_duration(now, Some(collector.age_seconds))) }
+                td { (live_duration(now, collector.heard_seconds)) }
                 td { (age(collector.lag_seconds)) }
                 td .wide { @if collector.refused.is_empty() { "–" } @else { (collector.refusals()) } }
             }
@@ -93,25 +93,27 @@ fn collectors(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     table(cx, &cx.text("pipeline-collectors"), &columns, &rows)
 }
 
-/// Hosts whose clock is off, the worst first.
+/// Renders the hosts with clock skew, largest first.
 fn clocks(cx: Context, snapshot: &FleetSnapshot) -> Markup {
-    let off = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
+    let skew = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
     let hosts = snapshot.view.hosts.iter();
-    let mut hosts: Vec<&HostView> = hosts.filter(|host| off(host) > CLOCK_OFF_SECONDS).collect();
-    hosts.sort_by(|a, b| off(b).total_cmp(&off(a)));
+    let mut hosts: Vec<&HostView> = hosts
+        .filter(|host| skew(host) > CLOCK_OFF_SECONDS)
+        .collect();
+    hosts.sort_by(|a, b| skew(b).total_cmp(&skew(a)));
     let rows = html! {
         @for host in &hosts {
             tr {
                 th scope="row" { (host_link(cx, &host.host)) }
                 @let key = if host.clock_behind_seconds > Some(0.0) { "pipeline-behind" } else { "pipeline-ahead" };
-                td { (tr!(cx.language, key, age = age(off(host)))) }
+                td { (tr!(cx.language, key, age = age(skew(host)))) }
             }
         }
     };
     html! { @if !hosts.is_empty() { (table(cx, &cx.text("pipeline-clocks"), &["column-host", "column-offset"], &rows)) } }
 }
 
-/// Keys that another one has followed: they end as soon as nobody uses them.
+/// Renders the superseded keys that are still in use. They can be retired once no host uses them.
 fn old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
     let newest = users.last_key_value().map(|(number, _)| *number);
     let old = || users.iter().filter(|(number, _)| Some(**number) != newest);

@@ -39,7 +39,7 @@ pub(super) struct GatewaySeries {
     pub(super) loss: Vec<Point>,
     /// Round-trip times in microseconds, oldest first.
     pub(super) rtt: Vec<Point>,
-    /// When the gateway was down, with the initial status code, oldest first.
+    /// The periods in which the gateway was down, each with its initial status code, oldest first.
     pub(super) outages: Vec<(Period, f64)>,
     /// The loss ratio above which the agent considers the gateway down.
     pub(super) threshold: Option<f64>,
@@ -48,7 +48,7 @@ pub(super) struct GatewaySeries {
 /// The stored rows of one host.
 pub(super) struct HostData {
     pub(super) samples: Vec<FigureRow>,
-    /// Oldest first.
+    /// State changes, oldest first.
     pub(super) changes: Vec<ChangeRow>,
     pub(super) states: Vec<StateRow>,
     /// Seconds by which the host's clock, which timestamps samples, is behind the database's.
@@ -111,7 +111,8 @@ impl GatewaySeries {
         }
     }
 
-    /// Status 0 is `answered`. An outage has no length until the next change or the current state ends it.
+    /// Applies a status change; status 0 is `answered`. A new outage has zero length until the next change or the
+    /// current state ends it.
     fn add_change(&mut self, row: &ChangeRow, start: UtcTime, valid_seconds: f64) {
         if let Some((status, last_seen)) = row.before.filter(|(status, _)| *status != 0.0) {
             let has_gap = row.since.seconds_since(last_seen) > valid_seconds;
@@ -145,7 +146,7 @@ impl GatewaySeries {
             };
             match self.outages.last_mut() {
                 Some(((from, until), _)) if from == until => *until = end.max(*from),
-                // It ended after the state was read.
+                // The outage ended after the state was read.
                 Some(((_, until), _)) if *until > row.since => {}
                 _ => self.outages.push(((row.since, end), row.volume)),
             }

@@ -32,28 +32,28 @@ use crate::config::Settings;
 use crate::model::Secret;
 use crate::program::DaemonError;
 
-/// Connections at once: each may be a page that is open somewhere. Whoever comes later waits for one to end. A process may usually
-/// have 1,024 files open.
+/// Maximum number of concurrent connections; each open page may hold one. Further clients wait. The value leaves room
+/// below the usual limit of 1,024 file descriptors.
 const CONNECTIONS_MAX: usize = 768;
-/// How long somebody may take to ask.
-const ASKING_LIMIT: Duration = Duration::from_secs(10);
-/// How long a connection may last. A page that follows the fleet connects again by itself.
+/// Timeout for the TLS handshake and for reading request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum lifetime of a connection. A page with live updates reconnects automatically.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(600);
-/// The pause after a connection that the kernel couldn't hand over, as for want of descriptors.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The pause after `accept` fails, for example when file descriptors run out.
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A dashboard whose port is open.
+/// A dashboard server with a bound listening socket.
 pub(crate) struct Dashboard {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     access: Arc<Access>,
     connection: Secret,
-    further_routes: Router,
+    extra_routes: Router,
     banner: Option<Banner>,
 }
 
 impl Dashboard {
-    /// Opens the port.
+    /// Binds the listening socket and loads the TLS certificate, if one is configured.
     pub(crate) async fn bind(
         settings: &Settings,
         address: SocketAddr,
@@ -69,15 +69,15 @@ impl Dashboard {
             tls,
             access: Access::new(&settings.dashboard),
             connection: settings.database.connection.clone(),
-            further_routes: Router::new(),
+            extra_routes: Router::new(),
             banner: None,
         })
     }
 
     /// Adds routes, which get the same access checks, and a banner.
-    pub(crate) fn extended(self, further_routes: Router, banner: Banner) -> Self {
+    pub(crate) fn extended(self, extra_routes: Router, banner: Banner) -> Self {
         Dashboard {
-            further_routes,
+            extra_routes,
             banner: Some(banner),
             ..self
         }
@@ -86,7 +86,7 @@ impl Dashboard {
     /// Serves until the runtime ends.
     pub(crate) async fn serve(self) -> Infallible {
         let cache = Arc::new(SnapshotCache::new(&self.connection));
-        let routes = routes(&cache, self.access, self.further_routes).layer(Extension(self.banner));
+        let routes = routes(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
         tokio::select! {
             never = cache.read() => never,
             never = accept(&self.listener, self.tls.as_ref(), &routes) => never,
@@ -95,23 +95,23 @@ impl Dashboard {
 }
 
 async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>, routes: &Router) -> Infallible {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let place = Arc::clone(&places).acquire_owned().await;
+        let permit = Arc::clone(&permits).acquire_owned().await;
         let Ok((stream, peer)) = listener.accept().await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
             continue;
         };
-        // A socket for both families has addresses of IPv4 as such of IPv6.
+        // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
         let peer = Peer(peer.ip().to_canonical());
         let (routes, tls) = (routes.clone(), tls.cloned());
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             match tls {
-                None => answer(stream, peer, routes).await,
+                None => handle_connection(stream, peer, routes).await,
                 Some(tls) => {
-                    if let Ok(Ok(stream)) = timeout(ASKING_LIMIT, tls.accept(stream)).await {
-                        answer(stream, peer, routes).await;
+                    if let Ok(Ok(stream)) = timeout(HEADER_TIMEOUT, tls.accept(stream)).await {
+                        handle_connection(stream, peer, routes).await;
                     }
                 }
             }
@@ -119,8 +119,12 @@ async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>, routes: &Rout
     }
 }
 
-/// Answers whatever is asked over a connection, until it ends or has lasted for too long.
-async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, peer: Peer, routes: Router) {
+/// Serves the requests on one connection until it closes or exceeds `CONNECTION_LIMIT`.
+async fn handle_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: Peer,
+    routes: Router,
+) {
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer);
@@ -129,13 +133,13 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, peer: Peer, routes:
     let mut server = http1::Builder::new();
     let serving = server
         .timer(TokioTimer::new())
-        .header_read_timeout(ASKING_LIMIT)
+        .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
-    // Whoever is cut off or goes away hears so, and nobody else need know.
+    // Timeouts and disconnects concern only the client, so they are not logged.
     let _ = timeout(CONNECTION_LIMIT, serving).await;
 }
 
-fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, further: Router) -> Router {
+fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Router {
     Router::new()
         .route("/", get(pages::fleet))
         .route("/hosts/{host}", get(pages::host))
@@ -159,7 +163,7 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, further: Router) -> R
         .route("/v1/openapi.json", get(api::description))
         .route("/readyz", get(ready))
         .with_state(Arc::clone(cache))
-        .merge(further)
+        .merge(extra)
         .route(
             "/dashboard.css",
             get(async || asset("text/css", layout::STYLE)),
@@ -173,7 +177,7 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, further: Router) -> R
         .layer(CompressionLayer::new())
 }
 
-/// A part of the pages. It changes with the program alone, so a browser asks once an hour.
+/// Serves a static asset. Assets change only with the binary, so browsers may cache them for an hour.
 fn asset(kind: &'static str, text: &'static str) -> Response {
     let kind = format!("{kind}; charset=utf-8");
     let headers = [
@@ -183,7 +187,7 @@ fn asset(kind: &'static str, text: &'static str) -> Response {
     (headers, text).into_response()
 }
 
-/// Whether the database can be read.
+/// Serves `/readyz`, which succeeds if the database can be read.
 async fn ready(State(cache): State<Arc<SnapshotCache>>) -> Response {
     match cache.latest().await {
         Ok(_) => "ok\n".into_response(),

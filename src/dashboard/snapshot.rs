@@ -29,45 +29,45 @@ use crate::storage::{Database, StoreError, key_users};
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 /// The minimum pause after a failure, which is followed by a read of the whole fleet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// That pause is also this many times as long as the failed attempt took.
+/// The pause after a failure is also at least this multiple of the failed attempt's duration.
 const RETRY_PAUSE_FACTOR: u32 = 4;
 /// How long after the last poll a snapshot is still served.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(2);
-/// The same for a partial snapshot.
+/// How long a partial snapshot is served.
 const PARTIAL_AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of samples read for a host's charts; beyond it, only every n-th is read. It is below the
 /// query's row limit, which would drop the newest samples.
 const SAMPLES_MAX: usize = 20_000;
-/// The choices for that n. They are primes, to avoid picking the same meter from every poll.
+/// The possible sampling strides. They are primes, to avoid picking the same meter from every poll.
 const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
-/// How long the first page waits for a snapshot of the whole fleet, until one in brief has to do.
+/// How long the fleet page waits for a full snapshot before it falls back to a partial one.
 const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The fleet at one moment.
 #[derive(Debug, Clone)]
 pub(super) struct FleetSnapshot {
-    /// Its status, without `instances` and the hosts' `disks`. [`SnapshotCache::hosts`] reads those.
+    /// The fleet's status, without `instances` and the hosts' `disks`. [`SnapshotCache::hosts`] reads those.
     pub(super) view: Arc<FleetStatus>,
     pub(super) index: Arc<InstanceIndex>,
     contested: Arc<Contested>,
-    /// Whether nothing is known but which hosts live and reach their storage.
+    /// Whether the snapshot has only the hosts' liveness and storage connectivity.
     pub(super) is_partial: bool,
-    /// What is wrong, in sentences.
+    /// The problems grouped into incidents, described in English.
     incidents: Arc<[Incident]>,
     /// Problems and incidents in Chinese, formatted on first use.
     chinese: Arc<OnceLock<(Vec<Problem>, Vec<Incident>)>>,
-    /// Differs from that of another snapshot if something is wrong in one of them alone, or a host, a gateway or a collector is otherwise.
-    pub(super) mark: u64,
-    /// Differs too if an instance is otherwise, or elsewhere.
-    pub(super) mark_of_all: u64,
+    /// A hash of the problems and of the host, gateway and collector states.
+    pub(super) fingerprint: u64,
+    /// A hash that also covers the instances' states and placement.
+    pub(super) full_fingerprint: u64,
     /// When the database was last polled for changes.
     checked_at: Instant,
 }
 
-/// A snapshot, or why there is none.
+/// A snapshot, or the database error that prevented it.
 pub(super) type SnapshotResult = Result<Arc<FleetSnapshot>, Arc<str>>;
 
-/// The newest snapshot.
+/// Caches the newest snapshot and runs the database queries of requests.
 pub(super) struct SnapshotCache {
     pub(super) failover: FailoverCache,
     pub(super) coverage: CoverageCache,
@@ -81,11 +81,11 @@ pub(super) struct SnapshotCache {
     /// Held while the instances of many hosts are read, which limits the memory that concurrent requests take.
     bulk_read: Mutex<()>,
     /// The newest partial snapshot.
-    brief: Mutex<Option<Arc<FleetSnapshot>>>,
+    partial_snapshot: Mutex<Option<Arc<FleetSnapshot>>>,
 }
 
 impl SnapshotCache {
-    /// Leaves connecting to the first snapshot.
+    /// Creates an empty cache. The database connection is opened on first use.
     pub(super) fn new(connection: &Secret) -> Self {
         SnapshotCache {
             failover: FailoverCache::new(connection),
@@ -96,11 +96,11 @@ impl SnapshotCache {
             newest: watch::Sender::new(None),
             wanted: Notify::new(),
             bulk_read: Mutex::new(()),
-            brief: Mutex::new(None),
+            partial_snapshot: Mutex::new(None),
         }
     }
 
-    /// Reads until the runtime ends.
+    /// Polls the fleet and the journal until the runtime ends.
     pub(super) async fn read(&self) -> Infallible {
         tokio::select! {
             never = self.poll() => never,
@@ -129,30 +129,31 @@ impl SnapshotCache {
                 }
             };
             self.newest.send_replace(found);
-            if let Ok(mut partial) = self.brief.try_lock() {
+            if let Ok(mut partial) = self.partial_snapshot.try_lock() {
                 *partial = None;
             }
             tokio::time::sleep(pause).await;
         }
     }
 
-    /// The newest snapshot or, where a large fleet lets somebody wait for it, at least which hosts live and reach their storage.
-    pub(super) async fn soon(&self) -> SnapshotResult {
-        let mut in_brief = self.brief.lock().await;
+    /// Returns the newest snapshot. If a large fleet's full snapshot takes too long, returns a partial one with only
+    /// liveness and storage connectivity.
+    pub(super) async fn latest_or_fallback(&self) -> SnapshotResult {
+        let mut partial = self.partial_snapshot.lock().await;
         let began = clock::now();
-        let known = in_brief.clone();
+        let known = partial.clone();
         let known = known.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
-        // Somebody has waited in vain a moment ago.
-        let patience = known
+        // A recent partial snapshot means that another request has just timed out, so don't wait again.
+        let wait = known
             .as_ref()
             .map_or(FULL_SNAPSHOT_TIMEOUT, |_| Duration::ZERO);
-        if let Ok(found) = timeout(patience, self.latest()).await {
+        if let Ok(found) = timeout(wait, self.latest()).await {
             return found;
         }
         if let Some(snapshot) = known {
             return Ok(snapshot);
         }
-        *in_brief = None;
+        *partial = None;
         let read = async {
             let database = self.database().await?;
             Ok((database.fleet_in_brief().await?, database.liveness().await?))
@@ -170,7 +171,7 @@ impl SnapshotCache {
             is_partial: true,
             ..made.map_err(|error| error.to_string())?
         });
-        *in_brief = Some(Arc::clone(&snapshot));
+        *partial = Some(Arc::clone(&snapshot));
         Ok(snapshot)
     }
 
@@ -178,7 +179,7 @@ impl SnapshotCache {
         self.newest.borrow().clone()
     }
 
-    /// The newest snapshot, if it is good enough, or the next one.
+    /// Returns the newest snapshot if it is recent enough, or else waits for the next one.
     pub(super) async fn latest(&self) -> SnapshotResult {
         let mut newest = self.newest.subscribe();
         let known = newest.borrow_and_update().clone();
@@ -188,7 +189,7 @@ impl SnapshotCache {
             return Ok(snapshot);
         }
         self.wanted.notify_one();
-        // It ends only with the program.
+        // The sender outlives this call.
         let _ = newest.changed().await;
         let found = newest.borrow().clone();
         found.unwrap_or_else(|| Err("the server is shutting down".into()))
@@ -235,39 +236,41 @@ impl SnapshotCache {
         Ok(block_in_place(|| finish(selection, liveness)))
     }
 
-    /// What happened from one moment to another, the newest first; to one host if one is named.
+    /// Returns the events in a time range, newest first, optionally for one host.
     pub(super) async fn events(
         &self,
         language: Language,
         snapshot: &FleetSnapshot,
-        stretch: (UtcTime, UtcTime),
+        range: (UtcTime, UtcTime),
         host: Option<&str>,
     ) -> Result<Vec<DetailedEvent>, Arc<str>> {
         let host = host.map(|name| snapshot.view.host_name(name).unwrap_or(name));
-        let changes = self.changes(stretch, host).await?;
-        self.events_of(language, snapshot, stretch, host, &changes)
+        let changes = self.changes(range, host).await?;
+        self.events_of(language, snapshot, range, host, &changes)
             .await
     }
 
-    /// The same where the changes are known.
+    /// Like [`Self::events`], for changes that have already been read.
     pub(super) async fn events_of(
         &self,
         language: Language,
         snapshot: &FleetSnapshot,
-        stretch: (UtcTime, UtcTime),
+        range: (UtcTime, UtcTime),
         host: Option<&str>,
         changes: &[ChangeRow],
     ) -> Result<Vec<DetailedEvent>, Arc<str>> {
-        let told = async { self.database().await?.notifications(stretch).await };
-        let told = told.await.map_err(|error| Chain(&error).to_string())?;
+        let notifications = async { self.database().await?.notifications(range).await };
+        let notifications = notifications
+            .await
+            .map_err(|error| Chain(&error).to_string())?;
         let events = status::events_in(
             language,
             &snapshot.view,
             snapshot.problems(language),
-            stretch,
+            range,
             host,
             changes,
-            &told,
+            &notifications,
         );
         let losses = events.iter().filter(|it| it.kind == EventKind::StorageLost);
         let lost: BTreeSet<&str> = losses.flat_map(|it| &it.hosts).map(|it| &**it).collect();
@@ -277,27 +280,27 @@ impl SnapshotCache {
         };
         let hosts = read.as_ref().unwrap_or(&snapshot.view);
         Ok(status::with_details(
-            language, hosts, events, changes, stretch.1,
+            language, hosts, events, changes, range.1,
         ))
     }
 
-    /// The changes behind that, the oldest first.
+    /// Reads the state changes in a time range, oldest first.
     pub(super) async fn changes(
         &self,
-        stretch: (UtcTime, UtcTime),
+        range: (UtcTime, UtcTime),
         host: Option<&str>,
     ) -> Result<Vec<ChangeRow>, Arc<str>> {
-        let changes = async { self.database().await?.changes(stretch, host).await };
+        let changes = async { self.database().await?.changes(range, host).await };
         Ok(changes.await.map_err(|error| Chain(&error).to_string())?)
     }
 
-    /// All that a host says.
+    /// Reads all current states that a host reports.
     pub(super) async fn states_of(&self, host: &str) -> Result<Vec<StateRow>, Arc<str>> {
         let states = async { self.database().await?.states_of(host).await };
         Ok(states.await.map_err(|error| Chain(&error).to_string())?)
     }
 
-    /// Which hosts prove themselves by which key.
+    /// Returns the hosts that authenticate with each key, by key number.
     pub(super) async fn key_users(&self) -> Result<BTreeMap<u32, Vec<String>>, Arc<str>> {
         let uses = async { self.database().await?.host_key_uses().await };
         let uses = uses.await.map_err(|error| Chain(&error).to_string())?;
@@ -308,20 +311,20 @@ impl SnapshotCache {
     pub(super) async fn figures(
         &self,
         host: &str,
-        stretch: (UtcTime, UtcTime),
+        range: (UtcTime, UtcTime),
     ) -> Result<Vec<FigureRow>, Arc<str>> {
         let figures = async {
             let database = self.database().await?;
-            let all = database.gateway_figures(host, stretch, 1).await?;
+            let all = database.gateway_figures(host, range, 1).await?;
             let time = |index: usize| all.get(index).and_then(|row| row.at);
             let Some((first, last)) = time(0).zip(time(SAMPLES_MAX)) else {
                 return Ok(all);
             };
-            let excess = stretch.1.seconds_since(first) / last.seconds_since(first);
+            let excess = range.1.seconds_since(first) / last.seconds_since(first);
             let [.., widest] = STRIDES;
             let stride = STRIDES.into_iter().find(|n| f64::from(*n) >= excess);
             database
-                .gateway_figures(host, stretch, stride.unwrap_or(widest).into())
+                .gateway_figures(host, range, stride.unwrap_or(widest).into())
                 .await
         };
         Ok(figures.await.map_err(|error| Chain(&error).to_string())?)
@@ -336,7 +339,7 @@ impl SnapshotCache {
         database.get_or_try_init(open).await
     }
 
-    /// Every snapshot from now on, as long as this is kept.
+    /// Subscribes to all further snapshots. Polling continues as long as the receiver exists.
     pub(super) fn follow(&self) -> watch::Receiver<Option<SnapshotResult>> {
         self.wanted.notify_one();
         self.newest.subscribe()
@@ -355,9 +358,9 @@ impl FleetSnapshot {
             contested,
         } = overview;
         let mut hasher = DefaultHasher::new();
-        mark(&view, &mut hasher);
+        hash_status(&view, &mut hasher);
         index.disks_digest().hash(&mut hasher);
-        let mark = hasher.finish();
+        let fingerprint = hasher.finish();
         index.states_digest().hash(&mut hasher);
         FleetSnapshot {
             is_partial: false,
@@ -369,8 +372,8 @@ impl FleetSnapshot {
             )
             .into(),
             chinese: Arc::default(),
-            mark,
-            mark_of_all: hasher.finish(),
+            fingerprint,
+            full_fingerprint: hasher.finish(),
             checked_at: clock::now(),
             view: Arc::new(view),
             index: Arc::new(index),
@@ -378,7 +381,7 @@ impl FleetSnapshot {
         }
     }
 
-    /// The same snapshot after a poll that found no reason for a new one.
+    /// Returns a copy with a renewed check time, for a poll that found no changes.
     fn confirmed(&self) -> Arc<Self> {
         Arc::new(FleetSnapshot {
             checked_at: clock::now(),
@@ -423,8 +426,8 @@ impl FleetSnapshot {
     }
 }
 
-/// What is wrong, and how each host, gateway and collector is.
-fn mark(view: &FleetStatus, hasher: &mut DefaultHasher) {
+/// Hashes the problems and the state of each host, gateway and collector.
+fn hash_status(view: &FleetStatus, hasher: &mut DefaultHasher) {
     for problem in &view.problems {
         let name = (&problem.host, &problem.subject, &problem.evidence);
         (problem.kind, problem.urgent, name).hash(hasher);
@@ -451,13 +454,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_page_waits_for_no_look_at_the_whole_fleet() {
-        let folder = tempfile::tempdir().unwrap();
-        let url = format!("sqlite:///{}/fleet.sqlite", folder.path().display());
+    async fn first_page_does_not_wait_for_a_full_snapshot() {
+        let directory = tempfile::tempdir().unwrap();
+        let url = format!("sqlite:///{}/fleet.sqlite", directory.path().display());
         let url = Secret::new(url);
         Database::dbsync(&url).await.unwrap();
-        // Nobody reads it.
+        // No task polls this cache, so a full snapshot never arrives.
         let cache = SnapshotCache::new(&url);
-        assert!(cache.soon().await.unwrap().is_partial);
+        assert!(cache.latest_or_fallback().await.unwrap().is_partial);
     }
 }

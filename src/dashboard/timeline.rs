@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use super::axis::{Span, TimeAxis};
 use super::chart::GatewayCharts;
 use super::context::Context;
-use super::layout::{moment, natural_key};
+use super::layout::{natural_key, timestamp};
 use super::series::{HostData, Period};
 use crate::model::meters;
 use crate::status::i18n::tr;
@@ -43,7 +43,7 @@ impl History {
                 @if self.events.is_empty() {
                     p { (cx.text("history-no-events")) }
                 } @else {
-                    ul .events { @for event in &self.events { li { (moment(event.at)) " " (event.words) } } }
+                    ul .events { @for event in &self.events { li { (timestamp(event.at)) " " (event.words) } } }
                 }
             }
         }
@@ -77,7 +77,7 @@ impl History {
 
     fn bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Markup {
         let axis = self.axis;
-        // For so many seconds until now, or else for the whole range.
+        // Returns the period of the last `seconds`, or the whole range for `None`.
         let last = |seconds: Option<f64>| {
             (
                 seconds.map_or(axis.start(), |it| axis.end.before(it)),

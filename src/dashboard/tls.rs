@@ -13,7 +13,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use crate::config::DashboardSettings;
 use crate::program::{DaemonError, files};
 
-/// What speaks TLS, if a certificate is set.
+/// Builds the TLS acceptor, if a certificate is configured.
 pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAcceptor>, DaemonError> {
     let Some(file) = &settings.cert_file else {
         return Ok(None);
@@ -35,8 +35,8 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
     let config = ServerConfig::builder_with_provider(ring::default_provider().into())
         .with_safe_default_protocol_versions()
         .and_then(|builder| {
-            let anybody = builder.with_no_client_auth();
-            anybody.with_single_cert(chain, key)
+            let builder_without_auth = builder.with_no_client_auth();
+            builder_without_auth.with_single_cert(chain, key)
         })
         .map_err(|error| unreadable("certificate", file, &error))?;
     Ok(Some(TlsAcceptor::from(Arc::new(config))))

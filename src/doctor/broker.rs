@@ -11,28 +11,29 @@ use crate::config::BrokerSettings;
 use crate::log::Chain;
 use crate::status::text::counted;
 
-/// So many messages that wait are more than a collector takes in a few seconds: history is behind.
+/// Queue length above which history counts as delayed. The collector needs more than a few seconds to consume this many
+/// messages.
 const BACKLOG: u32 = 10_000;
 
-/// Asks all members at once; `name` is what the broker's operator sees. A line for each, and a connection to one
-/// that lets us in, which the caller closes: a broker's log complains of who doesn't.
+/// Checks all cluster members in parallel; `name` is the connection name shown in RabbitMQ. Returns a finding per
+/// member and one open connection, if any. The caller must close it, or RabbitMQ logs a warning.
 pub(super) async fn check_members(
     settings: &BrokerSettings,
     name: &str,
 ) -> (Vec<Finding>, Option<Link>) {
-    let mut asking = JoinSet::new();
+    let mut checks = JoinSet::new();
     for (index, member) in settings.members.iter().enumerate() {
-        let alone = BrokerSettings {
+        let single_member = BrokerSettings {
             members: vec![member.clone()],
             ..settings.clone()
         };
-        let broker = Broker::new(Arc::new(alone), name);
-        asking.spawn(async move { (index, ask(&broker).await) });
+        let broker = Broker::new(Arc::new(single_member), name);
+        checks.spawn(async move { (index, check_member(&broker).await) });
     }
-    let mut answers = asking.join_all().await;
+    let mut answers = checks.join_all().await;
     answers.sort_by_key(|(index, _)| *index);
-    // Where another member serves, one that is gone is no reason for anything to stop.
-    let is_served = answers.iter().any(|(_, answer)| answer.is_ok());
+    // An unavailable member is only a warning while another one works.
+    let is_any_available = answers.iter().any(|(_, answer)| answer.is_ok());
     let (mut findings, mut kept) = (Vec::new(), None);
     for ((_, answer), member) in answers.into_iter().zip(&settings.members) {
         let name = member.to_string();
@@ -47,20 +48,21 @@ pub(super) async fn check_members(
                     "logged in as {user} in {took_ms:.0} ms; accepts messages"
                 ))
             }
-            Err((wrong, advice)) if is_served => about.warn(wrong, advice),
-            Err((wrong, advice)) => about.fail(wrong, advice),
+            Err((problem, advice)) if is_any_available => about.warn(problem, advice),
+            Err((problem, advice)) => about.fail(problem, advice),
         });
     }
     (findings, kept)
 }
 
-/// A connection that takes messages, and how long it took; or what is wrong and what to do.
-async fn ask(broker: &Broker) -> Result<(Link, f64), (String, &'static str)> {
-    let begun = clock::now();
-    let told = |error: BrokerError| (Chain(&error).to_string(), about(&error));
-    let link = broker.connect().await.map_err(told)?;
-    let took_ms = (clock::now() - begun).as_secs_f64() * 1000.0;
-    let Some(why) = link.why_blocked().await.map_err(told)? else {
+/// Connects and checks that publishing is not blocked. Returns the connection and the connect time in milliseconds, or
+/// the problem and its remedy.
+async fn check_member(broker: &Broker) -> Result<(Link, f64), (String, &'static str)> {
+    let started = clock::now();
+    let describe = |error: BrokerError| (Chain(&error).to_string(), remedy(&error));
+    let link = broker.connect().await.map_err(describe)?;
+    let took_ms = (clock::now() - started).as_secs_f64() * 1000.0;
+    let Some(why) = link.why_blocked().await.map_err(describe)? else {
         return Ok((link, took_ms));
     };
     link.close().await;
@@ -70,8 +72,8 @@ async fn ask(broker: &Broker) -> Result<(Link, f64), (String, &'static str)> {
     ))
 }
 
-/// What to do about an error.
-fn about(error: &BrokerError) -> &'static str {
+/// Returns the remedy for a broker error.
+fn remedy(error: &BrokerError) -> &'static str {
     match error {
         BrokerError::Unreachable { .. } => {
             "check that RabbitMQ is running, that firewalls allow its port and that `[DEFAULT] \
@@ -98,7 +100,7 @@ fn about(error: &BrokerError) -> &'static str {
     }
 }
 
-/// Whether somebody takes what is published to a topic, and how much waits.
+/// Checks that a topic's queue exists, has a consumer and has no backlog.
 pub(super) async fn check_queue(link: &Link, topic: &str) -> Finding {
     let name = Queue::of_topic(topic).name;
     let about = Check::Queue.about(&name);
@@ -111,7 +113,7 @@ pub(super) async fn check_queue(link: &Link, topic: &str) -> Finding {
                 advice,
             );
         }
-        Err(unseen) => return unseen,
+        Err(finding) => return finding,
     };
     let found = format!(
         "{} waiting, {}",
@@ -132,11 +134,11 @@ pub(super) async fn check_queue(link: &Link, topic: &str) -> Finding {
     }
 }
 
-/// A queue of a topic as it is, or why it can't be looked at.
+/// Reads a queue's state. On failure, returns a finding that explains why it could not be checked.
 pub(super) async fn queue(link: &Link, name: &str) -> Result<Option<QueueState>, Finding> {
     let queue = link.queue_state(name).await;
     queue.map_err(|error| {
         let why = Chain(&error).to_string();
-        Check::Queue.about(name).unseen(why, about(&error))
+        Check::Queue.about(name).unseen(why, remedy(&error))
     })
 }

@@ -6,29 +6,29 @@ use std::fmt;
 
 use serde::Serialize;
 
-/// What is looked at as a whole.
+/// The kind of machine that a diagnostic run examines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Subject {
-    /// A node and its agent, by `ceilometer-polling-ha --check`.
+    /// A compute node and its agent, checked by `ceilometer-polling-ha --check`.
     Node,
-    /// A controller, its database and the fleet that it knows, by `compute-ha doctor`.
+    /// A controller, its database and the fleet recorded there, checked by `compute-ha doctor`.
     Controller,
 }
 
-/// Writes the list: variant, and of what it is a part.
+/// Generates the `Check` enum from a list of variants and the subjects that each applies to.
 macro_rules! checks {
     ($($(#[$doc:meta])* $variant:ident: [$($of:ident),+];)+) => {
-        /// One thing that is looked at.
+        /// One diagnostic check.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
         #[serde(rename_all = "snake_case")]
         pub enum Check { $($(#[$doc])* $variant,)+ }
 
         impl Check {
-            /// Every member, in the order in which they are shown.
+            /// All checks, in display order.
             pub const ALL: &'static [Check] = &[$(Check::$variant),+];
 
-            /// Of what it is a part.
+            /// Returns the subjects that this check applies to.
             pub fn of(self) -> &'static [Subject] {
                 match self { $(Check::$variant => &[$(Subject::$of),+]),+ }
             }
@@ -37,62 +37,62 @@ macro_rules! checks {
 }
 
 checks! {
-    /// The hosts: what is wrong with them?
+    /// Problems of the fleet's hosts.
     Host: [Controller];
-    /// The database: does it answer, and how soon?
+    /// Database reachability and latency.
     Database: [Controller];
-    /// Its tables.
+    /// The database schema version.
     Schema: [Controller];
-    /// How many numbers are left for samples.
+    /// The remaining range of sample IDs.
     Ids: [Controller];
-    /// How long samples are kept.
+    /// The retention period of samples.
     Retention: [Controller];
-    /// The collector that runs here, and what it says of itself.
+    /// The local collector's readiness.
     Collector: [Controller];
-    /// Two agents of one name.
+    /// Host names that two agents use.
     Identity: [Controller];
-    /// The agent that runs here, and what it says of itself.
+    /// The local agent's readiness.
     Agent: [Node];
-    /// The permission to ping, for each family of addresses.
+    /// Permission to send ICMP echo requests, per address family.
     Icmp: [Node];
-    /// One storage gateway; and, seen from a controller, which ones answer only a part of what the fleet asks.
+    /// Reachability of one storage gateway. On a controller: gateways that lose part of the fleet's probes.
     Gateway: [Node, Controller];
-    /// What the gateways come to, by the quorum.
+    /// Storage connectivity, derived from the gateways by the quorum rule.
     Storage: [Node];
-    /// The route to one gateway, beside the best one there was.
+    /// The route to one gateway, compared with the best route seen so far.
     Path: [Node];
-    /// Whether packets as large as they may be get through.
+    /// Whether packets of the full MTU reach their destination.
     Mtu: [Node];
-    /// libvirt.
+    /// The connection to libvirt.
     Libvirt: [Node];
-    /// The way to one publisher's receiver.
+    /// Reachability of one publisher's destination.
     Publisher: [Node];
-    /// How many interfaces readings leave by; and, seen from a controller, which ways bring nothing.
+    /// Path redundancy: how many interfaces carry readings. On a controller: delivery paths that deliver nothing.
     Ways: [Node, Controller];
-    /// The message broker, member by member.
+    /// Each member of the RabbitMQ cluster.
     Broker: [Node, Controller];
-    /// A queue in it.
+    /// One RabbitMQ queue.
     Queue: [Node, Controller];
-    /// The clock of this machine.
+    /// The local clock's offset.
     Clock: [Node, Controller];
-    /// What the kernel grants of the receive buffer.
+    /// The socket buffer size that the kernel grants.
     Buffer: [Node, Controller];
-    /// The secret that signs.
+    /// The shared signing secret.
     Secret: [Node, Controller];
-    /// The keys of hosts.
+    /// The host keys.
     Key: [Node, Controller];
-    /// The directory of what must outlive a restart.
+    /// The state directory, whose contents must survive a restart.
     State: [Node];
-    /// The watchdog by which the node would reset itself.
+    /// The watchdog with which the node resets itself.
     SelfFencing: [Node];
-    /// What waits on the disk for the message broker.
+    /// The disk spool of readings that await delivery to the broker.
     Spool: [Node];
-    /// What could not be stored.
+    /// Quarantined messages, which could not be stored.
     Quarantine: [Controller];
 }
 
 impl fmt::Display for Check {
-    /// The name in JSON.
+    /// Writes the name used in JSON output.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }

@@ -9,35 +9,35 @@ use crate::status::identity::CLOCK_OFF_SECONDS;
 use crate::status::text::age;
 
 impl About<'_> {
-    /// Its clock is so far behind `whose`, as `how` found out; below zero it is ahead. Readings that
-    /// are off by more than `tolerance` move no state.
+    /// Returns the finding for a clock that is `behind_seconds` behind `reference` (ahead if negative), as measured by
+    /// `method`. Fails beyond `tolerance`, where readings do not update the current state.
     pub fn clock(
         self,
         behind_seconds: f64,
-        whose: &str,
-        how: &str,
+        reference: &str,
+        method: &str,
         tolerance: Option<Duration>,
     ) -> Finding {
-        let off = behind_seconds.abs();
-        let amount = match off {
-            0.0..1.0 => format!("{:.0} ms", off * 1000.0),
-            _ => age(off),
+        let skew = behind_seconds.abs();
+        let amount = match skew {
+            0.0..1.0 => format!("{:.0} ms", skew * 1000.0),
+            _ => age(skew),
         };
         let is_ahead = behind_seconds < 0.0;
-        let way = if is_ahead { "ahead of" } else { "behind" };
-        let found = format!("{amount} {way} {whose}, measured by {how}");
-        let mend = "correct the wrong clock and enable NTP; check with `timedatectl` or `chronyc \
+        let direction = if is_ahead { "ahead of" } else { "behind" };
+        let found = format!("{amount} {direction} {reference}, measured by {method}");
+        let advice = "correct the wrong clock and enable NTP; check with `timedatectl` or `chronyc \
              tracking`";
         match tolerance {
-            Some(most) if off > most.as_secs_f64() => {
-                let most = most.as_secs();
+            Some(limit) if skew > limit.as_secs_f64() => {
+                let limit = limit.as_secs();
                 let found = format!(
-                    "{found}: readings with more than {most} s of clock skew do not \
+                    "{found}: readings with more than {limit} s of clock skew do not \
                         update current state"
                 );
-                self.fail(found, mend)
+                self.fail(found, advice)
             }
-            _ => self.warn_if(off > CLOCK_OFF_SECONDS, found, mend),
+            _ => self.warn_if(skew > CLOCK_OFF_SECONDS, found, advice),
         }
     }
 }
@@ -48,9 +48,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_is_told_and_what_moves_no_state_fails() {
+    fn skew_warns_above_one_second_and_fails_above_the_tolerance() {
         let tolerance = Some(Duration::from_secs(300));
-        for (behind, tolerance, verdict, words) in [
+        for (behind, tolerance, verdict, expected) in [
             (
                 0.004,
                 tolerance,
@@ -70,7 +70,11 @@ mod tests {
         ] {
             let finding = Check::Clock.itself().clock(behind, "c", "x", tolerance);
             assert_eq!(finding.verdict, verdict, "{behind}");
-            assert!(finding.found.contains(words), "{behind}: {}", finding.found);
+            assert!(
+                finding.found.contains(expected),
+                "{behind}: {}",
+                finding.found
+            );
         }
     }
 }

@@ -11,46 +11,45 @@ use crate::program::format::{Format, answer};
 use crate::program::workers::{begin, within};
 use crate::program::{DaemonError, output};
 
-/// How long all of it may take. Who hasn't answered then is told as such; each has a shorter limit of its
-/// own, but for disks and resolvers, which may hang for ever.
-const EXAMINE_LIMIT: Duration = Duration::from_secs(20);
-/// How long a resolver may take for a name.
-const RESOLVE_LIMIT: Duration = Duration::from_secs(5);
+/// Overall timeout; a group that has not finished by then is reported as timed out. Each check has a shorter timeout of
+/// its own, except for disk and resolver calls, which can hang indefinitely.
+const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for resolving one host name.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one thread does: the first of its checks, and the function that makes all of them. It may find several things
-/// of each, or nothing to look at.
+/// A group of checks that runs on one thread: its first check, which names it, and the function that runs them all.
+/// Each check may yield any number of findings.
 pub(super) type Group<C> = (Check, fn(&C) -> Vec<Finding>);
 
-/// Makes all checks and shows what they found; `begun` is when whoever asks for it began to look. An error if
-/// something failed.
+/// Runs all checks and prints the report. The timeout counts from `started`. Returns an error if a check failed.
 pub(super) fn examine<C: Send + Sync + 'static>(
     (subject, host): (Subject, &str),
     groups: &[Group<C>],
     context: C,
-    begun: Instant,
+    started: Instant,
     format: Format,
 ) -> Result<(), DaemonError> {
     let context = Arc::new(context);
-    let mut asked = Vec::new();
-    for (check, look) in groups.iter().copied() {
+    let mut pending = Vec::new();
+    for (check, run_group) in groups.iter().copied() {
         let context = Arc::clone(&context);
-        let answer = begin(&format!("check {check}"), move || look(&context));
+        let answer = begin(&format!("check {check}"), move || run_group(&context));
         let failed = |error| DaemonError::failed(format!("starting the {check} check"), error);
-        asked.push((check, answer.map_err(failed)?));
+        pending.push((check, answer.map_err(failed)?));
     }
     let mut findings = Vec::new();
-    for (check, answer) in asked {
+    for (check, answer) in pending {
         output::progress(&format!("waiting for the {check} check"));
-        let left = (begun + EXAMINE_LIMIT).saturating_duration_since(clock::now());
+        let left = (started + OVERALL_TIMEOUT).saturating_duration_since(clock::now());
         findings.extend(answer.recv_timeout(left).unwrap_or_else(|_| {
             vec![check.itself().unseen(
-                format!("timed out after {} s", EXAMINE_LIMIT.as_secs()),
+                format!("timed out after {} s", OVERALL_TIMEOUT.as_secs()),
                 "check for a hung disk, DNS resolver or daemon, then run this check again",
             )]
         }));
     }
     output::progress("");
-    let seconds = (clock::now() - begun).as_secs_f64();
+    let seconds = (clock::now() - started).as_secs_f64();
     let report = Report::new(host, subject, seconds, findings);
     answer(format, &report, |options| report.table(options))?;
     let failed = report.names(Verdict::Fail).join(", ");
@@ -60,13 +59,13 @@ pub(super) fn examine<C: Send + Sync + 'static>(
     }
 }
 
-/// The addresses of a host, which may be one itself. A resolver that hangs costs its limit.
+/// Resolves a host name or IP address, waiting at most `RESOLVE_TIMEOUT`.
 pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
     let host = host.to_owned();
-    within("resolve", RESOLVE_LIMIT, move || {
+    within("resolve", RESOLVE_TIMEOUT, move || {
         (host.as_str(), port).to_socket_addrs().map(Vec::from_iter)
     })?
 }

@@ -7,49 +7,49 @@ use serde::Serialize;
 use super::Check;
 use crate::status::text::{self, harmless};
 
-/// The most hosts that a finding names; the others are counted. An operator begins with the first, and a
-/// fault of more hosts than that is none of theirs.
+/// Maximum number of hosts that a finding names; the rest are only counted. An operator starts with the first ones, and
+/// a fault on more hosts than this has a common cause.
 pub const HOSTS_NAMED_MAX: usize = 100;
 
-/// What is to be thought of it.
+/// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// It is as it should be.
+    /// The check passed.
     Pass,
-    /// It works, and may not when it matters; or it could not be looked at.
+    /// The subject works but may fail when it matters, or it could not be checked.
     Warn,
-    /// It doesn't work.
+    /// The subject does not work.
     Fail,
 }
 
-/// One line. Its fields are a contract.
+/// One line of the report. The JSON field names are a stable interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What was looked at.
+    /// The check that produced this finding.
     pub check: Check,
-    /// Which of several: an address, a path, a name; may be empty.
+    /// The item that was checked, such as an address, path or name. May be empty.
     pub subject: String,
-    /// What is to be thought of it.
+    /// Whether the check passed, warned or failed.
     pub verdict: Verdict,
-    /// What was found, with numbers.
+    /// The observation, with measured values.
     pub found: String,
-    /// What to do; null for what passed.
+    /// The suggested remedy; null if the check passed.
     pub advice: Option<String>,
-    /// The hosts that it is about, where it is about hosts of the fleet.
+    /// The affected hosts, if the finding concerns hosts of the fleet.
     pub hosts: Option<Hosts>,
 }
 
-/// Hosts of the fleet.
+/// The hosts that a finding concerns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Hosts {
-    /// How many there are.
+    /// The total number of hosts.
     pub count: usize,
-    /// The first of them, [`HOSTS_NAMED_MAX`] at most.
+    /// The names of the first [`HOSTS_NAMED_MAX`] hosts.
     pub named: Vec<String>,
 }
 
-/// What is looked at: a check, and which of several things.
+/// A builder for a [`Finding`]: a check and the item that it examines.
 #[must_use]
 #[derive(Debug, Clone, Copy)]
 pub struct About<'s> {
@@ -58,7 +58,7 @@ pub struct About<'s> {
 }
 
 impl Check {
-    /// Begins to say what was found about one of several things.
+    /// Starts a finding about one item, such as an address or a path.
     pub fn about(self, subject: &str) -> About<'_> {
         About {
             check: self,
@@ -66,29 +66,29 @@ impl Check {
         }
     }
 
-    /// The same where there is one such thing.
+    /// Starts a finding for a check that has no separate items.
     pub fn itself(self) -> About<'static> {
         self.about("")
     }
 }
 
 impl About<'_> {
-    /// It is as it should be.
+    /// Returns a passing finding.
     pub fn pass(self, found: impl AsRef<str>) -> Finding {
         self.found(Verdict::Pass, found.as_ref(), None)
     }
 
-    /// It works, and may not when it matters.
+    /// Returns a warning: the subject works but may fail when it matters.
     pub fn warn(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
         self.found(Verdict::Warn, found.as_ref(), Some(advice.as_ref()))
     }
 
-    /// It doesn't work.
+    /// Returns a failure: the subject does not work.
     pub fn fail(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
         self.found(Verdict::Fail, found.as_ref(), Some(advice.as_ref()))
     }
 
-    /// It works, and if this is so, it may not when it matters.
+    /// Returns a warning if `is_doubtful`, and a passing finding otherwise.
     pub fn warn_if(
         self,
         is_doubtful: bool,
@@ -101,13 +101,13 @@ impl About<'_> {
         }
     }
 
-    /// Nobody could look.
+    /// Returns a warning that the check could not be performed.
     pub fn unseen(self, why: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
         let found = format!("could not be checked: {}", why.as_ref());
         self.warn(found, advice)
     }
 
-    /// Whatever is in the texts, a terminal obeys none of it.
+    /// Builds the finding, replacing control characters so that its texts are safe to print.
     fn found(self, verdict: Verdict, found: &str, advice: Option<&str>) -> Finding {
         Finding {
             check: self.check,
@@ -121,7 +121,7 @@ impl About<'_> {
 }
 
 impl Finding {
-    /// Names the hosts that it is about, the most urgent first.
+    /// Attaches the affected hosts, which should be ordered most urgent first.
     #[must_use]
     pub fn of_hosts(self, hosts: &[String]) -> Self {
         let named = hosts.iter().take(HOSTS_NAMED_MAX);
@@ -135,7 +135,7 @@ impl Finding {
     }
 }
 
-/// The first few of many names, and how many more there are.
+/// Lists the first `shown` names and counts the rest.
 pub fn some_of(names: &[String], shown: usize) -> String {
     text::some_of(names.iter().map(|name| (name.clone(), 1)), shown)
 }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_passed_has_no_advice() {
+    fn only_passing_findings_have_no_advice() {
         let about = Check::Gateway.about("192.0.2.7");
         assert_eq!(about.pass("answers").advice, None);
         for finding in [about.warn("slow", "wait"), about.fail("gone", "wait")] {
@@ -157,18 +157,21 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_obeys_nothing_that_was_found() {
+    fn control_characters_in_findings_are_replaced() {
         let finding = Check::Agent.about("a\u{1b}[2J").fail("b\nc", "d\u{202e}");
         let texts = [&finding.subject, &finding.found, &finding.advice.unwrap()];
         assert_eq!(texts, ["a\u{fffd}[2J", "b\u{fffd}c", "d\u{fffd}"]);
     }
 
     #[test]
-    fn of_many_hosts_the_first_are_named_and_all_are_counted() {
+    fn long_host_lists_are_truncated_but_fully_counted() {
         let hosts: Vec<String> = (0..10_000).map(|number| format!("n{number}")).collect();
         let finding = Check::Clock.itself().warn("x", "y").of_hosts(&hosts);
-        let of = finding.hosts.unwrap();
-        assert_eq!((of.count, of.named.len()), (10_000, HOSTS_NAMED_MAX));
+        let listed = finding.hosts.unwrap();
+        assert_eq!(
+            (listed.count, listed.named.len()),
+            (10_000, HOSTS_NAMED_MAX)
+        );
         assert_eq!(some_of(&hosts, 2), "n0, n1 and 9998 more");
         assert_eq!(some_of(&hosts[..2], 3), "n0, n1");
         assert_eq!(some_of(&[], 3), "");

@@ -11,69 +11,70 @@ use crate::status::identity::CLOCK_OFF_SECONDS;
 use crate::status::text::{age, counted};
 use crate::status::{FleetView, HostView, Incident, ProblemKind, incidents};
 
-/// How many hosts a line names; the others are counted, and JSON names more.
+/// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
 const NAMED: usize = 5;
-/// The most publishers, or gateways, that have a line each. A fleet has two or three; each host may have names of its own.
+/// Maximum number of findings for publishers, and for gateways. A fleet usually has two or three, but each host could
+/// configure different names.
 const LINES_MAX: usize = 16;
 
-/// Hosts that must lose a part of their probes to one gateway at once before it is the gateway's doing.
-const LOSING_HOSTS_FEWEST: usize = 10;
-/// And what part of the hosts that ask it: one in so many.
+/// Minimum number of hosts with simultaneous partial loss to one gateway for the gateway to be suspected.
+const LOSING_HOSTS_MIN: usize = 10;
+/// Those hosts must also be at least one in this many of the hosts that probe the gateway.
 const LOSING_ONE_IN: usize = 10;
-/// How far apart the clocks of hosts may be that agree with each other, in seconds.
+/// Maximum spread, in seconds, of host clocks that count as agreeing with each other.
 const AGREE_SECONDS: f64 = 5.0;
 
-/// What else is known.
+/// The inputs of the fleet checks besides the fleet view.
 #[derive(Debug, Clone, Default)]
 pub struct FleetContext {
-    /// By how many seconds the clocks of those that send just now are behind the database's, as history
-    /// has it.
+    /// Seconds by which each currently sending host's clock is behind the database's, according to the sample history.
     pub clocks: BTreeMap<String, f64>,
-    /// How far a reading's time may be off; None for any time.
+    /// Maximum accepted clock skew of a reading, or `None` for no limit.
     pub tolerance: Option<Duration>,
-    /// Whether hosts could prove what they say, and whether they have to.
+    /// Whether the collector has host keys, with which hosts can authenticate their readings.
     pub has_keys: bool,
-    /// Whether what isn't proven is refused.
+    /// Whether readings without a host key MAC are rejected.
     pub require_proof: bool,
 }
 
-/// Everything that the fleet's state says is wrong, and what it says is well.
+/// Runs the fleet checks and returns all findings, including those that passed.
 pub fn check_fleet(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
     let hosts = view.hosts.iter();
-    let heard = hosts
+    let reporting = hosts
         .clone()
         .filter(|host| host.paths.iter().any(|path| path.fresh));
-    let heard: Vec<&HostView> = heard.collect();
+    let reporting: Vec<&HostView> = reporting.collect();
     let incidents = incidents(view);
     let mut findings: Vec<Finding> = incidents
         .iter()
         .filter_map(|it| problem(it, view))
         .collect();
-    let is_told = |check| findings.iter().any(|finding| finding.check == check);
-    let (is_host_told, is_conflict_told) = (is_told(Check::Host), is_told(Check::Identity));
+    let is_reported = |check| findings.iter().any(|finding| finding.check == check);
+    let (has_host_finding, has_conflict_finding) =
+        (is_reported(Check::Host), is_reported(Check::Identity));
     if hosts.clone().all(|host| host.paths.is_empty()) {
         findings.push(Check::Host.itself().warn(
             "no host has reported yet",
             "start ceilometer-polling-ha on the compute nodes with this collector's address and \
              `telemetry_secret`; run it with `--check` to diagnose problems",
         ));
-    } else if !is_host_told && !heard.is_empty() {
-        let heard = counted(heard.len(), "host");
-        findings.push(Check::Host.itself().pass(format!("{heard} reporting")));
+    } else if !has_host_finding && !reporting.is_empty() {
+        let reporting = counted(reporting.len(), "host");
+        findings.push(Check::Host.itself().pass(format!("{reporting} reporting")));
     }
-    if !is_conflict_told {
+    if !has_conflict_finding {
         findings.push(Check::Identity.itself().pass("no duplicate host names"));
     }
     findings.extend(refusals(view));
-    findings.extend(publishers(&heard));
-    findings.extend(limiting_gateways(&heard));
-    findings.extend(clocks(&heard, context));
-    findings.extend(proofs(&heard, context));
-    findings.extend(legacy_agents(&heard));
+    findings.extend(publishers(&reporting));
+    findings.extend(rate_limited_gateways(&reporting));
+    findings.extend(clocks(&reporting, context));
+    findings.extend(host_key_usage(&reporting, context));
+    findings.extend(legacy_agents(&reporting));
     findings
 }
 
-/// Hosts whose readings are accepted only under `accept_legacy_agents`.
+/// Warns about hosts whose readings are accepted only under `accept_legacy_agents`.
 fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
     let legacy = hosts
         .iter()
@@ -90,7 +91,7 @@ fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
     Some(Check::Key.itself().warn(found, advice).of_hosts(&legacy))
 }
 
-/// Rejected messages, which may come from hosts that are not known yet.
+/// Warns about rejected messages, which may come from hosts that are not known yet.
 fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
     let refusing = view.collectors.iter().filter(|one| !one.refused.is_empty());
     refusing.map(|collector| {
@@ -102,7 +103,8 @@ fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// What status begins with, and what to do about it. Publishers are looked at as a whole below.
+/// Converts an incident of `compute-ha status` into a finding with advice. Quiet publishers are reported fleet-wide by
+/// [`publishers`].
 fn problem(incident: &Incident, view: &FleetView) -> Option<Finding> {
     let check = match incident.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
@@ -123,39 +125,40 @@ fn problem(incident: &Incident, view: &FleetView) -> Option<Finding> {
     Some(finding.of_hosts(&incident.hosts))
 }
 
-/// Of each name, how many hosts have it, and those for which it is in trouble.
-fn troubled<'v>(
+/// Groups by publisher or gateway name. Returns the number of hosts that use each, and the hosts for which it has a
+/// problem.
+fn group_by_name<'v>(
     parts: impl Iterator<Item = (&'v HostView, &'v str, bool)>,
 ) -> Vec<(&'v str, (usize, Vec<String>))> {
     let mut names: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
-    for (host, name, is_troubled) in parts {
+    for (host, name, has_problem) in parts {
         let (count, hosts) = names.entry(name).or_default();
         *count += 1;
-        hosts.extend(is_troubled.then(|| host.host.clone()));
+        hosts.extend(has_problem.then(|| host.host.clone()));
     }
     names.into_iter().collect()
 }
 
-/// A line for each publisher, those that the most hosts have first.
-fn publishers(heard: &[&HostView]) -> Vec<Finding> {
-    let paths = heard.iter().flat_map(|host| {
+/// Returns one finding per publisher, the most widely used first.
+fn publishers(reporting: &[&HostView]) -> Vec<Finding> {
+    let paths = reporting.iter().flat_map(|host| {
         let paths = host.paths.iter();
         paths.map(|path| (*host, path.path.as_str(), !path.fresh))
     });
-    let mut publishers = troubled(paths);
+    let mut publishers = group_by_name(paths);
     publishers.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
     let publishers = publishers.into_iter().take(LINES_MAX);
     let finding = |(path, (count, quiet)): (&str, (usize, Vec<String>))| {
         let about = Check::Ways.about(path);
         let all = counted(count, "host");
-        let whose = match quiet.len() {
+        let affected = match quiet.len() {
             0 => return about.pass(format!("delivers readings from {all}")),
             some if some == count => format!("any of its {all}"),
             some => format!("{some} of its {all}"),
         };
         let some = some_of(&quiet, NAMED);
         let found =
-            format!("delivers no readings from {whose}, although another path does: {some}");
+            format!("delivers no readings from {affected}, although another path does: {some}");
         let advice = "check for a firewall or network failure with `ceilometer-polling-ha \
             --check` on an affected host; a path removed from the pipeline stays listed until \
             `compute-ha forget HOST`";
@@ -164,26 +167,26 @@ fn publishers(heard: &[&HostView]) -> Vec<Finding> {
     publishers.map(finding).collect()
 }
 
-/// Gateways that answer a part of what many hosts ask at once. A dead one answers nobody, and a host with a bad cable is
-/// alone with it; what remains is a gateway that limits how many pings it answers, or a bad link right before it.
-fn limiting_gateways(heard: &[&HostView]) -> Vec<Finding> {
-    let gateways = heard.iter().flat_map(|host| {
+/// Finds gateways to which many hosts see partial loss at once. A dead gateway answers no host and a bad cable affects
+/// only one, so this indicates ICMP rate limiting or a bad link next to the gateway.
+fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Finding> {
+    let gateways = reporting.iter().flat_map(|host| {
         let gateways = host.gateways.iter().filter(|gateway| !gateway.stale);
         gateways.map(|gateway| {
             let loss = gateway.loss_ratio.unwrap_or(0.0);
             (*host, gateway.address.as_str(), loss > 0.0 && loss < 1.0)
         })
     });
-    let mut gateways = troubled(gateways);
-    gateways.retain(|(_, (asking, losing))| {
-        losing.len() >= LOSING_HOSTS_FEWEST && losing.len() * LOSING_ONE_IN >= *asking
+    let mut gateways = group_by_name(gateways);
+    gateways.retain(|(_, (probing, losing))| {
+        losing.len() >= LOSING_HOSTS_MIN && losing.len() * LOSING_ONE_IN >= *probing
     });
-    let finding = |(gateway, (asking, losing)): (&str, (usize, Vec<String>))| {
+    let finding = |(gateway, (probing, losing)): (&str, (usize, Vec<String>))| {
         let found = format!(
             "{} of {} see partial packet loss at the same time: the gateway may be rate-limiting \
              ICMP",
             losing.len(),
-            counted(asking, "host")
+            counted(probing, "host")
         );
         let advice = "raise its ICMP rate limit (FreeBSD-based systems: `sysctl \
             net.inet.icmp.icmplim`, 200 per second in total by default) or the agents' polling \
@@ -194,66 +197,66 @@ fn limiting_gateways(heard: &[&HostView]) -> Vec<Finding> {
     gateways.into_iter().take(LINES_MAX).map(finding).collect()
 }
 
-/// A host, and by how many seconds its clock is behind.
-type Off = (String, f64);
+/// A host name and the seconds by which its clock is behind.
+type HostSkew = (String, f64);
 
-fn clocks(heard: &[&HostView], context: &FleetContext) -> Vec<Finding> {
-    let shown = heard.iter();
+fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
+    let shown = reporting.iter();
     let shown = shown.filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
-    // Whose clock is off by minutes sends, and is silent all the same, or isn't known at all.
-    let known: BTreeSet<&String> = heard.iter().map(|host| &host.host).collect();
+    // A host whose clock is off by minutes keeps sending, but appears silent or unknown, so take its skew from history.
+    let known: BTreeSet<&String> = reporting.iter().map(|host| &host.host).collect();
     let of_history = context.clocks.clone().into_iter();
-    let mut off: Vec<Off> = shown
+    let mut skewed: Vec<HostSkew> = shown
         .chain(of_history.filter(|(host, _)| !known.contains(host)))
         .filter(|(_, behind)| behind.abs() > CLOCK_OFF_SECONDS)
         .collect();
-    off.sort_by(|(_, a), (_, b)| b.abs().total_cmp(&a.abs()));
+    skewed.sort_by(|(_, a), (_, b)| b.abs().total_cmp(&a.abs()));
     let about = Check::Clock.about("the hosts");
-    if off.is_empty() {
+    if skewed.is_empty() {
         let pass = || about.pass("no clock is off by more than a second");
-        return (!heard.is_empty()).then(pass).into_iter().collect();
+        return (!reporting.is_empty()).then(pass).into_iter().collect();
     }
-    if let Some(finding) = own_clock(&known, &off) {
+    if let Some(finding) = local_clock_finding(&known, &skewed) {
         return vec![finding];
     }
-    let most = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
-    let moves_state = |(_, behind): &Off| behind.abs() <= most;
-    let finding = |off: &[Off]| {
-        let words = off.iter().map(|(host, behind)| {
-            let way = if *behind < 0.0 { "ahead" } else { "behind" };
-            format!("{host} {} {way}", age(behind.abs()))
+    let limit = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
+    let is_within_tolerance = |(_, behind): &HostSkew| behind.abs() <= limit;
+    let finding = |skewed: &[HostSkew]| {
+        let words = skewed.iter().map(|(host, behind)| {
+            let direction = if *behind < 0.0 { "ahead" } else { "behind" };
+            format!("{host} {} {direction}", age(behind.abs()))
         });
         let some = some_of(&Vec::from_iter(words), NAMED);
         let found = |by| format!("clock skew {by}: {some}");
-        let mend = "correct their clocks and enable NTP; queueing or network delay can also appear as \
+        let advice = "correct their clocks and enable NTP; queueing or network delay can also appear as \
              skew";
-        let finding = match off.iter().all(moves_state) {
-            true => about.warn(found("above one second"), mend),
+        let finding = match skewed.iter().all(is_within_tolerance) {
+            true => about.warn(found("above one second"), advice),
             false => about.fail(
                 found("above clock_tolerance, so readings do not update current state"),
-                mend,
+                advice,
             ),
         };
-        finding.of_hosts(&Vec::from_iter(off.iter().map(|(host, _)| host.clone())))
+        finding.of_hosts(&Vec::from_iter(skewed.iter().map(|(host, _)| host.clone())))
     };
-    // The worst come first.
-    let alike = off.chunk_by(|a, b| moves_state(a) == moves_state(b));
-    alike.map(finding).collect()
+    // Split the hosts, sorted by descending skew, into those beyond and those within the tolerance.
+    let groups = skewed.chunk_by(|a, b| is_within_tolerance(a) == is_within_tolerance(b));
+    groups.map(finding).collect()
 }
 
-/// Where several hosts agree with each other and none with the database, it isn't their clocks that are wrong.
-fn own_clock(heard: &BTreeSet<&String>, off: &[Off]) -> Option<Finding> {
-    let behind = off.iter().map(|(_, behind)| *behind);
-    let (least, most) = (behind.clone().reduce(f64::min)?, behind.reduce(f64::max)?);
-    let is_off = |host: &&String| off.iter().any(|(name, _)| name == *host);
-    if off.len() < 2 || most - least > AGREE_SECONDS || !heard.iter().all(is_off) {
+/// Blames the database's or the local clock if several hosts agree with each other and none agrees with the database.
+fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Option<Finding> {
+    let behind = skewed.iter().map(|(_, behind)| *behind);
+    let (lowest, highest) = (behind.clone().reduce(f64::min)?, behind.reduce(f64::max)?);
+    let is_skewed = |host: &&String| skewed.iter().any(|(name, _)| name == *host);
+    if skewed.len() < 2 || highest - lowest > AGREE_SECONDS || !reporting.iter().all(is_skewed) {
         return None;
     }
-    let way = if most < 0.0 { "behind" } else { "ahead of" };
+    let direction = if highest < 0.0 { "behind" } else { "ahead of" };
     let found = format!(
-        "its clock is {} {way} the clocks of all {}, which agree with each other",
-        age(most.abs()),
-        counted(off.len(), "host")
+        "its clock is {} {direction} the clocks of all {}, which agree with each other",
+        age(highest.abs()),
+        counted(skewed.len(), "host")
     );
     let about = Check::Clock.about("the database server or this machine");
     Some(about.fail(
@@ -262,17 +265,17 @@ fn own_clock(heard: &BTreeSet<&String>, off: &[Off]) -> Option<Finding> {
     ))
 }
 
-/// Who proves what it says by a key of its own; nothing where there are no keys.
-fn proofs(heard: &[&HostView], context: &FleetContext) -> Option<Finding> {
-    if !context.has_keys || heard.is_empty() {
+/// Reports which hosts authenticate with a host key. Returns `None` if no keys are configured.
+fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Finding> {
+    if !context.has_keys || reporting.is_empty() {
         return None;
     }
     let about = Check::Key.about("the hosts");
-    let proves = |host: &&&HostView| host.quality.as_deref() == Some("host_key");
-    let unproven = heard.iter().filter(|host| !proves(host));
-    let unproven: Vec<String> = unproven.map(|host| host.host.clone()).collect();
-    let all = heard.len();
-    if unproven.is_empty() {
+    let uses_host_key = |host: &&&HostView| host.quality.as_deref() == Some("host_key");
+    let without_key = reporting.iter().filter(|host| !uses_host_key(host));
+    let without_key: Vec<String> = without_key.map(|host| host.host.clone()).collect();
+    let all = reporting.len();
+    if without_key.is_empty() {
         let is = if context.require_proof {
             "is"
         } else {
@@ -285,12 +288,12 @@ fn proofs(heard: &[&HostView], context: &FleetContext) -> Option<Finding> {
     let found = format!(
         "{} of {all} hosts use no host key, so anyone with the shared secret can impersonate \
          them: {}",
-        unproven.len(),
-        some_of(&unproven, NAMED)
+        without_key.len(),
+        some_of(&without_key, NAMED)
     );
     let advice = "run `compute-ha key issue HOST` and set `[publisher] host_key_file` on each host \
          (docs/guide/security.md)";
-    Some(about.warn(found, advice).of_hosts(&unproven))
+    Some(about.warn(found, advice).of_hosts(&without_key))
 }
 
 #[cfg(test)]
@@ -298,13 +301,13 @@ mod tests {
     use super::super::Verdict;
     use super::*;
     use crate::model::{
-        Fleet, ObserverRow, PathRow, Rival, StateRow, UnknownReason, UtcTime, Verdict as Judged,
-        meters,
+        Fleet, ObserverRow, PathRow, Rival, StateRow, UnknownReason, UtcTime,
+        Verdict as RowVerdict, meters,
     };
     use crate::status;
 
-    /// Hosts with a heartbeat each second, heard so many seconds ago by each of two ways, whose clocks are so
-    /// many seconds behind.
+    /// Builds a fleet with one heartbeat per second. Each tuple holds the host name, the seconds since it was last seen
+    /// on each of two paths, and the seconds by which its clock is behind.
     fn fleet_of(hosts: &[(&str, u32, u32, i32)]) -> Fleet {
         let mut fleet = Fleet {
             now: UtcTime::from_unix_micros(0),
@@ -317,37 +320,38 @@ mod tests {
         for (host, by_a, by_b, behind) in hosts {
             let last = f64::from(*by_a.min(by_b));
             let is_fresh = |age: f64| age < 3.0;
-            let said = [meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY].map(|meter| StateRow {
-                observer: (*host).into(),
-                meter: meter.name.to_string(),
-                resource_id: (*host).into(),
-                epoch: 1,
-                seq: 1,
-                volume: 1.0,
-                since: UtcTime::from_unix_micros(0),
-                rounds: 1,
-                age_seconds: last,
-                verdict: match is_fresh(last) {
-                    true if *host == "lost" && meter == meters::STORAGE_CONNECTIVITY => {
-                        Judged::Down
+            let host_states =
+                [meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY].map(|meter| StateRow {
+                    observer: (*host).into(),
+                    meter: meter.name.to_string(),
+                    resource_id: (*host).into(),
+                    epoch: 1,
+                    seq: 1,
+                    volume: 1.0,
+                    since: UtcTime::from_unix_micros(0),
+                    rounds: 1,
+                    age_seconds: last,
+                    verdict: match is_fresh(last) {
+                        true if *host == "lost" && meter == meters::STORAGE_CONNECTIVITY => {
+                            RowVerdict::Down
+                        }
+                        true => RowVerdict::Up,
+                        false => RowVerdict::Unknown(UnknownReason::Silent),
+                    },
+                    place: None,
+                    cluster: None,
+                    quality: if *host == "a" {
+                        "host_key"
+                    } else {
+                        "shared_secret"
                     }
-                    true => Judged::Up,
-                    false => Judged::Unknown(UnknownReason::Silent),
-                },
-                place: None,
-                cluster: None,
-                quality: if *host == "a" {
-                    "host_key"
-                } else {
-                    "shared_secret"
-                }
-                .into(),
-                observed_at: UtcTime::from_unix_micros(0),
-                metadata: [].into(),
-                paths: [].into(),
-                confirmed_age_seconds: None,
-            });
-            fleet.states.extend(said);
+                    .into(),
+                    observed_at: UtcTime::from_unix_micros(0),
+                    metadata: [].into(),
+                    paths: [].into(),
+                    confirmed_age_seconds: None,
+                });
+            fleet.states.extend(host_states);
             for (path, age) in [("udp://a", by_a), ("udp://b", by_b)] {
                 fleet.paths.push(PathRow {
                     observer: (*host).into(),
@@ -374,22 +378,23 @@ mod tests {
 
     fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(Verdict, String)> {
         let findings = check_fleet(&status::view(rows), context).into_iter();
-        let its = findings.filter(|finding| finding.check == check);
-        its.map(|finding| (finding.verdict, finding.found))
+        let matching = findings.filter(|finding| finding.check == check);
+        matching
+            .map(|finding| (finding.verdict, finding.found))
             .collect()
     }
 
     #[track_caller]
     fn expect(found: &[(Verdict, String)], verdict: Verdict, words: &str) {
-        let is_it = |(is, text): &(Verdict, String)| *is == verdict && text.contains(words);
+        let is_match = |(is, text): &(Verdict, String)| *is == verdict && text.contains(words);
         assert!(
-            found.iter().any(is_it),
+            found.iter().any(is_match),
             "no {verdict:?} {words:?}: {found:#?}"
         );
     }
 
     #[test]
-    fn lost_and_silent_hosts_fail_and_others_are_counted() {
+    fn lost_and_silent_hosts_fail_and_healthy_ones_are_counted() {
         let context = FleetContext::default();
         for (hosts, verdict, words) in [
             (&[][..], Verdict::Warn, "no host has reported yet"),
@@ -418,29 +423,29 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_brings_nothing_while_another_does_is_told() {
+    fn dead_path_is_reported_while_another_path_delivers() {
         let none = fleet_of(&[("a", 1, 900, 0), ("b", 1, 900, 0), ("c", 900, 900, 0)]);
-        let ways = found(&none, &FleetContext::default(), Check::Ways);
-        expect(&ways, Verdict::Pass, "delivers readings from 2 hosts");
+        let paths = found(&none, &FleetContext::default(), Check::Ways);
+        expect(&paths, Verdict::Pass, "delivers readings from 2 hosts");
         expect(
-            &ways,
+            &paths,
             Verdict::Warn,
             "delivers no readings from any of its 2 hosts, although another path does: a, b",
         );
         let some = fleet_of(&[("a", 1, 900, 0), ("b", 1, 1, 0)]);
-        let ways = found(&some, &FleetContext::default(), Check::Ways);
-        expect(&ways, Verdict::Warn, "no readings from 1 of its 2 hosts");
+        let paths = found(&some, &FleetContext::default(), Check::Ways);
+        expect(&paths, Verdict::Warn, "no readings from 1 of its 2 hosts");
     }
 
     #[test]
-    fn a_gateway_that_answers_a_part_of_what_many_ask_is_told() {
+    fn partial_loss_on_many_hosts_suggests_gateway_rate_limiting() {
         let names: Vec<String> = (0..100).map(|number| format!("n{number}")).collect();
         let hosts: Vec<_> = names.iter().map(|name| (name.as_str(), 1, 1, 0)).collect();
-        for (what, losing, loss, is_told) in [
-            ("all is well", 100, 0.0, false),
-            ("it is dead", 100, 1.0, false),
+        for (what, losing, loss, is_reported) in [
+            ("no loss", 100, 0.0, false),
+            ("the gateway is down", 100, 1.0, false),
             ("some hosts have bad cables", 9, 0.5, false),
-            ("it limits", 10, 0.5, true),
+            ("the gateway limits its rate", 10, 0.5, true),
         ] {
             let mut rows = fleet_of(&hosts);
             for (number, name) in names.iter().enumerate() {
@@ -451,11 +456,11 @@ mod tests {
                 row.volume = if number < losing { loss } else { 0.0 };
                 rows.states.push(row);
             }
-            let told = found(&rows, &FleetContext::default(), Check::Gateway);
-            assert_eq!(!told.is_empty(), is_told, "{what}");
-            if is_told {
+            let findings = found(&rows, &FleetContext::default(), Check::Gateway);
+            assert_eq!(!findings.is_empty(), is_reported, "{what}");
+            if is_reported {
                 expect(
-                    &told,
+                    &findings,
                     Verdict::Warn,
                     "10 of 100 hosts see partial packet loss",
                 );
@@ -464,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_clocks_come_first_and_those_that_move_no_state_fail() {
+    fn clock_skew_is_sorted_descending_and_fails_beyond_the_tolerance() {
         let context = FleetContext {
             clocks: [("gone".to_owned(), 3600.0), ("dead".to_owned(), 0.1)].into(),
             tolerance: Some(Duration::from_secs(300)),
@@ -497,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn twins_and_hosts_that_prove_nothing_are_named() {
+    fn duplicate_names_and_hosts_without_keys_are_reported() {
         let twins = fleet_of(&[("a", 1, 1, 0), ("twin", 1, 1, 0)]);
         let context = FleetContext {
             has_keys: true,
@@ -516,7 +521,7 @@ mod tests {
         assert_eq!(
             found(&twins, &FleetContext::default(), Check::Key),
             [],
-            "without keys nobody could"
+            "no finding without host keys"
         );
     }
 
@@ -533,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_hosts_are_a_few_lines() {
+    fn report_for_ten_thousand_hosts_stays_small() {
         let names: Vec<String> = (0..10_000).map(|number| format!("n{number}")).collect();
         let hosts: Vec<_> = names
             .iter()

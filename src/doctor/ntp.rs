@@ -6,21 +6,21 @@ use std::time::Duration;
 use super::{Check, Finding};
 use crate::program::workers::within;
 
-/// How long it may take: it starts a service over D-Bus.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout for `timedatectl`, which has to activate a service over D-Bus.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks.
+/// Checks whether the clock is synchronized by NTP.
 pub(super) fn check_ntp() -> Finding {
     let about = Check::Clock.about("this machine");
-    let asked = within("clock", ANSWER_LIMIT, || {
+    let result = within("clock", RESPONSE_TIMEOUT, || {
         let mut command = Command::new("timedatectl");
         command
             .args(["show", "--property=NTPSynchronized", "--value"])
             .stdin(Stdio::null())
             .output()
     });
-    let said = asked.flatten().map(|output| output.stdout);
-    match said.as_deref().map(<[u8]>::trim_ascii) {
+    let printed = result.flatten().map(|output| output.stdout);
+    match printed.as_deref().map(<[u8]>::trim_ascii) {
         Ok(b"yes") => about.pass("the clock is synchronized by NTP"),
         Ok(b"no") => about.warn(
             "the clock is not synchronized by NTP",

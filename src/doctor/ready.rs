@@ -4,39 +4,39 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long a daemon may take to answer: it waits for nothing to do so.
-const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// The longest answer that is read; a line for each thing that is wrong, of which there are not so many.
+/// Timeout for connecting, sending and receiving. The daemon answers these requests without blocking.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum response size that is read. `/readyz` has one line per problem, so this is ample.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// What isn't ready, a line each; none if all is.
-pub(super) fn ask(address: SocketAddr) -> io::Result<Vec<String>> {
+/// Queries `/readyz` and returns one line per problem, or none if the daemon is ready.
+pub(super) fn readiness_problems(address: SocketAddr) -> io::Result<Vec<String>> {
     read(&get(address, "/readyz")?).ok_or_else(|| {
-        let words = "unexpected /readyz response; another service may be using the port";
-        io::Error::new(io::ErrorKind::InvalidData, words)
+        let message = "unexpected /readyz response; another service may be using the port";
+        io::Error::new(io::ErrorKind::InvalidData, message)
     })
 }
 
-/// The value of a metric without labels; None if it isn't there.
+/// Returns the value of a metric without labels, or `None` if it is absent.
 pub(super) fn metric(address: SocketAddr, name: &str) -> io::Result<Option<f64>> {
-    let answer = get(address, "/metrics")?;
+    let response = get(address, "/metrics")?;
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
-    Ok(answer.lines().find_map(value))
+    Ok(response.lines().find_map(value))
 }
 
 fn get(address: SocketAddr, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, ANSWER_LIMIT)?;
-    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-    stream.set_write_timeout(Some(ANSWER_LIMIT))?;
-    let question = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(question.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+    let mut response = Vec::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-fn read(answer: &str) -> Option<Vec<String>> {
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+fn read(response: &str) -> Option<Vec<String>> {
+    let (head, body) = response.split_once("\r\n\r\n")?;
     match head.split(' ').nth(1)? {
         "200" if body == "ok\n" => Some(Vec::new()),
         "503" => Some(body.lines().map(str::to_owned).collect()),
@@ -49,11 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_ok_or_a_line_for_each_trouble() {
+    fn readyz_response_is_parsed_into_problem_lines() {
         let ok = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nok\n";
         assert_eq!(read(ok), Some(vec![]));
-        let not = "HTTP/1.1 503 Service Unavailable\r\n\r\na: b\nc\n";
-        assert_eq!(read(not), Some(vec!["a: b".to_owned(), "c".to_owned()]));
+        let not_ready = "HTTP/1.1 503 Service Unavailable\r\n\r\na: b\nc\n";
+        assert_eq!(
+            read(not_ready),
+            Some(vec!["a: b".to_owned(), "c".to_owned()])
+        );
         for other in [
             "",
             "SSH-2.0",

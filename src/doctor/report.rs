@@ -6,28 +6,28 @@ use serde::Serialize;
 
 use super::{Finding, Subject, Verdict};
 
-/// What `--format json` prints. Its fields are a contract. It has every finding: as many as there are
-/// gateways, publishers and brokers, and a fixed number beside them, however large the fleet is.
+/// The report, as printed by `--format json`. The field names are a stable interface. It includes every finding; their
+/// number depends on the gateways, publishers and brokers, but not on the fleet's size.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
-    /// The machine on which it was looked, as `[DEFAULT] host` has it.
+    /// The checked machine's name, from `[DEFAULT] host`.
     pub host: String,
-    /// What was looked at.
+    /// Whether a node or a controller was checked.
     pub subject: Subject,
-    /// The version of the program that looked.
+    /// The version of the program that ran the checks.
     pub version: &'static str,
-    /// How long it took.
+    /// The duration of the checks.
     pub seconds: f64,
-    /// The worst verdict there is.
+    /// The worst verdict of all findings.
     pub verdict: Verdict,
-    /// Everything, in the order of the checks.
+    /// All findings, in the order of the checks.
     pub findings: Vec<Finding>,
 }
 
 impl Report {
-    /// Puts the findings in order.
+    /// Creates a report with the findings sorted by check.
     pub fn new(host: &str, subject: Subject, seconds: f64, mut findings: Vec<Finding>) -> Self {
-        // Stable: of one check they stay as they were found.
+        // The sort is stable, so the findings of one check keep their order.
         findings.sort_by_key(|finding| finding.check);
         let worst = findings.iter().map(|finding| finding.verdict).max();
         Report {
@@ -48,7 +48,7 @@ impl Report {
         names
     }
 
-    /// Those with this verdict.
+    /// Returns the findings with this verdict.
     pub(super) fn with(&self, verdict: Verdict) -> impl Iterator<Item = &Finding> {
         let findings = self.findings.iter();
         findings.filter(move |finding| finding.verdict == verdict)
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_a_contract() {
+    fn report_json_format_is_stable() {
         let hosts = ["n1".to_owned()];
         let report = Report::new(
             "node-1",
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_look_at_is_nothing_wrong() {
+    fn report_without_findings_passes() {
         let report = Report::new("c", Subject::Controller, 0.0, Vec::new());
         assert_eq!(report.verdict, Verdict::Pass);
     }

@@ -10,7 +10,7 @@ use crate::config::spec::{Form, OptionSpec};
 use crate::config::weak_secret::{Weakness, weakness};
 use crate::config::{DatabaseSettings, Origin, PublisherSettings, SetOption};
 
-/// The mode's bit that lets every user read.
+/// The permission bit that makes a file world-readable.
 const READ_BY_OTHERS: u32 = 0o004;
 
 /// A finding for each file that holds a secret, and one if the signing secret is publicly known.
@@ -45,7 +45,7 @@ fn publicly_known(options: &[SetOption]) -> Option<Finding> {
     })
 }
 
-/// A URL of a database is one as far as it has a password.
+/// Whether an option holds a secret. A database URL counts only if it contains credentials.
 fn is_secret(option: &SetOption) -> bool {
     let is_url = option.spec.title() == DatabaseSettings::connection.title();
     option.spec.form == Form::Secret && (!is_url || option.value.expose().contains('@'))

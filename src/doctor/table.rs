@@ -5,12 +5,12 @@
 use super::{Finding, Report, Verdict};
 use crate::status::printer::{Printer, TableOptions, Tone};
 
-/// How many findings of one check with one verdict are shown: a node with a thousand gateways is no reason
-/// for a thousand lines. The others are counted; JSON has them all.
+/// Maximum number of findings shown per check and verdict, so that a node with 1,000 gateways does not print 1,000
+/// lines. The rest are counted, and the JSON output has all.
 const LINES_MAX: usize = 20;
 
 impl Report {
-    /// Lines of at most so many columns, each with its line feed.
+    /// Renders the report as newline-terminated lines, wrapped to the width in `options`.
     pub fn table(&self, options: &TableOptions) -> String {
         let mut printer = Printer::new(options);
         let mut findings: Vec<&Finding> = self.findings.iter().collect();
@@ -18,8 +18,8 @@ impl Report {
         let name_columns = names.max().unwrap_or(0);
         let kind = |finding: &Finding| (finding.check, finding.verdict);
         findings.sort_by_key(|finding| kind(finding));
-        for alike in findings.chunk_by(|a, b| kind(a) == kind(b)) {
-            let [first, ..] = alike else { continue };
+        for group in findings.chunk_by(|a, b| kind(a) == kind(b)) {
+            let [first, ..] = group else { continue };
             let (word, tone) = match first.verdict {
                 Verdict::Pass => ("pass", Tone::Good),
                 Verdict::Warn => ("warn", Tone::Doubtful),
@@ -27,7 +27,7 @@ impl Report {
             };
             let word = printer.paint(word, Some(tone));
             let prefix = format!("{word}  {:<name_columns$}  ", first.check);
-            for finding in alike.iter().take(LINES_MAX) {
+            for finding in group.iter().take(LINES_MAX) {
                 let colon = if finding.subject.is_empty() { "" } else { ": " };
                 let words = format!("{}{colon}{}", finding.subject, finding.found);
                 printer.paragraph(&prefix, &words, None);
@@ -36,17 +36,17 @@ impl Report {
                     printer.paragraph(&arrow, advice, None);
                 }
             }
-            if let more @ 1.. = alike.len().saturating_sub(LINES_MAX) {
+            if let more @ 1.. = group.len().saturating_sub(LINES_MAX) {
                 let words = format!("{more} more; use --format json to list all");
                 printer.paragraph(&prefix, &words, None);
             }
         }
-        printer.paragraph("", &self.sum(), None);
+        printer.paragraph("", &self.summary(), None);
         printer.text
     }
 
-    /// `node-1: 1 failed (gateway), 2 to look at (clock, ways), 14 passed, in 0.9 s`.
-    fn sum(&self) -> String {
+    /// Returns the summary line, such as `node-1: 1 failed (gateway), 2 warned (clock, ways), 14 passed, in 0.9 s`.
+    fn summary(&self) -> String {
         let part = |verdict, words: &str| match self.with(verdict).count() {
             0 => None,
             count if verdict == Verdict::Pass => Some(format!("{count} {words}")),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_each_finding_with_what_to_do_below_it() {
+    fn each_finding_has_a_line_with_its_advice_below() {
         let text = table(
             vec![
                 Check::Icmp.about("IPv4").pass("by CAP_NET_RAW"),
@@ -105,7 +105,7 @@ node-1: 1 failed (gateway), 1 warned (ways), 1 passed, in
     }
 
     #[test]
-    fn a_thousand_gateways_are_no_thousand_lines() {
+    fn repeated_findings_are_truncated_and_counted() {
         let gateway = |number: usize| {
             let name = format!("g{number}");
             let about = Check::Gateway.about(&name);

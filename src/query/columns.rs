@@ -4,12 +4,12 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// One field of an answer.
+/// One column of a query result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Column {
-    /// Its name in JSON and CSV.
+    /// The field name in JSON and CSV.
     pub name: &'static str,
-    /// Its heading in a table, if it is shown there.
+    /// The heading in a table, or `None` if tables omit the column.
     pub heading: Option<&'static str>,
 }
 
@@ -21,7 +21,7 @@ macro_rules! columns {
     (@ $heading:literal) => { Some($heading) };
 }
 
-/// A sample, as `/v2/meters/NAME` gives it.
+/// The columns of a sample, as in Ceilometer's `/v2/meters/NAME`.
 pub const SAMPLES: &[Column] = columns![
     "resource_id" => "Resource ID",
     "counter_name" => "Name",
@@ -37,7 +37,7 @@ pub const SAMPLES: &[Column] = columns![
     "resource_metadata",
 ];
 
-/// A meter of a resource.
+/// The columns of a resource's meter.
 pub const METERS: &[Column] = columns![
     "name" => "Name",
     "type" => "Type",
@@ -48,7 +48,7 @@ pub const METERS: &[Column] = columns![
     "source",
 ];
 
-/// A resource.
+/// The columns of a resource.
 pub const RESOURCES: &[Column] = columns![
     "resource_id" => "Resource ID",
     "source" => "Source",
@@ -59,7 +59,7 @@ pub const RESOURCES: &[Column] = columns![
     "metadata",
 ];
 
-/// Statistics of one period and group.
+/// The columns of the statistics for one period and group.
 pub const STATISTICS: &[Column] = columns![
     "period" => "Period",
     "period_start" => "Period Start",

@@ -12,46 +12,46 @@ pub use render::{Answer, Format};
 
 use crate::model::UtcTime;
 
-/// A row of an answer: a value for each column.
+/// A result row, with one value per column.
 pub type Row = Vec<serde_json::Value>;
 
-/// Which samples are meant: those that all conditions hold for.
+/// Selects the samples that satisfy all of its conditions.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Filter {
-    /// In the order in which they were written.
+    /// The conditions, in query order.
     pub conditions: Vec<Condition>,
 }
 
-/// One thing that must be so.
+/// One condition of a filter.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Condition {
-    /// A text of a sample's is this one, or isn't.
+    /// Tests a string field of the sample for equality or inequality.
     Text(Field, Comparison, String),
-    /// It was taken before or after a moment.
+    /// Compares the sample's timestamp with a time.
     Taken(Comparison, UtcTime),
-    /// Its metadata have this key with such a value. It is looked for among those of its own type only, as
-    /// Ceilometer keeps them apart.
+    /// Compares a metadata value. Only values of the literal's type match, since Ceilometer stores each type
+    /// separately.
     Metadata(String, Comparison, Literal),
 }
 
-/// The texts of a sample that can be asked for.
+/// The string fields of a sample that can be queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Field {
-    /// What it is about.
+    /// `resource_id`: the measured resource.
     Resource,
-    /// Whose it is.
+    /// `user_id`: the user who owns the resource.
     User,
-    /// Whose it is, in groups.
+    /// `project_id`: the project that owns the resource.
     Project,
-    /// The sender's own `source`.
+    /// `source`: the sample source that the sender configured.
     Source,
-    /// The message that brought it.
+    /// `message_id`: the ID of the sample's message.
     Message,
-    /// What was measured.
+    /// The meter name.
     Meter,
 }
 
-/// How two values are compared. Texts, truth values and None are equal or not, and moments have an order alone.
+/// A comparison operator. Strings, booleans and `None` support only equality; timestamps support only ordering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comparison {
     /// `=`
@@ -68,12 +68,12 @@ pub enum Comparison {
     MoreOrEqual,
 }
 
-/// A value of metadata, as Python takes it.
+/// A metadata value, typed like a Python literal.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Literal {
-    /// A text.
+    /// A string.
     Text(String),
-    /// A truth value.
+    /// A boolean.
     Truth(bool),
     /// An integer.
     Int(i64),
@@ -83,7 +83,7 @@ pub enum Literal {
     None,
 }
 
-/// What statistics can be grouped by, with the names in Ceilometer's API.
+/// The fields that statistics can be grouped by, with their names in Ceilometer's API.
 pub const GROUPS: [(&str, Field); 4] = [
     ("resource_id", Field::Resource),
     ("user_id", Field::User),
@@ -91,7 +91,7 @@ pub const GROUPS: [(&str, Field); 4] = [
     ("source", Field::Source),
 ];
 
-/// The one of [`GROUPS`] that has this name.
+/// Looks up a field of [`GROUPS`] by name.
 pub fn group(name: &str) -> Result<Field, String> {
     let found = GROUPS.into_iter().find(|(known, _)| *known == name);
     found.map(|(_, field)| field).ok_or_else(|| {

@@ -7,14 +7,14 @@ use std::str::FromStr;
 use super::{Comparison, Condition, Field, Filter, Literal};
 use crate::model::{Direction, UtcTime, parse_absolute_time, parse_time};
 
-/// How many conditions one query may have. Each is a part of one SQL statement; nobody writes so many
-/// by hand, and a script that does is told.
+/// Maximum number of conditions per query, all of which go into one SQL statement. Only a script would exceed it, and
+/// gets an error.
 pub const CONDITIONS_MAX: usize = 32;
 
-/// How much of a wrong condition is repeated in a message.
+/// Maximum length of an invalid condition quoted in an error message.
 const SHOWN_CHARS_MAX: usize = 60;
 
-/// The operators; of two that begin alike the longer one comes first.
+/// The operators. Two-character operators come first, so that the longest match wins.
 const OPERATORS: [(&str, Comparison); 7] = [
     ("!=", Comparison::Unequal),
     ("<=", Comparison::LessOrEqual),
@@ -25,10 +25,10 @@ const OPERATORS: [(&str, Comparison); 7] = [
     ("=", Comparison::Equal),
 ];
 
-/// What stands before the key of a metadata's value.
+/// The prefixes of a metadata key.
 const METADATA: [&str; 2] = ["resource_metadata.", "metadata."];
 
-/// A query that can't be read: where, what was found and what would be right.
+/// A query syntax error, with its position, the offending text and what was expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("at character {at}, {found:?}: {expected}")]
 pub struct QueryError {
@@ -37,7 +37,7 @@ pub struct QueryError {
     expected: String,
 }
 
-/// The types that a value may be given, as in `integer::8`.
+/// The type prefixes of a value, as in `integer::8`.
 const TYPES: [&str; 5] = ["string", "integer", "float", "datetime", "boolean"];
 
 impl FromStr for Filter {
@@ -102,9 +102,9 @@ fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
         };
     }
     if field == "timestamp" {
-        return moment(comparison, kind, value, now);
+        return timestamp_condition(comparison, kind, value, now);
     }
-    // With the aliases of Ceilometer's API.
+    // The aliases are those of Ceilometer's API.
     let of = match field {
         "resource_id" | "resource" => Field::Resource,
         "user_id" | "user" => Field::User,
@@ -132,7 +132,7 @@ impl Comparison {
     }
 }
 
-/// Cuts at the first operator.
+/// Splits a condition at its first operator.
 fn split(text: &str) -> Result<(&str, Comparison, &str), String> {
     for (at, _) in text.char_indices() {
         let Some((field, rest)) = text.split_at_checked(at) else {
@@ -148,14 +148,14 @@ fn split(text: &str) -> Result<(&str, Comparison, &str), String> {
     Err(format!("expected an operator, one of {operators}"))
 }
 
-/// The type that stands before a value, or nothing, and the value. What is no type of ours belongs to the value.
+/// Splits a value into its type prefix, which may be empty, and the rest. An unknown prefix is part of the value.
 fn typed(value: &str) -> (&str, &str) {
     let parts = value.split_once("::");
     let parts = parts.filter(|(kind, rest)| TYPES.contains(kind) && !rest.is_empty());
     parts.unwrap_or(("", value))
 }
 
-fn moment(
+fn timestamp_condition(
     comparison: Comparison,
     kind: &str,
     value: &str,
@@ -176,7 +176,7 @@ fn moment(
         .map_err(|error| error.to_string())
 }
 
-/// A value of this type; without one, what Python takes it for.
+/// Parses a value of the given type. Without a type, infers one as for a Python literal.
 fn literal(kind: &str, value: &str) -> Result<Literal, String> {
     let expected = match kind {
         "" => return Ok(untyped(value)),
@@ -189,7 +189,7 @@ fn literal(kind: &str, value: &str) -> Result<Literal, String> {
             Ok(number) if number.is_finite() => return Ok(Literal::Float(number)),
             _ => "expected a finite number after float::",
         },
-        // In the words that OpenStack takes for one.
+        // These are the spellings that OpenStack accepts for booleans.
         "boolean" => match value.to_ascii_lowercase().as_str() {
             "true" | "t" | "on" | "yes" | "y" | "1" => return Ok(Literal::Truth(true)),
             "false" | "f" | "off" | "no" | "n" | "0" => return Ok(Literal::Truth(false)),
@@ -219,7 +219,7 @@ fn untyped(value: &str) -> Literal {
         if let Ok(number) = value.parse() {
             return Literal::Int(number);
         }
-        // An integer that no column can hold is in none of them.
+        // An integer beyond 64 bits stays a string, since no numeric column can hold it.
         if value.contains(['.', 'e', 'E'])
             && let Ok(number @ f64::MIN..=f64::MAX) = value.parse()
         {
@@ -229,15 +229,15 @@ fn untyped(value: &str) -> Literal {
     Literal::Text(value.to_owned())
 }
 
-/// Whether it is written as Python writes a number. `007` isn't one, and neither are `inf` and `nan`.
+/// Whether the value starts like a Python number. `007`, `inf` and `nan` do not count.
 fn is_number(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
     let is_octal = digits.len() > 1
         && digits.starts_with('0')
         && digits.bytes().all(|byte| byte.is_ascii_digit())
         && digits.bytes().any(|byte| byte != b'0');
-    let is_begun = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
-    is_begun && !is_octal
+    let has_numeric_start = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
+    has_numeric_start && !is_octal
 }
 
 #[cfg(test)]
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_operators_and_types_are_those_of_ceilometers_client() {
+    fn fields_operators_and_types_match_the_ceilometer_client() {
         let text = |field, equality, value: &str| Condition::Text(field, equality, value.into());
         for (query, expected) in [
             (
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_are_looked_up_by_the_type_that_python_takes_a_value_for() {
+    fn metadata_value_types_are_inferred_like_python_literals() {
         let text = |value: &str| Literal::Text(value.into());
         for (value, expected) in [
             ("8", Literal::Int(8)),
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_place_and_what_would_be_right() {
+    fn errors_give_the_position_and_the_expected_syntax() {
         for (query, expected) in [
             (
                 "resource_id",
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_conditions_and_no_more() {
+    fn number_of_conditions_is_limited() {
         let query = |count| vec!["source=a"; count].join(";");
         let most: Filter = query(CONDITIONS_MAX).parse().unwrap();
         assert_eq!(most.conditions.len(), CONDITIONS_MAX);
@@ -399,7 +399,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_a_query_or_an_error_that_points_into_it(text in "(\\PC|[;=<>!:.'a-z_])*") {
+        fn any_input_parses_or_gives_an_error_position_within_it(text in "(\\PC|[;=<>!:.'a-z_])*") {
             match text.parse::<Filter>() {
                 Ok(filter) => prop_assert!(filter.conditions.len() <= CONDITIONS_MAX),
                 Err(error) => {
@@ -410,7 +410,7 @@ mod tests {
         }
 
         #[test]
-        fn a_quoted_metadata_text_is_found_as_it_is(value in "[a-z0-9 .:<=>]{1,20}") {
+        fn quoted_metadata_string_is_parsed_verbatim(value in "[a-z0-9 .:<=>]{1,20}") {
             let query = format!("metadata.k='{value}'");
             let expected = Condition::Metadata("k".into(), Comparison::Equal, Literal::Text(value));
             prop_assert_eq!(only(&query), expected);

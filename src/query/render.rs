@@ -9,31 +9,31 @@ use serde_json::Value;
 use super::{Column, Row};
 use crate::status::text::{columns as width_of, escaped, harmless, pad_right, printable};
 
-/// How to show answers.
+/// The output format of a history query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// A human-readable table.
     Table,
-    /// For programs: one JSON list.
+    /// One JSON array.
     Json,
-    /// For spreadsheets: a line of names, then a line for each answer.
+    /// CSV with a header line.
     Csv,
 }
 
-/// An answer on its way out.
+/// Renders a query result incrementally, page by page.
 #[derive(Debug)]
 pub struct Answer {
     format: Format,
     columns: &'static [Column],
     is_terminal: bool,
-    /// What a table's columns need; those of the first page's rows.
+    /// The table's column widths, determined by the first page.
     widths: Vec<usize>,
-    /// How many rows have gone out.
+    /// The number of rows rendered so far.
     count: u64,
 }
 
 impl Answer {
-    /// An answer with these columns. CSV is as it is in the database unless a terminal reads it.
+    /// Creates a renderer for these columns. CSV values are written verbatim unless the output is a terminal.
     pub fn new(format: Format, columns: &'static [Column], is_terminal: bool) -> Self {
         Answer {
             format,
@@ -44,7 +44,7 @@ impl Answer {
         }
     }
 
-    /// Some more rows, each with a value for every column.
+    /// Renders a page of rows, preceded by the header if it is the first. Each row has a value for every column.
     pub fn rows(&mut self, rows: &[Row]) -> String {
         let mut text = match self.count {
             0 if !rows.is_empty() => self.begin(rows),
@@ -62,7 +62,7 @@ impl Answer {
         text
     }
 
-    /// What comes behind the last row.
+    /// Renders the text that follows the last row.
     pub fn end(&mut self) -> String {
         let begin = match self.count {
             0 => self.begin(&[]),
@@ -99,7 +99,7 @@ impl Answer {
         }
     }
 
-    /// What a table shows of a row.
+    /// Returns a row's cells for the columns that tables show.
     fn cells(&self, row: &Row) -> Vec<String> {
         let cells = self.columns.iter().zip(row);
         let shown = cells.filter(|(column, _)| column.heading.is_some());
@@ -120,7 +120,7 @@ impl Answer {
     fn json_row(&self, row: &Row) -> String {
         let fields = self.columns.iter().zip(row);
         let fields = fields.map(|(column, value)| match value {
-            // The database has metadata as a text of JSON. One that is none, as another program wrote it, stays a text.
+            // Metadata is stored as JSON text. Invalid JSON, written by another program, stays a string.
             Value::String(text) if column.name.ends_with("metadata") => {
                 let metadata = serde_json::from_str(text).unwrap_or_else(|_| value.clone());
                 format!("\"{}\": {metadata}", column.name)
@@ -141,7 +141,7 @@ impl Answer {
     }
 }
 
-/// A value as Ceilometer's client shows it.
+/// Formats a value as the Ceilometer client does.
 fn plain(value: &Value) -> String {
     match value {
         Value::Null => "None".to_owned(),
@@ -155,7 +155,7 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// A field of CSV after RFC 4180. An empty text has quotes, nothing at all has none.
+/// Quotes a CSV field according to RFC 4180. An empty string is quoted, to distinguish it from null.
 fn quoted(text: &str) -> String {
     if text.is_empty() || text.contains(['"', ',', '\r', '\n']) {
         format!("\"{}\"", text.replace('"', "\"\""))
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_that_of_ceilometers_client() {
+    fn table_format_matches_the_ceilometer_client() {
         let rows = [meter("storage_connectivity", "node-1"), meter("x", "żółw")];
         assert_eq!(
             all(Format::Table, true, &rows),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_make_one_answer() {
+    fn paged_output_equals_unpaged_output() {
         let rows = [meter("a", "x"), meter("b", "y"), meter("c", "z")];
         for format in [Format::Table, Format::Json, Format::Csv] {
             let whole = all(format, false, &rows);
@@ -253,7 +253,7 @@ mod tests {
         );
     }
 
-    /// Reads one line of RFC 4180.
+    /// Parses one RFC 4180 record.
     fn unquoted(text: &str) -> Vec<Option<String>> {
         let (mut fields, mut field, mut is_quoted) = (Vec::new(), None::<String>, false);
         let mut characters = text.chars().peekable();
@@ -276,7 +276,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn csv_and_json_give_every_text_back(name in any::<String>(), resource in any::<String>()) {
+        fn csv_and_json_round_trip_any_string(name in any::<String>(), resource in any::<String>()) {
             let row = meter(&name, &resource);
             let csv = all(Format::Csv, false, std::slice::from_ref(&row));
             let line = csv.split_once('\n').unwrap().1;
@@ -289,7 +289,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_that_a_terminal_obeys_comes_out(name in "(\\PC|[\u{0}-\u{9f}\u{202e}\u{feff}])*") {
+        fn terminal_output_contains_no_control_characters(name in "(\\PC|[\u{0}-\u{9f}\u{202e}\u{feff}])*") {
             let mut row = meter(&name, "x");
             row[6] = json!({ "k": name });
             for format in [Format::Table, Format::Json, Format::Csv] {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::event::NAMED_MAX;
 use super::i18n::{Language, tr};
 use super::instances::{is_shut_off, trouble_of};
-use super::rows::{HostRows, has_answered, is_now, text_of, texts};
+use super::rows::{HostRows, has_answered, is_valid, text_of, texts};
 use super::text::printable;
 use super::view::Trouble;
 use crate::model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
@@ -23,24 +23,25 @@ pub(crate) struct DependentInstance {
     pub(crate) name: Option<String>,
     /// The host that lost the storage.
     pub(crate) host: String,
-    /// Its disks on the failed storage, as `KIND:SOURCE`. Empty if only `io_error` shows that it is affected.
+    /// The instance's disks on the failed storage, as `KIND:SOURCE`. Empty if only `io_error` shows that it is
+    /// affected.
     pub(crate) disks: Vec<String>,
-    /// It has I/O errors.
+    /// Whether the instance has I/O errors.
     pub(crate) io_error: bool,
 }
 
-/// An instance that a host has or once had.
+/// An instance that is or was on a host.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Resident {
     pub(super) uuid: String,
     name: Option<String>,
-    /// None if the agent does not report them.
+    /// The instance's disks, or `None` if the agent does not report them.
     pub(super) disks: Option<Vec<String>>,
-    /// Since when it has had its last reported state.
+    /// When the instance entered its last reported state.
     pub(super) since: UtcTime,
     pub(super) is_shut_off: bool,
     has_io_error: bool,
-    /// When it was last reported, if it has left the host.
+    /// When the instance was last reported, if it has left the host.
     pub(super) gone_after: Option<UtcTime>,
 }
 
@@ -58,7 +59,8 @@ impl Resident {
         })
     }
 
-    /// How a loss of this storage that lasted until some time affected it, if at all.
+    /// Returns how the loss of the `lost` storage, which ended at `until`, affected this instance, or `None` if it did
+    /// not.
     pub(super) fn affected_by(
         &self,
         host: &str,
@@ -84,7 +86,7 @@ impl Resident {
     }
 }
 
-/// What a host's failed storage currently means for its instances.
+/// The current impact of a host's failed storage on its instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub(crate) struct Impact {
@@ -98,7 +100,8 @@ pub(crate) struct Impact {
 }
 
 impl Impact {
-    /// Uses the last reported instances even if they are stale, since hung storage often hangs libvirt too.
+    /// Computes the impact from the last reported instances even if they are stale, since hung storage often hangs
+    /// libvirt too.
     pub(super) fn of(rows: &HostRows<'_>) -> Self {
         let mut impact = Impact {
             lost_storage: lost_storage(rows),
@@ -136,7 +139,7 @@ fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
         lost.push(ANY_STORAGE.to_owned());
     }
     let statuses = rows.of_meter(&meters::GATEWAY_STATUS).into_iter();
-    let failed = statuses.filter(|row| is_now(row) && !has_answered(row));
+    let failed = statuses.filter(|row| is_valid(row) && !has_answered(row));
     widen(
         &mut lost,
         failed.filter_map(|row| rows.part_of(&row.resource_id)),
@@ -144,8 +147,8 @@ fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
     lost
 }
 
-/// Adds what the names of failed probes show beyond the verdict: each NFS server has disks of its own whatever the
-/// quorum, and a path on unidentified storage is most likely where the unidentified disks are.
+/// Extends `lost` with the storage that the failed probes imply beyond the verdict. Each NFS server has its own disks
+/// regardless of the quorum, and a failed path on unidentified storage most likely holds the unidentified disks.
 pub(super) fn widen<'a>(lost: &mut Vec<String>, failed: impl Iterator<Item = &'a str>) {
     let is_unidentified = lost.iter().any(|entry| entry == ANY_STORAGE);
     for name in failed {
@@ -159,7 +162,7 @@ pub(super) fn widen<'a>(lost: &mut Vec<String>, failed: impl Iterator<Item = &'a
     lost.dedup();
 }
 
-/// A clause that names the first of these instances, unless there are none.
+/// Returns a clause that names the first few instances, or `None` if there are none.
 pub(super) fn clause<'a>(
     language: Language,
     instances: impl Iterator<Item = &'a DependentInstance> + Clone,

@@ -8,7 +8,7 @@ use super::view::{
     PlacedInstanceView, StorageView,
 };
 
-/// Lets these ages grow.
+/// Adds `seconds` to each age.
 fn grow<'a>(seconds: f64, ages: impl IntoIterator<Item = &'a mut f64>) {
     for age in ages {
         *age += seconds;
@@ -16,7 +16,7 @@ fn grow<'a>(seconds: f64, ages: impl IntoIterator<Item = &'a mut f64>) {
 }
 
 impl FleetView {
-    /// Lets so many seconds pass. What is said in words stays.
+    /// Advances all ages by `seconds`. Already formatted texts are not updated.
     pub(super) fn advance_ages(&mut self, seconds: f64) {
         for CollectorView {
             age_seconds,
@@ -60,8 +60,8 @@ impl HostView {
             &mut self.heard_seconds,
         ];
         grow(seconds, ages.into_iter().flatten());
-        of_conflict(&mut self.conflict, seconds);
-        of_heartbeat(&mut self.heartbeat, seconds);
+        advance_conflict(&mut self.conflict, seconds);
+        advance_heartbeat(&mut self.heartbeat, seconds);
         for GatewayView {
             age_seconds,
             held_seconds,
@@ -81,20 +81,20 @@ impl HostView {
         if let Some(instances) = &mut self.instances {
             instances.advance_ages(seconds);
         }
-        of_outside(&mut self.outside, seconds);
-        of_failures(&mut self.failures, seconds);
-        of_paths(&mut self.paths, seconds);
+        advance_external_probes(&mut self.outside, seconds);
+        advance_failures(&mut self.failures, seconds);
+        advance_paths(&mut self.paths, seconds);
     }
 }
 
 impl ObserverView {
     pub(super) fn advance_ages(&mut self, seconds: f64) {
         grow(seconds, [&mut self.age_seconds]);
-        of_conflict(&mut self.conflict, seconds);
-        of_heartbeat(&mut self.heartbeat, seconds);
-        of_outside(&mut self.outside, seconds);
-        of_failures(&mut self.failures, seconds);
-        of_paths(&mut self.paths, seconds);
+        advance_conflict(&mut self.conflict, seconds);
+        advance_heartbeat(&mut self.heartbeat, seconds);
+        advance_external_probes(&mut self.outside, seconds);
+        advance_failures(&mut self.failures, seconds);
+        advance_paths(&mut self.paths, seconds);
     }
 }
 
@@ -116,18 +116,21 @@ impl InstancesView {
     }
 }
 
-fn of_conflict(conflict: &mut Option<ConflictView>, seconds: f64) {
+fn advance_conflict(conflict: &mut Option<ConflictView>, seconds: f64) {
     grow(seconds, conflict.iter_mut().map(|one| &mut one.age_seconds));
 }
 
-fn of_heartbeat(heartbeat: &mut Option<HeartbeatView>, seconds: f64) {
+fn advance_heartbeat(heartbeat: &mut Option<HeartbeatView>, seconds: f64) {
     grow(
         seconds,
         heartbeat.iter_mut().map(|one| &mut one.age_seconds),
     );
 }
 
-pub(super) fn of_outside<'a>(views: impl IntoIterator<Item = &'a mut OutsideView>, seconds: f64) {
+pub(super) fn advance_external_probes<'a>(
+    views: impl IntoIterator<Item = &'a mut OutsideView>,
+    seconds: f64,
+) {
     for view in views {
         let networks = view.networks.iter_mut();
         let networks = networks.flat_map(|it| [&mut it.age_seconds, &mut it.held_seconds]);
@@ -135,7 +138,7 @@ pub(super) fn of_outside<'a>(views: impl IntoIterator<Item = &'a mut OutsideView
     }
 }
 
-fn of_failures(failures: &mut [FailureView], seconds: f64) {
+fn advance_failures(failures: &mut [FailureView], seconds: f64) {
     let ages = failures.iter_mut();
     grow(
         seconds,
@@ -143,6 +146,6 @@ fn of_failures(failures: &mut [FailureView], seconds: f64) {
     );
 }
 
-fn of_paths(paths: &mut [PathView], seconds: f64) {
+fn advance_paths(paths: &mut [PathView], seconds: f64) {
     grow(seconds, paths.iter_mut().map(|one| &mut one.age_seconds));
 }

@@ -1,32 +1,32 @@
-//! Derives everything that follows from the rows of one agent alone.
+//! Derives the part of the fleet status that depends on one agent's rows alone.
 //!
 //! Pure: no I/O and no clock.
 
-use super::ageing::of_outside;
+use super::ageing::advance_external_probes;
 use super::details::HostDetails;
 use super::external::ExternalProbes;
 use super::instances::placed_instances;
 use super::rows::HostRows;
 use super::view::{HostView, ObserverView, OutsideView, PlacedInstanceView, Verdict};
 
-/// One agent's share of the fleet status. Others' probes of it, its liveness and its aliases are added later.
+/// One agent's part of the fleet status. External probes of its host, its liveness and its aliases are added later.
 #[derive(Debug, Clone)]
 pub(super) struct AgentStatus {
-    /// None if it only probes other hosts.
+    /// The agent's own host, or `None` if the agent only probes other hosts.
     pub(super) host: Option<HostView>,
-    /// None unless it probes other hosts.
+    /// The agent as an external prober, or `None` if it probes no other hosts.
     pub(super) observer: Option<ObserverView>,
-    /// Its probe results, by target.
+    /// The results of the agent's external probes, by target host.
     pub(super) probes: Vec<(String, OutsideView)>,
     pub(super) details: HostDetails,
     pub(super) instances: Vec<PlacedInstanceView>,
 }
 
 impl AgentStatus {
-    /// Counts its instances, and lists only those with a problem.
+    /// Builds the status with an instance count, listing only the instances that have a problem.
     pub(super) fn without_instances(rows: &HostRows<'_>) -> Self {
         let external = ExternalProbes::of(rows);
-        let is_host = external.is_none() || rows.senses_itself();
+        let is_host = external.is_none() || rows.monitors_own_host();
         let probes = Vec::from_iter(external.iter().flat_map(ExternalProbes::views));
         AgentStatus {
             host: is_host.then(|| rows.view(Vec::new())),
@@ -51,13 +51,13 @@ impl AgentStatus {
         if let Some(observer) = &mut self.observer {
             observer.advance_ages(seconds);
         }
-        of_outside(self.probes.iter_mut().map(|(_, view)| view), seconds);
+        advance_external_probes(self.probes.iter_mut().map(|(_, view)| view), seconds);
         for instance in &mut self.instances {
             instance.advance_ages(seconds);
         }
     }
 
-    /// Whether it is in an abnormal condition that can end without any value changing.
+    /// Whether the agent is in an abnormal condition that can end without any value changing.
     pub(super) fn is_unsettled(&self) -> bool {
         let is_host_unsettled = |host: &HostView| {
             let instances = host.instances.as_ref();

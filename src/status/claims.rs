@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::instances::{reason_of, state_name};
-use super::rows::{HostRows, is_now};
+use super::rows::{HostRows, is_valid};
 use crate::model::{Place, StateRow, UtcTime, meters};
 
-/// How long after an instance began to run on one host another must have seen it to have it too, in seconds:
-/// one that migrates ends on the first host in the moment that it goes on at the second.
+/// How long, in seconds, after an instance started on one host another host must still report it to count as a
+/// duplicate. A migrating instance stops on the source at the moment that it resumes on the destination.
 const TWO_HOSTS_SECONDS: f64 = 2.0;
 
-/// libvirt's reasons for the pause of a guest that another host runs, or is about to.
+/// libvirt's pause reasons for a guest that runs, or is about to run, on another host.
 const MIGRATING: [&str; 3] = ["migration", "postcopy", "starting_up"];
 
 /// Instances, by a hash of their UUID. Among a million, two collide with a probability of 3e-8.
@@ -31,7 +31,8 @@ pub(super) struct Claim {
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     pub(super) all: InstanceKeys,
-    /// Those that each of two hosts saw after the other had started it: both may write to the same disks.
+    /// The instances that each of two hosts reported after the other had started them. Both copies may write to the
+    /// same disks.
     pub(super) contested: InstanceKeys,
 }
 
@@ -61,7 +62,7 @@ impl<'a> HostRows<'a> {
         })
     }
 
-    /// Marks its claims to these instances as being on two hosts.
+    /// Marks the host's claims to the `contested` instances as duplicates.
     pub(super) fn mark_contested(&mut self, contested: &InstanceKeys) {
         if !contested.is_empty() {
             let rows = self.claimed();
@@ -92,12 +93,12 @@ fn key_of(row: &StateRow) -> u64 {
     hasher.finish()
 }
 
-/// Whether a host says just now that it has an instance that may write.
+/// Whether the row is a current report of an instance that may write to its disks.
 fn is_claim(row: &StateRow) -> bool {
     let is_migrating = reason_of(row).is_some_and(|reason| MIGRATING.contains(&reason));
     let state = state_name(row.volume);
     let may_write = !matches!(state, None | Some("nostate" | "shutoff" | "crashed"));
-    is_now(row)
+    is_valid(row)
         && row.place == Some(Place::There)
         && may_write
         && !(state == Some("paused") && is_migrating)

@@ -11,31 +11,32 @@ use crate::model::{
     declared_interval, is_same_host, may_be_host, meters,
 };
 
-/// For how long a host may be overdue before its collector is said to be deaf, in seconds. Signs of life come each
-/// second, and until the next one nobody knows whether the host or the collector is at fault.
-const IN_DOUBT_SECONDS: f64 = 3.0;
+/// Seconds for which a host may be overdue before its collector is reported as deaf (receiving nothing). Collector
+/// heartbeats are written every second, and until the next one it is unclear whether the host or the collector is at
+/// fault.
+const OVERDUE_GRACE_SECONDS: f64 = 3.0;
 
-/// How an agent last reached a collector.
+/// An agent's latest contact with a collector.
 #[derive(Debug, Clone)]
 pub(super) struct Contact {
     pub(super) agent: ObserverRow,
-    /// None if it has no readings.
+    /// The agent's liveness reading, or `None` if it has no readings.
     beat: Option<Beat>,
 }
 
-/// The reading that shows whether an agent is still received.
+/// The reading that shows whether an agent is still reporting.
 #[derive(Debug, Clone, Copy)]
 struct Beat {
     reason: Option<UnknownReason>,
-    /// Negative until it is overdue.
+    /// Seconds since the reading expired; negative while it is valid.
     overdue_seconds: f64,
 }
 
 impl Contact {
-    /// One for each agent record.
+    /// Returns one contact per agent record.
     pub(super) fn all(fleet: &Fleet) -> Vec<Contact> {
-        // The heartbeat of its newest life says whether a host is heard, or without one whatever it said last: a gateway that
-        // is gone ends readings of a host that is heard.
+        // Use the heartbeat of the newest epoch or, without one, the latest reading. Other readings can expire on a
+        // live host, for example when a gateway is removed.
         let mut beats: BTreeMap<&str, &StateRow> = BTreeMap::new();
         for row in &fleet.states {
             let known = beats.entry(&row.observer).or_insert(row);
@@ -60,7 +61,7 @@ impl Contact {
         contacts.collect()
     }
 
-    /// Whether its heartbeat was valid when it was read.
+    /// Whether the agent's heartbeat was valid when it was read.
     pub(super) fn is_current(&self) -> bool {
         self.beat.is_some_and(|beat| beat.reason.is_none())
     }
@@ -73,35 +74,38 @@ impl Contact {
     }
 }
 
-/// All collectors, by name.
+/// Returns a view of each collector, in the order of `collectors`.
 pub(super) fn collector_views<'a>(
     collectors: &[CollectorRow],
     contacts: impl Iterator<Item = &'a Contact> + Clone,
 ) -> Vec<CollectorView> {
     let views = collectors.iter().map(move |row| {
-        let its = contacts.clone();
-        let its = its.filter(|contact| contact.agent.collector == row.collector);
+        let assigned = contacts.clone();
+        let assigned = assigned.filter(|contact| contact.agent.collector == row.collector);
         // Readings from the collector's own machine do not show that it receives from the network.
         let machine = row
             .collector
             .rsplit_once(':')
             .map_or(&*row.collector, |it| it.0);
         let is_remote = |observer: &str| !is_same_host(observer, machine);
-        let has_remote = its.clone().any(|it| is_remote(&it.agent.observer));
-        let reasons = its.filter_map(|it| Some((&it.agent, unheard(it.beat?))));
+        let has_remote = assigned.clone().any(|it| is_remote(&it.agent.observer));
+        let reasons = assigned.filter_map(|it| Some((&it.agent, silence_reason(it.beat?))));
         let reasons =
             reasons.filter(|(it, why)| why.is_some() || !has_remote || is_remote(&it.observer));
-        let (its, reasons): (Vec<_>, Vec<Option<UnknownReason>>) = reasons.unzip();
-        let heard_last = its.iter().map(|observer| observer.age_seconds);
-        let unheard = reasons.iter().flatten();
-        let unknown = unheard.filter(|reason| reason.is_of_collector()).count();
+        let (assigned, reasons): (Vec<_>, Vec<Option<UnknownReason>>) = reasons.unzip();
+        let ages = assigned.iter().map(|observer| observer.age_seconds);
+        let silence_reasons = reasons.iter().flatten();
+        let unknown = silence_reasons
+            .filter(|reason| reason.is_of_collector())
+            .count();
         let is_silent = reasons.contains(&Some(UnknownReason::CollectorSilent));
-        // Who hears others isn't deaf. Those that were dead before say nothing.
+        // A collector that still receives from some host is not deaf. Hosts that were already silent are no evidence
+        // either way.
         let is_deaf = unknown > 0 && reasons.iter().all(Option::is_some);
         CollectorView {
             collector: printable(&row.collector),
             age_seconds: row.age_seconds,
-            heard_seconds: heard_last.reduce(f64::min),
+            heard_seconds: ages.reduce(f64::min),
             hosts: row.hosts,
             lag_seconds: row.lag_seconds,
             refused: row.refused.clone(),
@@ -116,7 +120,8 @@ pub(super) fn collector_views<'a>(
 }
 
 impl CollectorView {
-    /// What it has refused since its start, such as `153 bad signature`; empty if that is nothing.
+    /// Describes the messages rejected since the collector started, such as `153 bad signature`. Empty if there were
+    /// none.
     pub fn refusals(&self) -> String {
         let refused = self.refused.iter();
         let refused = refused.map(|(why, count)| format!("{count} {}", why.replace('_', " ")));
@@ -128,17 +133,17 @@ impl CollectorView {
 pub(super) fn is_long_overdue(host: &HostView) -> bool {
     let declared = host.heartbeat.as_ref().and_then(|it| it.interval_seconds);
     let timeout = believed_for(declared).as_secs_f64();
-    host.heard_seconds >= Some(timeout + IN_DOUBT_SECONDS)
+    host.heard_seconds >= Some(timeout + OVERDUE_GRACE_SECONDS)
 }
 
-/// Why a host isn't heard any more, by its heartbeat; None if it is heard, or may be.
-fn unheard(beat: Beat) -> Option<UnknownReason> {
+/// Returns why a host is no longer reporting, judged by its heartbeat, or `None` if it is or may still be reporting.
+fn silence_reason(beat: Beat) -> Option<UnknownReason> {
     let reason = beat.reason?;
     match reason {
         UnknownReason::Silent | UnknownReason::CollectorSilent => Some(reason),
-        // It lives, and is heard.
+        // The host is alive and its readings arrive.
         UnknownReason::ClockOff => None,
-        _ => (beat.overdue_seconds >= IN_DOUBT_SECONDS).then_some(reason),
+        _ => (beat.overdue_seconds >= OVERDUE_GRACE_SECONDS).then_some(reason),
     }
 }
 
@@ -149,7 +154,7 @@ mod tests {
     use super::*;
     use crate::model::{Metadata, UtcTime, Verdict};
 
-    fn said(observer: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
+    fn reading(observer: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
         let at = UtcTime::from_unix_micros(0);
         StateRow {
             observer: observer.to_owned(),
@@ -172,7 +177,7 @@ mod tests {
         }
     }
 
-    /// What is said of a collector that hears these hosts.
+    /// Returns the problem reported for a collector that received these states.
     fn trouble(states: &[StateRow]) -> Option<UnknownReason> {
         let hosts: BTreeSet<&String> = states.iter().map(|row| &row.observer).collect();
         let observer = |host: &String| ObserverRow {
@@ -202,76 +207,79 @@ mod tests {
     }
 
     #[test]
-    fn a_collector_is_deaf_if_nobody_is_heard_and_not_for_a_detail() {
+    fn collector_is_deaf_only_if_no_host_is_reporting() {
         let deaf = Some(UnknownReason::CollectorDeaf);
         let silent = Some(UnknownReason::CollectorSilent);
         for (case, states, expected) in [
             (
-                "a gateway that is gone",
-                vec![said("a", 0.4, None), said("a", 60.0, deaf)],
+                "a removed gateway",
+                vec![reading("a", 0.4, None), reading("a", 60.0, deaf)],
                 None,
             ),
             (
                 "a host that has just died",
-                vec![said("a", 3.8, deaf)],
+                vec![reading("a", 3.8, deaf)],
                 None,
             ),
             (
                 "one of two",
-                vec![said("a", 60.0, deaf), said("b", 0.4, None)],
+                vec![reading("a", 60.0, deaf), reading("b", 0.4, None)],
                 None,
             ),
             (
                 "all",
-                vec![said("a", 60.0, deaf), said("b", 61.0, deaf)],
+                vec![reading("a", 60.0, deaf), reading("b", 61.0, deaf)],
                 deaf,
             ),
             (
                 "all that were alive",
                 vec![
-                    said("a", 60.0, deaf),
-                    said("b", 900.0, Some(UnknownReason::Silent)),
+                    reading("a", 60.0, deaf),
+                    reading("b", 900.0, Some(UnknownReason::Silent)),
                 ],
                 deaf,
             ),
             (
-                "all, and one had just told of its instances",
+                "all, and one had just reported its instances",
                 vec![
                     StateRow {
                         meter: "compute.heartbeat".to_owned(),
-                        ..said("a", 9.5, deaf)
+                        ..reading("a", 9.5, deaf)
                     },
                     StateRow {
                         metadata: Metadata::from([(INTERVAL.to_owned(), 30_u64.into())]),
-                        ..said("a", 9.0, deaf)
+                        ..reading("a", 9.0, deaf)
                     },
                 ],
                 deaf,
             ),
             (
-                "all, and two agents had the name of one",
+                "all, and two agents shared a host name",
                 vec![
-                    said("a", 60.0, deaf),
-                    said("b", 61.0, Some(UnknownReason::IdentityConflict)),
+                    reading("a", 60.0, deaf),
+                    reading("b", 61.0, Some(UnknownReason::IdentityConflict)),
                 ],
                 deaf,
             ),
             (
-                "all, and somebody had tried the way to it",
-                vec![said("a", 60.0, deaf), said("send-sample@b", 61.0, None)],
+                "all, and send-sample had tested the path",
+                vec![
+                    reading("a", 60.0, deaf),
+                    reading("send-sample@b", 61.0, None),
+                ],
                 deaf,
             ),
             (
-                "one that is heard, and whose clock is off",
+                "one that is reporting, and whose clock is off",
                 vec![
-                    said("a", 60.0, deaf),
-                    said("b", 61.0, Some(UnknownReason::ClockOff)),
+                    reading("a", 60.0, deaf),
+                    reading("b", 61.0, Some(UnknownReason::ClockOff)),
                 ],
                 None,
             ),
             (
-                "one that is dead",
-                vec![said("a", 0.4, silent), said("b", 61.0, silent)],
+                "a dead collector",
+                vec![reading("a", 0.4, silent), reading("b", 61.0, silent)],
                 silent,
             ),
         ] {

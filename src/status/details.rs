@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 
 use super::affected::{self, Impact, Resident};
 use super::i18n::{Language, tr};
-use super::rows::{HostRows, is_now, text_of, texts};
+use super::rows::{HostRows, is_valid, text_of, texts};
 use super::text::printable;
 use super::view::{FleetView, OutsideView};
 use crate::model::{
@@ -45,27 +45,27 @@ pub(crate) type Details = BTreeMap<String, HostDetails>;
 pub(crate) struct HostDetails {
     /// The host's state in the SQL view `ha_host`.
     pub(crate) liveness: Liveness,
-    /// Since when all conditions of `silent` or `dead` have held (ISO 8601, UTC, no zone suffix).
+    /// The time since which all conditions of `silent` or `dead` have held (ISO 8601, UTC, no zone suffix).
     #[serde(serialize_with = "crate::model::as_text")]
     #[cfg_attr(feature = "decider", schema(value_type = Option<String>))]
     pub(crate) since: Option<UtcTime>,
-    /// Why messages that arrive from it are not used: a refusal reason, or `delayed`.
+    /// Why the messages received from the host are not used: a rejection reason, or `delayed`.
     pub(crate) unusable: Option<String>,
-    /// It kept reporting while it failed external probes, so these cannot show that it is dead.
+    /// Whether the host kept reporting while it failed external probes. Such probes cannot show that it is dead.
     pub(crate) ignores_pings: bool,
-    /// The shutdown that its agent announced.
+    /// The shutdown that the host's agent announced.
     pub(crate) announced: Option<Shutdown>,
-    /// Maintenance or the announced shutdown explains its silence.
+    /// Whether maintenance or the announced shutdown explains the host's silence.
     pub(crate) excused: bool,
-    /// Its current maintenance period.
+    /// The host's current maintenance period.
     pub(crate) maintenance: Option<Maintenance>,
     /// The kernel's boot ID, which changes with each reboot.
     pub(crate) boot_id: Option<String>,
     /// The SMBIOS system UUID, if the agent can read it.
     pub(crate) system_uuid: Option<String>,
-    /// Its addresses, as `ADDRESS/PREFIX`.
+    /// The host's IP addresses, as `ADDRESS/PREFIX`.
     pub(crate) addresses: Vec<String>,
-    /// Other spellings of its name under which it is probed.
+    /// Other spellings of the host's name under which it is probed.
     pub(crate) aliases: Vec<String>,
     /// Names that may denote this host or another one. They are not resolved.
     pub(crate) ambiguous_names: Vec<String>,
@@ -73,13 +73,13 @@ pub(crate) struct HostDetails {
     pub(crate) storage_network_paths: Vec<String>,
     /// Gateways that answer small pings but not those of the full MTU.
     pub(crate) mtu_failures: Vec<MtuFailure>,
-    /// What the writable disks of its instances are on, by UUID, as `KIND:SOURCE`.
+    /// The backing storage of each instance's writable disks, by instance UUID, as `KIND:SOURCE`.
     pub(crate) disks: BTreeMap<String, Vec<String>>,
-    // Shared between snapshots, because in a mass outage it names every instance.
+    // The impact of failed storage. It is shared between snapshots, because in a mass outage it names every instance.
     #[serde(flatten, serialize_with = "serialize_shared")]
     #[cfg_attr(feature = "decider", schema(value_type = Impact))]
     pub(crate) impact: Arc<Impact>,
-    /// The instances that it has or once had, for past events.
+    /// The instances that are or were on the host, needed for past events.
     #[serde(skip)]
     pub(crate) residents: Arc<[Resident]>,
 }
@@ -96,14 +96,14 @@ pub(crate) struct MtuFailure {
     pub(crate) gateway: String,
     /// The probed packet size in bytes.
     pub(crate) mtu: Option<u64>,
-    /// When it began (ISO 8601, UTC, no zone suffix).
+    /// When the failure began (ISO 8601, UTC, no zone suffix).
     #[serde(serialize_with = "crate::model::as_text")]
     #[cfg_attr(feature = "decider", schema(value_type = String))]
     pub(crate) since: UtcTime,
 }
 
 impl HostDetails {
-    /// The details that a host's own readings contain, except for those of [`HostDetails::add_instances`].
+    /// Extracts the details from a host's own readings, except those that [`HostDetails::add_instances`] adds.
     pub(super) fn of(rows: &HostRows<'_>) -> Self {
         let info = rows.get(&meters::HOST, rows.host);
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
@@ -119,7 +119,7 @@ impl HostDetails {
             })
         });
         let mtu = rows.of_meter(&meters::GATEWAY_MTU).into_iter();
-        let mtu = mtu.filter(|row| is_now(row) && row.volume == 0.0);
+        let mtu = mtu.filter(|row| is_valid(row) && row.volume == 0.0);
         HostDetails {
             impact: Arc::new(Impact::of(rows)),
             boot_id: text(heartbeat, "boot_id"),
@@ -136,7 +136,7 @@ impl HostDetails {
         }
     }
 
-    /// Adds the details that grow with the number of its instances.
+    /// Adds the details whose size grows with the number of instances.
     pub(super) fn add_instances(&mut self, rows: &HostRows<'_>) {
         self.residents = Resident::all(rows).collect();
         let present = self.residents.iter().filter(|one| one.gone_after.is_none());
@@ -158,17 +158,17 @@ impl HostDetails {
         });
     }
 
-    /// Whether one of its instances depends on storage that has failed.
+    /// Whether the instance with this UUID depends on storage that has failed.
     pub(crate) fn is_affected(&self, uuid: &str) -> bool {
         (self.impact.affected_instances.iter()).any(|one| one.uuid == uuid)
     }
 
-    /// Whether it is silent or dead.
+    /// Whether the host is silent or dead.
     pub(super) fn is_missing(&self) -> bool {
         matches!(self.liveness, Liveness::Silent | Liveness::Dead)
     }
 
-    /// What an operator should know before reading the host's state, one sentence each.
+    /// Returns notices on the host's maintenance, shutdown, rejected messages and aliases, one sentence each.
     pub(crate) fn notices(&self, language: Language) -> Vec<String> {
         let aliases = (!self.aliases.is_empty())
             .then(|| tr!(language, "host-aliases", names = self.aliases.join(", ")));
@@ -181,7 +181,7 @@ impl HostDetails {
         notices.into_iter().flatten().collect()
     }
 
-    /// Describes its maintenance period, if it is in one.
+    /// Describes the host's maintenance period, if it is in one.
     pub(crate) fn maintenance_words(&self, language: Language) -> Option<String> {
         let Maintenance {
             until,
@@ -198,7 +198,7 @@ impl HostDetails {
         ))
     }
 
-    /// Describes the shutdown that its agent announced, if any.
+    /// Describes the shutdown that the host's agent announced, if any.
     pub(crate) fn shutdown_words(&self, language: Language) -> Option<String> {
         Some(language.text(match (self.announced?, self.excused) {
             (Shutdown::Stop, _) => "shutdown-stop",
@@ -209,7 +209,7 @@ impl HostDetails {
         }))
     }
 
-    /// Explains why messages that arrive from it are not used, if that is so.
+    /// Explains why the host's messages are not used, or returns `None` if they are.
     pub(crate) fn unusable_words(&self, language: Language) -> Option<String> {
         Some(match self.unusable.as_deref()? {
             "delayed" => language.text("evidence-delayed"),

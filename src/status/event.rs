@@ -6,10 +6,10 @@ use serde::Serialize;
 
 use crate::model::UtcTime;
 
-/// How far apart events may begin and end that are one, in seconds.
-pub(super) const TOGETHER_SECONDS: f64 = 10.0;
+/// Maximum difference, in seconds, between the start times and between the end times of events that are merged.
+pub(super) const MERGE_WINDOW_SECONDS: f64 = 10.0;
 
-/// How many hosts or instances a sentence names.
+/// Maximum number of hosts or instances named in a sentence.
 pub(super) const NAMED_MAX: usize = 5;
 
 /// The kind of an event, most severe first. The JSON names are stable.
@@ -19,15 +19,15 @@ pub(super) const NAMED_MAX: usize = 5;
 pub enum EventKind {
     /// No readings arrived from any host: the collector or its network was unavailable.
     CollectorAway,
-    /// A host didn't reach its storage.
+    /// A host lost its storage connectivity.
     StorageLost,
     /// No readings arrived from a host. History does not record whether the host or its collector was at fault.
     HostUnheard,
-    /// libvirt didn't answer.
+    /// libvirt did not respond.
     HypervisorSilent,
-    /// A host that reached its storage had no answer from one of the gateways.
+    /// A host lost one gateway but still reached its storage.
     GatewayLost,
-    /// An instance got another state.
+    /// An instance changed its state.
     InstanceChanged,
     /// Nova reported an instance operation or a change to a compute service.
     Notification,

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::affected::{self, DependentInstance, Resident};
 use super::details::FleetStatus;
-use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
 use super::text::printable;
 use crate::model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
@@ -39,7 +39,7 @@ impl Deref for DetailedEvent {
     }
 }
 
-/// Details events that were made from these changes, which cover the time up to `end`.
+/// Adds details to events that were derived from `changes`, which cover the time up to `end`.
 pub(crate) fn with_details(
     language: Language,
     status: &FleetStatus,
@@ -91,11 +91,11 @@ pub(crate) fn with_details(
 /// The changes of one host that concern its storage and instances.
 #[derive(Default)]
 struct History<'a> {
-    /// When an entry of `lost_storage` was reported, oldest first.
+    /// The entries of `lost_storage` with the times at which they were reported, oldest first.
     losses: Vec<(UtcTime, &'a str)>,
-    /// When a service or path changed its status, and whether to a failure, oldest first.
+    /// The status changes of services and paths, each with its time and whether it is a failure, oldest first.
     statuses: Vec<(UtcTime, (&'a str, bool))>,
-    /// The instances that changed, each with its arrival if that is among the changes.
+    /// The instances that changed, each with its arrival time on the host if that is among the changes.
     arrivals: BTreeMap<&'a str, Option<UtcTime>>,
 }
 
@@ -116,7 +116,7 @@ impl<'a> History<'a> {
 
     /// The probes that failed during the event, or shortly before it and had not recovered.
     fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
-        let start = event.at.before(TOGETHER_SECONDS);
+        let start = event.at.before(MERGE_WINDOW_SECONDS);
         let mut failed = BTreeSet::new();
         for (at, (name, has_failed)) in between(&self.statuses, start, event.until) {
             if has_failed {
@@ -144,7 +144,7 @@ impl<'a> History<'a> {
         if event.until.is_none() {
             lost.extend(details.impact.lost_storage.iter().cloned());
         }
-        // Without a record, the loss rested on pings, or an older collector received it.
+        // Without a record, the loss was detected by pings alone, or was stored by an older collector.
         if lost.is_empty() && self.failed_probes(event).next().is_none() {
             lost.push(ANY_STORAGE.to_owned());
         }
@@ -161,7 +161,7 @@ impl<'a> History<'a> {
         let has_arrived = match self.arrivals.get(resident.uuid.as_str()) {
             Some(Some(arrival)) => event.until.is_none_or(|until| *arrival <= until),
             Some(None) => true,
-            // It arrived before the changes begin, or perhaps after they end.
+            // The instance has no change in the range, so it arrived before the range or perhaps after it.
             None => resident.since < end || event.until.is_none(),
         };
         // An instance that migrates or is deleted is last reported as shut off.
@@ -177,7 +177,7 @@ impl<'a> History<'a> {
     }
 }
 
-/// The entries in a period that may not have ended.
+/// Returns the entries from `from` to `until`, or to the end if `until` is `None`.
 fn between<T: Copy>(
     all: &[(UtcTime, T)],
     from: UtcTime,

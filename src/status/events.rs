@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
 use super::nova;
 use super::printer::{Printer, TableOptions};
@@ -21,31 +21,31 @@ use crate::model::{
     instance_state_name, meters, parse_time,
 };
 
-/// How many hosts at least must be unheard together for that to be their collector's fault.
+/// Minimum number of hosts that must stop reporting together for the gap to count as a collector outage.
 const HOSTS_MIN: usize = 3;
 
-/// How long before and after nobody was heard some hosts may have been unheard for the same reason, at most, in seconds: what
-/// waits in a socket's buffer has gaps.
+/// Maximum time, in seconds, by which a host's reporting gap may extend beyond a collector outage and still be part of
+/// it. Readings left in the socket buffer have gaps.
 const EDGE_SECONDS: f64 = 30.0;
 
-/// One thing that happened to one host.
+/// An event on one host, before simultaneous events are merged.
 #[derive(Debug, Clone)]
 struct HostEvent<'a> {
     at: UtcTime,
     until: Option<UtcTime>,
     kind: EventKind,
     host: &'a str,
-    /// What on the host it happened to.
+    /// The affected resource on the host.
     resource: &'a str,
     subject: String,
 }
 
-/// What happened from one moment to another, the newest first; to one host if one is named. `changes` are those of that time and
-/// host, the oldest first. Of who fell silent and is so still there is none yet, so the present has a say as well. `notifications` are
-/// those of that time.
+/// Returns the events in a time range, newest first, optionally for one host. `changes` must cover that range and host,
+/// oldest first, and `notifications` that range. A host that is still silent has no change row yet, so the current
+/// state in `view` is used too.
 pub fn events(
     view: &FleetView,
-    stretch: (UtcTime, UtcTime),
+    range: (UtcTime, UtcTime),
     host: Option<&str>,
     changes: &[ChangeRow],
     notifications: &[NovaNotification],
@@ -54,7 +54,7 @@ pub fn events(
         Language::English,
         view,
         &view.problems,
-        stretch,
+        range,
         host,
         changes,
         notifications,
@@ -66,7 +66,7 @@ pub(crate) fn events_in(
     language: Language,
     view: &FleetView,
     problems: &[Problem],
-    stretch: (UtcTime, UtcTime),
+    range: (UtcTime, UtcTime),
     host: Option<&str>,
     changes: &[ChangeRow],
     notifications: &[NovaNotification],
@@ -79,17 +79,18 @@ pub(crate) fn events_in(
         let beat = host.heartbeat.as_ref();
         let known = KnownHost {
             gateways: gateways.collect(),
-            heard_at: beat.map(|beat| view.now.before(beat.age_seconds)),
+            last_seen_at: beat.map(|beat| view.now.before(beat.age_seconds)),
         };
         (&*host.host, known)
     });
-    let mut events = happened(language, stretch, changes, problems, &known.collect());
+    let mut events = events_from_changes(language, range, changes, problems, &known.collect());
     let notifications = with_agent_names(view, host, notifications);
     events.extend(nova::events(language, &notifications, host));
     newest_first(events)
 }
 
-/// Spells the hosts in Nova's notifications as their agents do. A host without an agent is spelled as `host`.
+/// Replaces the host names in Nova's notifications with the agents' spellings. A host without an agent gets the
+/// spelling of `host`.
 fn with_agent_names(
     view: &FleetView,
     host: Option<&str>,
@@ -113,15 +114,15 @@ fn with_agent_names(
     respelled.collect()
 }
 
-/// The hosts that there are.
-type Known<'v> = BTreeMap<&'v str, KnownHost<'v>>;
+/// The currently known hosts, by name.
+type KnownHosts<'v> = BTreeMap<&'v str, KnownHost<'v>>;
 
 #[derive(Debug, Clone)]
 struct KnownHost<'v> {
-    /// The gateways that it asks.
+    /// The gateways that the host probes.
     gateways: BTreeSet<&'v str>,
-    /// When its newest heartbeat was seen; None if it never sent one.
-    heard_at: Option<UtcTime>,
+    /// When the host's newest heartbeat was received, or `None` if it never sent one.
+    last_seen_at: Option<UtcTime>,
 }
 
 fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
@@ -129,34 +130,39 @@ fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
     events
 }
 
-fn happened<'v>(
+fn events_from_changes<'v>(
     language: Language,
     (from, to): (UtcTime, UtcTime),
     changes: &'v [ChangeRow],
     problems: impl Iterator<Item = &'v Problem>,
-    known: &Known<'_>,
+    known: &KnownHosts<'_>,
 ) -> Vec<Event> {
-    let mut singles = singles(from, changes);
-    for single in singles.iter_mut().filter(|single| single.until.is_none()) {
-        let host = known.get(single.host);
-        let is_asked = |host: &KnownHost<'_>| {
-            single.kind != EventKind::GatewayLost || host.gateways.contains(&*single.subject)
+    let mut host_events = host_events_from(from, changes);
+    for host_event in host_events
+        .iter_mut()
+        .filter(|host_event| host_event.until.is_none())
+    {
+        let host = known.get(host_event.host);
+        let is_probed = |host: &KnownHost<'_>| {
+            host_event.kind != EventKind::GatewayLost
+                || host.gateways.contains(&*host_event.subject)
         };
-        if single.kind != EventKind::InstanceChanged && !host.is_some_and(is_asked) {
-            // Its host was forgotten, or asks that gateway no more: nobody will say when it was over.
-            single.until = Some(single.at);
+        if host_event.kind != EventKind::InstanceChanged && !host.is_some_and(is_probed) {
+            // The host was removed or no longer probes this gateway, so the event's end will never be reported.
+            host_event.until = Some(host_event.at);
         }
     }
     let mut events = Vec::new();
     for problem in problems {
         match (problem.kind, problem.since.filter(|at| *at < to)) {
             (ProblemKind::HostSilent | ProblemKind::HostDead, Some(at)) => {
-                singles.extend(problem.host.as_deref().map(|host| {
+                host_events.extend(problem.host.as_deref().map(|host| {
                     HostEvent {
-                        // The problem begins once the silence is proven, which can be later.
+                        // Start at the last heartbeat. The problem's own start, when the silence was confirmed, can be
+                        // later.
                         at: known
                             .get(host)
-                            .and_then(|it| it.heard_at)
+                            .and_then(|it| it.last_seen_at)
                             .map_or(at, |seen| seen.min(at)),
                         until: None,
                         kind: EventKind::HostUnheard,
@@ -179,104 +185,109 @@ fn happened<'v>(
             _ => {}
         }
     }
-    end_where_unheard(&mut singles);
-    let pauses = take_pauses(language, &mut singles, changes, known).into_iter();
-    events.extend(pauses.filter(|pause| pause.at < to && pause.until >= Some(from)));
-    singles.retain(|single| {
-        let is_over = match single.until {
+    end_at_reporting_gaps(&mut host_events);
+    let outages = extract_collector_outages(language, &mut host_events, changes, known).into_iter();
+    events.extend(outages.filter(|outage| outage.at < to && outage.until >= Some(from)));
+    host_events.retain(|host_event| {
+        let is_over = match host_event.until {
             Some(until) => until < from,
-            None => single.at < from && single.kind == EventKind::InstanceChanged,
+            None => host_event.at < from && host_event.kind == EventKind::InstanceChanged,
         };
-        single.at < to && !is_over
+        host_event.at < to && !is_over
     });
-    // A host that lost its storage had no answer from its gateways: that is said already.
-    let lost = times_of(EventKind::StorageLost, &singles);
-    singles.retain(|single| {
-        let lost = lost.get(single.host).into_iter().flatten();
-        let mut near = lost.filter(|(at, _)| is_near(*at, single.at));
-        single.kind != EventKind::GatewayLost || near.next().is_none()
+    // Drop gateway losses that coincide with the host's storage loss, which implies them.
+    let lost = times_of(EventKind::StorageLost, &host_events);
+    host_events.retain(|host_event| {
+        let lost = lost.get(host_event.host).into_iter().flatten();
+        let mut near = lost.filter(|(at, _)| is_near(*at, host_event.at));
+        host_event.kind != EventKind::GatewayLost || near.next().is_none()
     });
-    singles.sort_by(|a, b| (a.kind, &a.subject, a.at).cmp(&(b.kind, &b.subject, b.at)));
-    for begun_together in singles.chunk_by_mut(HostEvent::began_with) {
-        begun_together.sort_by_key(|single| single.until);
+    host_events.sort_by(|a, b| (a.kind, &a.subject, a.at).cmp(&(b.kind, &b.subject, b.at)));
+    for simultaneous in host_events.chunk_by_mut(HostEvent::began_with) {
+        simultaneous.sort_by_key(|host_event| host_event.until);
     }
-    let together = singles.chunk_by(|a, b| a.began_with(b) && a.ended_with(b));
-    events.extend(together.filter_map(|alike| event(language, alike)));
+    let together = host_events.chunk_by(|a, b| a.began_with(b) && a.ended_with(b));
+    events.extend(together.filter_map(|group| event(language, group)));
     newest_first(events)
 }
 
-/// When something began and ended, by host.
+/// The start and end times of events, by host.
 type Times<'a> = BTreeMap<&'a str, Vec<(UtcTime, Option<UtcTime>)>>;
 
-/// From when to when none of the hosts was heard.
-fn pauses(
-    singles: &[HostEvent<'_>],
+/// Returns the periods in which no host was reporting.
+fn collector_outages(
+    host_events: &[HostEvent<'_>],
     changes: &[ChangeRow],
-    known: &Known<'_>,
+    known: &KnownHosts<'_>,
 ) -> Vec<(UtcTime, UtcTime)> {
     let is_first = |row: &&ChangeRow| row.meter == meters::HEARTBEAT.name && row.before.is_none();
     let first = changes.iter().filter(is_first);
     let first: BTreeMap<&str, UtcTime> = first.map(|row| (&*row.observer, row.since)).collect();
-    // When each host was heard first and last. In between it was, but for its silences.
-    let heard = known.iter().filter_map(|(host, known)| {
+    // The first and last time that each host was seen. In between, it was reporting except during its recorded gaps.
+    let seen_spans = known.iter().filter_map(|(host, known)| {
         let first = first.get(host).copied();
         let first = first.unwrap_or(UtcTime::from_unix_micros(0));
-        Some((*host, (first, known.heard_at?)))
+        Some((*host, (first, known.last_seen_at?)))
     });
-    let heard: BTreeMap<&str, (UtcTime, UtcTime)> = heard.collect();
-    if heard.len() < HOSTS_MIN {
+    let seen_spans: BTreeMap<&str, (UtcTime, UtcTime)> = seen_spans.collect();
+    if seen_spans.len() < HOSTS_MIN {
         return Vec::new();
     }
-    let unheard = singles.iter().filter_map(|single| {
-        let (first, last) = heard.get(single.host)?;
-        let is_within = single.kind == EventKind::HostUnheard && single.at >= *first;
-        let until = single.until.filter(|until| is_within && until <= last)?;
-        Some([(until, 1), (single.at, -1)])
+    let gap = host_events.iter().filter_map(|host_event| {
+        let (first, last) = seen_spans.get(host_event.host)?;
+        let is_within = host_event.kind == EventKind::HostUnheard && host_event.at >= *first;
+        let until = host_event
+            .until
+            .filter(|until| is_within && until <= last)?;
+        Some([(until, 1), (host_event.at, -1)])
     });
-    let ends = heard.values();
+    let ends = seen_spans.values();
     let ends = ends.map(|(first, last)| [(*first, 1), (*last, -1)]);
-    let mut steps: Vec<(UtcTime, i32)> = ends.chain(unheard).flatten().collect();
+    let mut steps: Vec<(UtcTime, i32)> = ends.chain(gap).flatten().collect();
     steps.sort_unstable_by_key(|(at, step)| (*at, Reverse(*step)));
     let (mut hosts, mut since) = (0, None);
-    let mut pauses = Vec::new();
+    let mut outages = Vec::new();
     for (at, step) in steps {
         hosts += step;
         if hosts == 0 {
             since = Some(at);
         } else if let Some(from) = since.take() {
-            pauses.push((from, at));
+            outages.push((from, at));
         }
     }
-    pauses
+    outages
 }
 
-/// Makes events of the times in which none of the hosts was heard, and takes out what happened to each host because of that.
-fn take_pauses(
+/// Converts the periods in which no host was reporting into collector outage events, and removes the per-host gaps that
+/// they explain.
+fn extract_collector_outages(
     language: Language,
-    singles: &mut Vec<HostEvent<'_>>,
+    host_events: &mut Vec<HostEvent<'_>>,
     changes: &[ChangeRow],
-    known: &Known<'_>,
+    known: &KnownHosts<'_>,
 ) -> Vec<Event> {
-    let mut pauses = pauses(singles, changes, known);
-    // What lies at the edge of a longer one is part of that.
-    pauses.sort_by_key(|(from, until)| Reverse(until.unix_micros() - from.unix_micros()));
+    let mut outages = collector_outages(host_events, changes, known);
+    // Handle the longest outage first, so that it absorbs shorter ones at its edges.
+    outages.sort_by_key(|(from, until)| Reverse(until.unix_micros() - from.unix_micros()));
     let mut events = Vec::new();
-    for (from, until) in pauses {
+    for (from, until) in outages {
         let length = until.seconds_since(from);
         let edge = length.min(EDGE_SECONDS);
-        let is_of_it = |single: &HostEvent<'_>| {
-            single.kind == EventKind::HostUnheard
-                && from.seconds_since(single.at) <= edge
-                && single
+        let is_part_of_outage = |host_event: &HostEvent<'_>| {
+            host_event.kind == EventKind::HostUnheard
+                && from.seconds_since(host_event.at) <= edge
+                && host_event
                     .until
                     .is_some_and(|end| end.seconds_since(until) <= edge)
         };
-        let hosts = singles.iter().filter(|single| is_of_it(single));
-        let hosts: BTreeSet<String> = hosts.map(|single| printable(single.host)).collect();
+        let hosts = host_events
+            .iter()
+            .filter(|host_event| is_part_of_outage(host_event));
+        let hosts: BTreeSet<String> = hosts.map(|host_event| printable(host_event.host)).collect();
         if hosts.len() < HOSTS_MIN {
             continue;
         }
-        singles.retain(|single| !is_of_it(single));
+        host_events.retain(|host_event| !is_part_of_outage(host_event));
         events.push(Event {
             at: from,
             until: Some(until),
@@ -294,38 +305,43 @@ fn take_pauses(
     events
 }
 
-/// All that is of one kind.
-fn times_of<'a>(kind: EventKind, singles: &[HostEvent<'a>]) -> Times<'a> {
+/// Returns the periods of all events of one kind, by host.
+fn times_of<'a>(kind: EventKind, host_events: &[HostEvent<'a>]) -> Times<'a> {
     let mut times = Times::new();
-    for single in singles.iter().filter(|single| single.kind == kind) {
-        let of_host = times.entry(single.host).or_default();
-        of_host.push((single.at, single.until));
+    for host_event in host_events
+        .iter()
+        .filter(|host_event| host_event.kind == kind)
+    {
+        let of_host = times.entry(host_event.host).or_default();
+        of_host.push((host_event.at, host_event.until));
     }
     times
 }
 
-/// What was over when its host was heard again is known to have lasted until nobody heard the host any more.
-fn end_where_unheard(singles: &mut [HostEvent<'_>]) {
-    let unheard = times_of(EventKind::HostUnheard, singles);
-    for single in singles {
-        let of_host = unheard.get(single.host).into_iter().flatten();
+/// If a failure was over when its host resumed reporting, ends it at the start of the reporting gap, the last time it
+/// was known to persist.
+fn end_at_reporting_gaps(host_events: &mut [HostEvent<'_>]) {
+    let gap = times_of(EventKind::HostUnheard, host_events);
+    for host_event in host_events {
+        let of_host = gap.get(host_event.host).into_iter().flatten();
         let before_its_end = |(from, to): &&(UtcTime, Option<UtcTime>)| {
-            let ends = single.until.zip(*to);
-            ends.is_some_and(|(until, heard)| *from < until && is_near(until, heard))
+            let ends = host_event.until.zip(*to);
+            ends.is_some_and(|(until, resumed_at)| *from < until && is_near(until, resumed_at))
         };
-        if single.kind != EventKind::HostUnheard
+        if host_event.kind != EventKind::HostUnheard
             && let Some((from, _)) = of_host.clone().find(before_its_end)
         {
-            single.until = Some((*from).max(single.at));
+            host_event.until = Some((*from).max(host_event.at));
         }
     }
 }
 
 fn is_near(a: UtcTime, b: UtcTime) -> bool {
-    a.seconds_since(b).abs() < TOGETHER_SECONDS
+    a.seconds_since(b).abs() < MERGE_WINDOW_SECONDS
 }
 
-/// From when to when two texts mean, each a time in UTC, or how long ago: from a day ago, and until now, where they are empty.
+/// Parses a time range. Each bound is a time in UTC or an age. An empty `since` means 24 hours ago, and an empty
+/// `until` means now.
 pub fn stretch(since: &str, until: &str, now: UtcTime) -> Result<(UtcTime, UtcTime), String> {
     time_range(Language::English, since, until, now)
 }
@@ -343,7 +359,7 @@ pub(crate) fn time_range(
         } else {
             text
         };
-        moment(meant, now)
+        parse_past_time(meant, now)
             .ok_or_else(|| tr!(language, "events-invalid-time", text = printable(text)))
     };
     let (from, to) = (read(since, "24h")?, read(until, "0s")?);
@@ -353,12 +369,12 @@ pub(crate) fn time_range(
     }
 }
 
-/// The moment that a text means: a time in UTC such as `2026-03-01 03:00`, or how long ago, such as `90 s`, `30 min`, `2h` or `7d`.
-fn moment(text: &str, now: UtcTime) -> Option<UtcTime> {
+/// Parses a time in UTC, such as `2026-03-01 03:00`, or an age, such as `90 s`, `30 min`, `2h` or `7d`.
+fn parse_past_time(text: &str, now: UtcTime) -> Option<UtcTime> {
     parse_time(text, now, Direction::Past).ok()
 }
 
-/// Events for a terminal, one a paragraph.
+/// Renders events for a terminal, one paragraph each.
 pub fn render_events(events: &[Event], options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
     for event in events {
@@ -371,25 +387,25 @@ pub fn render_events(events: &[Event], options: &TableOptions) -> String {
     printer.text
 }
 
-fn singles(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
+fn host_events_from(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
     let mut all: Vec<HostEvent<'_>> = Vec::new();
-    // Which of them last, by what they are about.
-    let mut lasting: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
+    // The index of each ongoing event in `all`, by observer, meter and resource.
+    let mut ongoing: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
     for row in changes {
         let key = (&*row.observer, &*row.meter, &*row.resource_id);
-        let begun = lasting.remove(&key);
-        let goes_on = row
-            .before
-            .is_some_and(|(before, _)| what_began(row, before) == what_began(row, row.volume));
-        if let Some(index) = begun.filter(|_| goes_on) {
+        let started = ongoing.remove(&key);
+        let continues = row.before.is_some_and(|(before, _)| {
+            event_started_by(row, before) == event_started_by(row, row.volume)
+        });
+        if let Some(index) = started.filter(|_| continues) {
             // The same failure continues, after a gap in the readings or with another gateway status.
-            lasting.insert(key, index);
+            ongoing.insert(key, index);
             continue;
         }
-        if let Some(begun) = begun.and_then(|index| all.get_mut(index)) {
-            begun.until = Some(row.since);
+        if let Some(started) = started.and_then(|index| all.get_mut(index)) {
+            started.until = Some(row.since);
         }
-        let single = |(kind, subject): (EventKind, String), at, until| HostEvent {
+        let host_event = |(kind, subject): (EventKind, String), at, until| HostEvent {
             at,
             until,
             kind,
@@ -399,37 +415,37 @@ fn singles(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
         };
         if let Some((before, until)) = row.before {
             if row.meter == meters::HEARTBEAT.name {
-                let unheard = (EventKind::HostUnheard, String::new());
-                all.push(single(unheard, until, Some(row.since)));
+                let gap = (EventKind::HostUnheard, String::new());
+                all.push(host_event(gap, until, Some(row.since)));
                 continue;
             }
-            if let Some(what) = what_began(row, before)
+            if let Some(what) = event_started_by(row, before)
                 && what.0 != EventKind::InstanceChanged
-                && begun.is_none()
+                && started.is_none()
             {
-                all.push(single(what, from, Some(row.since)));
+                all.push(host_event(what, from, Some(row.since)));
             }
         }
-        if let Some(what) = what_began(row, row.volume) {
+        if let Some(what) = event_started_by(row, row.volume) {
             let has_end = what.0 != EventKind::InstanceChanged;
-            // That an instance is there at all is no change.
+            // An instance's first reading is not a state change.
             if has_end || row.before.is_some_and(|(before, _)| before != row.volume) {
                 if has_end {
-                    lasting.insert(key, all.len());
+                    ongoing.insert(key, all.len());
                 }
-                all.push(single(what, row.since, None));
+                all.push(host_event(what, row.since, None));
             }
         }
     }
     all
 }
 
-/// What it means that a state has this value, unless that is good.
-fn what_began(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
+/// Returns the kind and subject of the event that this value starts, or `None` if the value is healthy.
+fn event_started_by(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
     let meter = row.meter.as_str();
-    let of_itself = row.resource_id == row.observer;
+    let is_own = row.resource_id == row.observer;
     Some(if meter == meters::STORAGE_CONNECTIVITY.name {
-        (of_itself && volume == 0.0).then_some((EventKind::StorageLost, String::new()))?
+        (is_own && volume == 0.0).then_some((EventKind::StorageLost, String::new()))?
     } else if meter == meters::HYPERVISOR_CONNECTIVITY.name {
         (volume == 0.0).then_some((EventKind::HypervisorSilent, String::new()))?
     } else if meter == meters::GATEWAY_STATUS.name {
@@ -448,7 +464,7 @@ fn what_began(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
 }
 
 impl HostEvent<'_> {
-    /// Whether both may be the same event.
+    /// Whether both events have the same kind and subject and started together, so that they can be merged.
     fn began_with(&self, next: &HostEvent<'_>) -> bool {
         (self.kind, &self.subject) == (next.kind, &next.subject)
             && (self.host != next.host || self.kind == EventKind::InstanceChanged)
@@ -463,12 +479,12 @@ impl HostEvent<'_> {
     }
 }
 
-fn event(language: Language, alike: &[HostEvent<'_>]) -> Option<Event> {
-    let first = alike.first()?;
-    let at = alike.iter().map(|single| single.at).min()?;
-    let names = tally(alike.iter().map(|single| printable(single.host)));
-    let until = alike.iter().filter_map(|single| single.until).max();
-    let who = language.some_of(names.keys().map(|name| (name.clone(), 1)), NAMED_MAX);
+fn event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
+    let first = group.first()?;
+    let at = group.iter().map(|host_event| host_event.at).min()?;
+    let names = tally(group.iter().map(|host_event| printable(host_event.host)));
+    let until = group.iter().filter_map(|host_event| host_event.until).max();
+    let host_list = language.some_of(names.keys().map(|name| (name.clone(), 1)), NAMED_MAX);
     let duration = match until {
         Some(until) if until <= at => language.text("duration-unknown"),
         Some(until) => tr!(
@@ -495,9 +511,9 @@ fn event(language: Language, alike: &[HostEvent<'_>]) -> Option<Event> {
     let words = tr!(
         language,
         key,
-        hosts = who,
+        hosts = host_list,
         subject = translated,
-        count = BTreeSet::from_iter(alike.iter().map(|it| (it.host, it.resource))).len(),
+        count = BTreeSet::from_iter(group.iter().map(|it| (it.host, it.resource))).len(),
         duration = duration
     );
     Some(Event {
@@ -515,7 +531,7 @@ mod tests {
     use super::*;
 
     fn at(seconds: f64) -> UtcTime {
-        #[allow(clippy::cast_possible_truncation)] // some minutes
+        #[allow(clippy::cast_possible_truncation)] // Test times are small enough.
         UtcTime::from_unix_micros((seconds * 1e6) as i64)
     }
 
@@ -536,19 +552,19 @@ mod tests {
         }
     }
 
-    /// So many hosts, a and so on, with one gateway.
-    fn known(hosts: usize) -> Known<'static> {
+    /// Returns `hosts` known hosts, named `a`, `b` and so on, each with one gateway.
+    fn known(hosts: usize) -> KnownHosts<'static> {
         let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
         let host = KnownHost {
             gateways: ["10.0.0.1"].into(),
-            heard_at: Some(at(1000.0)),
+            last_seen_at: Some(at(1000.0)),
         };
         let hosts = names.into_iter().take(hosts);
         hosts.map(|name| (name, host.clone())).collect()
     }
 
-    fn told(changes: &[ChangeRow], hosts: usize) -> Vec<String> {
-        let events = happened(
+    fn descriptions(changes: &[ChangeRow], hosts: usize) -> Vec<String> {
+        let events = events_from_changes(
             Language::English,
             (at(100.0), at(1000.0)),
             changes,
@@ -563,7 +579,7 @@ mod tests {
     const STORAGE: &str = "storage_connectivity";
 
     #[test]
-    fn a_loss_and_its_end_are_one_and_so_are_hosts_that_share_it() {
+    fn loss_and_recovery_on_several_hosts_form_one_event() {
         let mut changes = Vec::new();
         for (host, from) in [("a", 200.0), ("b", 203.0), ("c", 400.0)] {
             changes.push(change(
@@ -588,7 +604,7 @@ mod tests {
         }
         changes.sort_by_key(|change| change.since);
         assert_eq!(
-            told(&changes, 9),
+            descriptions(&changes, 9),
             [
                 "400 c lost storage connectivity (ongoing)",
                 "200 a, b lost storage connectivity for 62 s"
@@ -597,36 +613,36 @@ mod tests {
     }
 
     #[test]
-    fn what_had_begun_before_begins_with_the_time_that_was_asked_for() {
+    fn event_that_started_earlier_is_clipped_to_the_range() {
         let back = change(130.0, "a", (STORAGE, "a"), 1.0, Some((0.0, 129.0)));
         assert_eq!(
-            told(&[back], 9),
+            descriptions(&[back], 9),
             ["100 a lost storage connectivity for 30 s"]
         );
     }
 
     #[test]
-    fn what_lasts_is_told_whenever_it_began_and_goes_on_after_a_gap() {
+    fn ongoing_loss_keeps_its_start_and_spans_a_reporting_gap() {
         let storage = ("storage_connectivity", "a");
         let lost = change(20.0, "a", storage, 0.0, Some((1.0, 19.0)));
         let again = change(60.0, "a", storage, 0.0, Some((0.0, 40.0)));
         let known = [lost, again];
         assert_eq!(
-            told(&known, 9),
+            descriptions(&known, 9),
             ["20 a lost storage connectivity (ongoing)"]
         );
         let [lost, again] = known;
         let back = change(90.0, "a", storage, 1.0, Some((0.0, 89.0)));
         assert_eq!(
-            told(&[lost, again, back], 9),
+            descriptions(&[lost, again, back], 9),
             [""; 0],
-            "it was over by then"
+            "the loss ended before the range"
         );
     }
 
     #[test]
-    fn who_is_heard_again_was_silent_and_if_all_were_it_was_the_collector() {
-        let heard = |host| {
+    fn reporting_gap_on_all_hosts_is_a_collector_outage() {
+        let resumed = |host| {
             change(
                 230.0,
                 host,
@@ -635,11 +651,14 @@ mod tests {
                 Some((8.0, 200.0)),
             )
         };
-        let all = ["a", "b", "c"].map(heard);
-        assert_eq!(told(&all, 4), ["200 a, b, c stopped reporting for 30 s"]);
+        let all = ["a", "b", "c"].map(resumed);
+        assert_eq!(
+            descriptions(&all, 4),
+            ["200 a, b, c stopped reporting for 30 s"]
+        );
         let away = "200 no readings from any of 3 hosts for 30 s: the collector or its network was unavailable";
-        assert_eq!(told(&all, 3), [away]);
-        // One that died meanwhile doesn't acquit it.
+        assert_eq!(descriptions(&all, 3), [away]);
+        // A host that died during the outage does not prevent attributing it to the collector.
         let dead = Problem {
             kind: ProblemKind::HostSilent,
             urgent: true,
@@ -651,8 +670,8 @@ mod tests {
             evidence: None,
         };
         let mut four = known(4);
-        four.get_mut("d").unwrap().heard_at = dead.since;
-        let events = happened(
+        four.get_mut("d").unwrap().last_seen_at = dead.since;
+        let events = events_from_changes(
             Language::English,
             (at(100.0), at(1000.0)),
             &all,
@@ -662,14 +681,14 @@ mod tests {
         let kinds: Vec<EventKind> = events.iter().map(|event| event.kind).collect();
         assert_eq!(kinds, [EventKind::CollectorAway, EventKind::HostUnheard]);
         let first = change(230.0, "new", ("compute.heartbeat", "new"), 9.0, None);
-        assert_eq!(told(&[first], 1), [""; 0]);
+        assert_eq!(descriptions(&[first], 1), [""; 0]);
     }
 
     #[test]
-    fn a_loss_is_told_as_far_as_it_was_heard_and_two_of_one_host_are_two() {
+    fn loss_ends_at_a_reporting_gap_and_repeated_losses_stay_separate() {
         let lost = |from| change(from, "a", (STORAGE, "a"), 0.0, Some((1.0, from - 1.0)));
         let back = |from, until| change(from, "a", (STORAGE, "a"), 1.0, Some((0.0, until)));
-        let heard = change(
+        let resumed = change(
             500.0,
             "a",
             ("compute.heartbeat", "a"),
@@ -677,14 +696,14 @@ mod tests {
             Some((8.0, 220.0)),
         );
         assert_eq!(
-            told(&[lost(200.0), heard, back(500.0, 220.0)], 9),
+            descriptions(&[lost(200.0), resumed, back(500.0, 220.0)], 9),
             [
                 "220 a stopped reporting for 5 min",
                 "200 a lost storage connectivity for 20 s"
             ]
         );
         assert_eq!(
-            told(
+            descriptions(
                 &[
                     lost(200.0),
                     back(203.0, 202.0),
@@ -698,12 +717,12 @@ mod tests {
                 "200 a lost storage connectivity for 3.0 s"
             ]
         );
-        // It began after the time that was asked for.
-        assert_eq!(told(&[lost(2000.0)], 9), [""; 0]);
+        // A loss that starts after the requested range is omitted.
+        assert_eq!(descriptions(&[lost(2000.0)], 9), [""; 0]);
     }
 
     #[test]
-    fn what_nobody_asks_any_more_does_not_last() {
+    fn events_of_removed_hosts_and_gateways_are_not_ongoing() {
         let gateway = |address| {
             let row = ("storage_gateway.status", address);
             change(200.0, "a", row, 1.0, Some((0.0, 199.0)))
@@ -711,7 +730,7 @@ mod tests {
         let forgotten = change(300.0, "z", (STORAGE, "z"), 0.0, Some((1.0, 299.0)));
         let changes = [gateway("a/10.0.0.1"), gateway("a/10.0.0.9"), forgotten];
         assert_eq!(
-            told(&changes, 1),
+            descriptions(&changes, 1),
             [
                 "300 z lost storage connectivity (duration unknown)",
                 "200 a lost connectivity to gateway 10.0.0.1 (ongoing)",
@@ -733,34 +752,34 @@ mod tests {
         let changes =
             steps.map(|(at, old, new)| change(at, "a", status, new, Some((old, at - 1.0))));
         assert_eq!(
-            told(&changes, 1),
+            descriptions(&changes, 1),
             ["200 a lost connectivity to gateway 10.0.0.1 for 40 s"]
         );
     }
 
-    fn unheard(host: &str, from: f64, until: f64) -> ChangeRow {
+    fn gap(host: &str, from: f64, until: f64) -> ChangeRow {
         let beat = ("compute.heartbeat", host);
         change(until, host, beat, 9.0, Some((8.0, from)))
     }
 
-    /// What waited in the collector's buffer while it was stopped has gaps, and hosts are heard again one after the other.
+    /// Readings buffered while the collector was stopped have gaps, and the hosts reappear one after another.
     #[test]
-    fn a_pause_of_the_collector_is_one_event_whenever_each_host_was_heard_again() {
+    fn collector_outage_is_one_event_despite_staggered_recovery() {
         let hosts = (0_u8..9).zip(["a", "b", "c", "d", "e", "f", "g", "h", "i"]);
         let mut changes: Vec<ChangeRow> = hosts
             .flat_map(|(n, host)| {
                 let from = 210.0 + f64::from(n % 3);
                 let until = 260.0 + 5.0 * f64::from(n % 4);
                 [
-                    unheard(host, 190.0 + f64::from(n), 205.0),
-                    unheard(host, from, until),
+                    gap(host, 190.0 + f64::from(n), 205.0),
+                    gap(host, from, until),
                 ]
             })
             .collect();
-        // What befell one alone, before that and at the same time.
-        changes.extend([unheard("a", 120.0, 140.0), unheard("j", 150.0, 270.0)]);
+        // Gaps of single hosts, one before the outage and one spanning it.
+        changes.extend([gap("a", 120.0, 140.0), gap("j", 150.0, 270.0)]);
         changes.sort_by_key(|change| change.since);
-        // One that is only seen from outside, and one that is new, were not heard either.
+        // A host that is only probed externally and a new host sent nothing during the outage either.
         changes.push(change(
             900.0,
             "new",
@@ -771,11 +790,11 @@ mod tests {
         let mut known = known(9);
         let host = known["a"].clone();
         let outside = KnownHost {
-            heard_at: None,
+            last_seen_at: None,
             ..host.clone()
         };
         known.extend([("j", host.clone()), ("new", host), ("router", outside)]);
-        let events = happened(
+        let events = events_from_changes(
             Language::English,
             (at(100.0), at(1000.0)),
             &changes,
@@ -794,7 +813,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_a_time_or_how_long_ago() {
+    fn times_parse_as_absolute_or_relative() {
         let now = at(1_000_000.0);
         for (text, expected) in [
             ("90 s", Some(999_910.0)),
@@ -807,12 +826,12 @@ mod tests {
             ("h", None),
             ("", None),
         ] {
-            assert_eq!(moment(text, now), expected.map(at), "{text:?}");
+            assert_eq!(parse_past_time(text, now), expected.map(at), "{text:?}");
         }
     }
 
     #[test]
-    fn instances_that_changed_alike_are_counted() {
+    fn identical_instance_state_changes_are_merged_and_counted() {
         let state =
             |uuid, volume, before| change(300.0, "a", ("instance.state", uuid), volume, before);
         let changes = [
@@ -822,7 +841,7 @@ mod tests {
             state("3", 1.0, None),
         ];
         assert_eq!(
-            told(&changes, 1),
+            descriptions(&changes, 1),
             ["300 2 instances on a changed state to paused"]
         );
     }

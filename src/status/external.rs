@@ -10,30 +10,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::identity::conflict_view;
-use super::rows::{HostRows, gateway_status, has_answered, is_now, is_same_round, order, text_of};
+use super::rows::{
+    HostRows, gateway_status, has_answered, is_same_round, is_valid, order, text_of,
+};
 use super::text::printable;
 use super::view::{ObserverView, OutsideNetworkView, OutsideView};
 use crate::model::{StateRow, meters};
 
-/// The prefix of a pollster's name that names one network, or one host and one network.
+/// The prefix of the pollster names for one network, or for one host on one network.
 const NETWORK_POLLSTER: &str = "host_network/";
 
-/// What one observer says about other hosts.
+/// One observer's probe results for other hosts.
 pub(super) struct ExternalProbes<'a> {
     rows: &'a HostRows<'a>,
-    /// The networks of each host that it looks at.
+    /// The probed networks of each target host.
     hosts: BTreeMap<&'a str, BTreeSet<&'a str>>,
-    /// Of all it says about others, why it can't say anything included, the newest reading.
+    /// The observer's newest probe result or probe failure.
     newest: &'a StateRow,
 }
 
-/// Whether a pollster of that name looks at other hosts.
-pub(super) fn is_outside_pollster(pollster: &str) -> bool {
+/// Whether the pollster with this name probes other hosts.
+pub(super) fn is_external_pollster(pollster: &str) -> bool {
     pollster == meters::HOST_CONNECTIVITY.name || pollster.starts_with(NETWORK_POLLSTER)
 }
 
 impl<'a> ExternalProbes<'a> {
-    /// What this observer says about other hosts; None if it says nothing.
+    /// Collects an observer's probe results. Returns `None` if the agent does not probe other hosts.
     pub(super) fn of(rows: &'a HostRows<'a>) -> Option<Self> {
         let mut readings = network_readings(rows);
         readings.extend(rows.of_meter(&meters::HOST_CONNECTIVITY));
@@ -45,7 +47,7 @@ impl<'a> ExternalProbes<'a> {
         }
         hosts.remove(rows.host);
         let failures = rows.failures().into_iter();
-        let failures = failures.filter(|(pollster, _)| is_outside_pollster(pollster));
+        let failures = failures.filter(|(pollster, _)| is_external_pollster(pollster));
         let all = readings.into_iter().chain(failures.map(|(_, row)| row));
         // An observer that has no targets yet sends only heartbeats.
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
@@ -58,7 +60,7 @@ impl<'a> ExternalProbes<'a> {
         })
     }
 
-    /// How it sees each of them, by the host looked at.
+    /// Returns the probe results by target host.
     pub(super) fn views(&self) -> Vec<(&'a str, OutsideView)> {
         let hosts = self.hosts.iter();
         hosts
@@ -66,7 +68,7 @@ impl<'a> ExternalProbes<'a> {
             .collect()
     }
 
-    /// The observer itself, with how it sees the hosts.
+    /// Builds the view of the observer itself, with counts of its probe results.
     pub(super) fn observer_view(
         &self,
         is_host: bool,
@@ -85,7 +87,7 @@ impl<'a> ExternalProbes<'a> {
             hosts_silent: count(Some(false)),
             hosts_unknown: count(None),
             age_seconds: self.newest.age_seconds,
-            stale: !is_now(self.newest),
+            stale: !is_valid(self.newest),
             conflict: self.rows.observer.and_then(conflict_view),
             clock_behind_seconds: self.rows.clock_behind_seconds(),
             heartbeat: self.rows.heartbeat_view(),
@@ -144,14 +146,15 @@ impl<'a> ExternalProbes<'a> {
         })
     }
 
-    /// Whether a reading about a host on these networks is history: too old, or a later round could not look.
+    /// Whether a reading about a host on these networks is stale: too old, or followed by a failure of the probing
+    /// pollster.
     fn is_stale(&self, row: &StateRow, host: &str, networks: &BTreeSet<&str>) -> bool {
         let prevents = |pollster: &str| {
             let pollster = format!("{}/{pollster}", self.rows.host);
             let failure = self.rows.get(&meters::POLLSTER_FAILED, &pollster);
             failure.is_some_and(|failure| is_after(failure, row))
         };
-        !is_now(row)
+        !is_valid(row)
             || prevents(&meters::HOST_CONNECTIVITY.name)
             || networks.iter().any(|network| {
                 prevents(&format!("{NETWORK_POLLSTER}{network}"))
@@ -159,7 +162,7 @@ impl<'a> ExternalProbes<'a> {
             })
     }
 
-    /// Whether a failure to look at others is neither history nor followed by what it had prevented.
+    /// Whether a failure to probe other hosts is still valid and has not been followed by a successful reading.
     fn is_active(&self, pollster: &str, failure: &StateRow) -> bool {
         let is_after = |row: &StateRow| is_after(row, failure);
         let is_over = match pollster.strip_prefix(NETWORK_POLLSTER) {
@@ -174,18 +177,18 @@ impl<'a> ExternalProbes<'a> {
                 readings.any(|row| row.resource_id.ends_with(&network) && is_after(row))
             }
         };
-        is_outside_pollster(pollster) && is_now(failure) && !is_over
+        is_external_pollster(pollster) && is_valid(failure) && !is_over
     }
 }
 
-/// All readings about a host on a network.
+/// Returns all per-network probe readings.
 fn network_readings<'a>(rows: &HostRows<'a>) -> Vec<&'a StateRow> {
     let mut readings = rows.of_meter(&meters::HOST_NETWORK_CONNECTIVITY);
     readings.extend(rows.of_meter(&meters::HOST_NETWORK_STATUS));
     readings
 }
 
-/// Whether a reading is of a later round than another: one round numbers many.
+/// Whether `row` is from a later poll than `other`. Sequence numbers alone cannot show this, since one poll uses many.
 fn is_after(row: &StateRow, other: &StateRow) -> bool {
     order(row) > order(other) && !is_same_round(row, other)
 }

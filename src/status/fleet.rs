@@ -19,7 +19,7 @@ use crate::model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, met
 impl FleetStatus {
     /// Builds the status from current state and, if the database has that view, from `ha_host`.
     pub(crate) fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
-        without_problems(fleet, &[]).judged(liveness)
+        without_problems(fleet, &[]).with_problems(liveness)
     }
 
     /// Resolves a name that an operator gave. Hosts that are only probed count too.
@@ -29,7 +29,8 @@ impl FleetStatus {
         HostNames::from_iter(hosts.chain(observers.map(|it| it.observer.as_str()))).resolve(name)
     }
 
-    /// The spelling under which a host is stored, or the name itself if it is unknown. An ambiguous name is an error.
+    /// Returns the spelling under which a host is stored, or `name` itself if it is unknown. An ambiguous name is an
+    /// error.
     pub(crate) fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, String> {
         match self.resolve(name) {
             Resolved::Host(host) => Ok(host),
@@ -39,35 +40,36 @@ impl FleetStatus {
     }
 
     /// Adds liveness and problems, and sorts the hosts by them.
-    pub(super) fn judged(mut self, liveness: Option<LivenessRows>) -> Self {
+    pub(super) fn with_problems(mut self, liveness: Option<LivenessRows>) -> Self {
         set_liveness(&mut self.host_details, &self.view, liveness);
         self.view.problems = problems(Language::English, &self);
-        by_urgency(&mut self.view);
+        sort_by_urgency(&mut self.view);
         self
     }
 }
 
-/// What the rows say at their `now`, which is the database's clock as their times of receipt are.
+/// Builds the fleet view as of `fleet.now`, which is by the database's clock like the rows' receipt times.
 pub fn view(fleet: &Fleet) -> FleetView {
     FleetStatus::new(fleet, None).view
 }
 
-/// An earlier view with what some hosts say now, of which `news` has all rows. What takes the whole fleet to find out stays
-/// as it was: how others see a host, which instances two hosts have, and of how many hosts a collector hides the state.
-pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
+/// Updates an earlier view with the current rows of some hosts; `updates` must hold all rows of those hosts. Results
+/// that need the whole fleet are kept from `before`: external probes, instances on two hosts, and each collector's
+/// count of unknown hosts.
+pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     let agents = before.hosts.iter().map(|it| &it.host);
     let agents = agents.chain(before.observers.iter().map(|it| &it.observer));
     let mut details = Details::from_iter(agents.map(|name| (name.clone(), HostDetails::default())));
     let mut fleet = before.clone();
-    fleet.advance_ages(news.now.seconds_since(before.now));
-    fleet.now = news.now;
+    fleet.advance_ages(updates.now.seconds_since(before.now));
+    fleet.now = updates.now;
     for collector in &mut fleet.collectors {
-        let mut rows = news.collectors.iter();
+        let mut rows = updates.collectors.iter();
         if let Some(row) = rows.find(|row| printable(&row.collector) == collector.collector) {
             collector.age_seconds = row.age_seconds;
         }
     }
-    let those: BTreeSet<String> = news
+    let updated_hosts: BTreeSet<String> = updates
         .states
         .iter()
         .map(|row| printable(&row.observer))
@@ -79,18 +81,20 @@ pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
     let FleetStatus {
         view: new,
         host_details,
-    } = without_problems(news, &twice);
+    } = without_problems(updates, &twice);
     for (host, mut renewed) in host_details {
-        // Matching names takes the whole fleet.
+        // Name matching needs the whole fleet.
         (renewed.aliases, renewed.ambiguous_names) = (Vec::new(), Vec::new());
         details.insert(host, renewed);
     }
-    fleet.instances.retain(|one| !those.contains(&one.host));
+    fleet
+        .instances
+        .retain(|one| !updated_hosts.contains(&one.host));
     fleet.instances.extend(new.instances);
-    by_uuid(&mut fleet.instances);
+    sort_by_uuid(&mut fleet.instances);
     let new = new.hosts.into_iter();
     let mut new: BTreeMap<String, HostView> = new
-        .filter(|host| those.contains(&host.host))
+        .filter(|host| updated_hosts.contains(&host.host))
         .map(|host| (host.host.clone(), host))
         .collect();
     for host in &mut fleet.hosts {
@@ -104,7 +108,7 @@ pub fn renewed(before: &FleetView, news: &Fleet) -> FleetView {
         view: fleet,
         host_details: details,
     };
-    status.judged(None).view
+    status.with_problems(None).view
 }
 
 /// Groups the rows by host. `twice` lists instances, by host and UUID, already known to be on two hosts.
@@ -114,8 +118,9 @@ fn without_problems(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetStatus {
     let contested = Duplicates::among(claims.iter()).contested;
     for row in &fleet.states {
         let (host, uuid) = (row.observer.as_str(), row.resource_id.as_str());
-        let is_there = row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
-        if is_there
+        let is_present =
+            row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
+        if is_present
             && twice.contains(&(host, uuid))
             && let Some(rows) = hosts.get_mut(host)
         {
@@ -160,15 +165,15 @@ pub(super) fn assemble<'a>(
             probes.push(probe);
         }
     }
-    by_uuid(&mut view.instances);
+    sort_by_uuid(&mut view.instances);
 
-    // How others see a host, by host.
+    // The external probe results, by target host.
     let mut outside: BTreeMap<&str, Vec<OutsideView>> = BTreeMap::new();
     for (target, probe) in targets.iter().zip(probes) {
         outside.entry(target).or_default().push(probe);
     }
     match_names(names.iter().copied(), &mut outside, &mut host_details);
-    // One that is no host is shown once, as an observer, even if another looks at it.
+    // An observer that is not a compute host is listed only as an observer, even if another observer probes it.
     let observers = observer_names.into_iter().zip(&mut view.observers);
     for (name, observer) in observers.filter(|(_, view)| !view.is_host) {
         observer.outside = outside.remove(name).unwrap_or_default();
@@ -182,12 +187,13 @@ pub(super) fn assemble<'a>(
     FleetStatus { view, host_details }
 }
 
-fn by_uuid(instances: &mut [PlacedInstanceView]) {
+fn sort_by_uuid(instances: &mut [PlacedInstanceView]) {
     instances.sort_by(|a, b| (&a.uuid, &a.host).cmp(&(&b.uuid, &b.host)));
 }
 
-/// In the order of their problems. Those without one come after them, and first of these whoever nothing is known of.
-fn by_urgency(fleet: &mut FleetView) {
+/// Sorts hosts and observers in the order of their problems. Hosts without a problem follow, those with an unknown
+/// state first.
+fn sort_by_urgency(fleet: &mut FleetView) {
     let mut ranks: BTreeMap<&str, usize> = BTreeMap::new();
     for (rank, problem) in fleet.problems.iter().enumerate() {
         if let Some(host) = &problem.host {

@@ -7,12 +7,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::external::is_outside_pollster;
+use super::external::is_external_pollster;
 use super::i18n::{Language, tr};
 use super::identity::{conflict_view, conflict_words};
 use super::instances::instances_view;
 use super::probes;
-use super::rows::{HostRows, gateway_status, has_answered, is_now, is_same_round, order, text_of};
+use super::rows::{
+    HostRows, gateway_status, has_answered, is_same_round, is_valid, order, text_of,
+};
 use super::text::{age, printable};
 use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
@@ -20,40 +22,40 @@ use super::view::{
 };
 use crate::model::storage_probe::is_ping;
 use crate::model::{
-    FailReason, INTERVAL, Meter, StateRow, UnknownReason, Verdict as Judged, declared_interval,
+    FailReason, INTERVAL, Meter, StateRow, UnknownReason, Verdict as RowVerdict, declared_interval,
     meters,
 };
 
-/// The prefix of a pollster's name that names one gateway.
+/// The prefix of the pollster name for one gateway.
 pub(super) const GATEWAY_POLLSTER: &str = "storage_gateway/";
 
-/// How long a host has to have looked at its storage without a gateway until that one no longer counts as its own, in seconds:
-/// then it was taken out of the configuration.
-const UNASKED_SECONDS: f64 = 60.0;
+/// Seconds for which a host must have reported storage connectivity without a gateway for that gateway to count as
+/// removed from its configuration.
+const GATEWAY_REMOVED_SECONDS: f64 = 60.0;
 
-/// The meters of a gateway.
-static OF_GATEWAYS: [Meter; 3] = [
+/// The per-gateway meters.
+static GATEWAY_METERS: [Meter; 3] = [
     meters::GATEWAY_STATUS,
     meters::GATEWAY_LOSS_RATIO,
     meters::GATEWAY_RTT,
 ];
 
 impl<'a> HostRows<'a> {
-    /// Whether it tells, or should be able to tell, of its own storage, libvirt or instances.
-    pub(super) fn senses_itself(&self) -> bool {
-        let of_itself = [
+    /// Whether the agent monitors its own host: it has readings or pollster failures for storage, libvirt or instances.
+    pub(super) fn monitors_own_host(&self) -> bool {
+        let own_meters = [
             meters::STORAGE_CONNECTIVITY,
             meters::HYPERVISOR_CONNECTIVITY,
             meters::INSTANCE_STATE,
             meters::INSTANCE_ROUND,
         ];
-        of_itself.iter().chain(&OF_GATEWAYS).any(|meter| {
+        own_meters.iter().chain(&GATEWAY_METERS).any(|meter| {
             let failure = self.get_part(&meters::POLLSTER_FAILED, &meter.name);
             failure.is_some() || !self.of_meter(meter).is_empty()
         })
     }
 
-    /// What it says about itself, and what others see of it.
+    /// Builds the host's view from its own readings and the results of external probes.
     pub(super) fn view(&self, outside: Vec<OutsideView>) -> HostView {
         let newest = self.states.values().max_by_key(|row| order(row));
         let is_tagged = |row: &&&StateRow| row.resource_id == self.host && row.cluster.is_some();
@@ -98,20 +100,21 @@ impl<'a> HostRows<'a> {
         })
     }
 
-    /// How far its clock is behind, as its newest reading says while any of them is believed.
+    /// Returns how far the host's clock is behind, according to its newest reading, or `None` if all its readings are
+    /// stale.
     pub(super) fn clock_behind_seconds(&self) -> Option<f64> {
-        let is_heard = self.states.values().any(|row| is_now(row));
-        let observer = self.observer.filter(|_| is_heard);
+        let is_reporting = self.states.values().any(|row| is_valid(row));
+        let observer = self.observer.filter(|_| is_reporting);
         observer.map(|row| row.clock_behind_seconds)
     }
 
     fn storage(&self) -> StorageView {
         let row = self.get(&meters::STORAGE_CONNECTIVITY, self.host);
         let (verdict, reason) = match row.map(|row| row.verdict) {
-            Some(Judged::Up) => (Verdict::Reachable, None),
-            Some(Judged::Down) => (Verdict::Lost, None),
-            Some(Judged::Known) => (Verdict::Unknown, Some(UnknownReason::StrangeValue)),
-            Some(Judged::Unknown(reason)) => (Verdict::Unknown, Some(reason)),
+            Some(RowVerdict::Up) => (Verdict::Reachable, None),
+            Some(RowVerdict::Down) => (Verdict::Lost, None),
+            Some(RowVerdict::Known) => (Verdict::Unknown, Some(UnknownReason::StrangeValue)),
+            Some(RowVerdict::Unknown(reason)) => (Verdict::Unknown, Some(reason)),
             None => (Verdict::Unknown, Some(self.why_no_reading())),
         };
         StorageView {
@@ -127,7 +130,7 @@ impl<'a> HostRows<'a> {
         }
     }
 
-    /// For how long a verdict has stood, or nothing has been known.
+    /// Returns how long the storage verdict has held, including an unknown one.
     fn verdict_seconds(
         &self,
         row: Option<&StateRow>,
@@ -148,7 +151,7 @@ impl<'a> HostRows<'a> {
                 | UnknownReason::NoReading
                 | UnknownReason::NeverReported,
             ) => None,
-            // Nothing has come from the host.
+            // No readings have arrived from the host.
             Some(_) => {
                 let newest = self.heartbeat().into_iter().chain(row);
                 newest.map(|row| row.age_seconds).reduce(f64::min)
@@ -156,7 +159,7 @@ impl<'a> HostRows<'a> {
         }
     }
 
-    /// Why a host has no reading of its storage: what concerns the whole host comes first.
+    /// Explains a missing storage reading. Reasons that concern the whole host take precedence.
     fn why_no_reading(&self) -> UnknownReason {
         if self.states.is_empty() && self.paths.is_empty() {
             return UnknownReason::NeverReported;
@@ -170,9 +173,9 @@ impl<'a> HostRows<'a> {
     }
 
     fn gateways(&self) -> Vec<GatewayView> {
-        let rows = OF_GATEWAYS.iter().flat_map(|meter| self.of_meter(meter));
+        let rows = GATEWAY_METERS.iter().flat_map(|meter| self.of_meter(meter));
         let names = rows.filter_map(|row| self.part_of(&row.resource_id));
-        // In order of their numbers, IPv4 before IPv6, then names.
+        // Sort addresses numerically, IPv4 before IPv6, followed by names.
         let in_order = |name| {
             let address: Option<IpAddr> = str::parse(name).ok();
             (address.is_none(), address, name)
@@ -188,20 +191,22 @@ impl<'a> HostRows<'a> {
         let status = self.get_part(&meters::GATEWAY_STATUS, address);
         let loss_ratio = self.get_part(&meters::GATEWAY_LOSS_RATIO, address);
         let rtt = self.get_part(&meters::GATEWAY_RTT, address);
-        // The status stands for the last round that was judged; where none arrived, the newest does.
+        // The status reading identifies the last evaluated poll. Without one, use the newest loss or round-trip
+        // reading.
         let figures = loss_ratio.into_iter().chain(rtt);
         let anchor = status.or(figures.max_by_key(|row| order(row)))?;
-        if self.is_unasked(address, anchor) {
+        if self.is_removed_gateway(address, anchor) {
             return None;
         }
-        // A round in which nothing answers has no round-trip time, and the database still holds the last one.
+        // A poll without replies has no round-trip time, but the database still holds the previous one.
         let of_round = |row: Option<&'a StateRow>| {
             row.filter(|row| is_same_round(row, anchor) && row.volume.is_finite())
         };
-        // What is lost may change its status, as from silent to unreachable; all its probes are lost as before.
+        // A lost gateway can change its status, for example from silent to unreachable, so use the duration of total
+        // loss.
         let lost = of_round(loss_ratio).filter(|row| row.volume == 1.0);
         let held_seconds = lost.map_or(0.0, |row| self.held_seconds(row));
-        let stale = !is_now(anchor);
+        let stale = !is_valid(anchor);
         Some(GatewayView {
             address: printable(address),
             probed: anchor.metadata.get("address").and_then(text_of),
@@ -221,11 +226,12 @@ impl<'a> HostRows<'a> {
         })
     }
 
-    /// Whether it has looked at its storage since this newest reading of a gateway, but no more at that one.
-    fn is_unasked(&self, address: &str, newest: &StateRow) -> bool {
+    /// Whether the host has stopped probing a gateway: its storage reading is much newer than the gateway's `newest`
+    /// one.
+    fn is_removed_gateway(&self, address: &str, newest: &StateRow) -> bool {
         let storage = self.get(&meters::STORAGE_CONNECTIVITY, self.host);
         let is_older = storage.is_some_and(|storage| {
-            is_now(storage) && newest.age_seconds - storage.age_seconds > UNASKED_SECONDS
+            is_valid(storage) && newest.age_seconds - storage.age_seconds > GATEWAY_REMOVED_SECONDS
         });
         let pollster = || format!("{GATEWAY_POLLSTER}{address}");
         is_older && self.active_failure(&pollster()).is_none()
@@ -233,7 +239,7 @@ impl<'a> HostRows<'a> {
 
     fn hypervisor(&self) -> Option<HypervisorView> {
         let row = self.get(&meters::HYPERVISOR_CONNECTIVITY, self.host)?;
-        let stale = !is_now(row);
+        let stale = !is_valid(row);
         Some(HypervisorView {
             value: Some(row.volume).filter(|value| value.is_finite()),
             age_seconds: row.age_seconds,
@@ -243,23 +249,23 @@ impl<'a> HostRows<'a> {
         })
     }
 
-    /// Its pollsters that failed, and the newest failure of each.
+    /// Returns the host's failed pollsters, each with its newest failure.
     pub(super) fn failures(&self) -> Vec<(&'a str, &'a StateRow)> {
         let rows = self.of_meter(&meters::POLLSTER_FAILED).into_iter();
         rows.filter_map(|row| Some((self.part_of(&row.resource_id)?, row)))
             .collect()
     }
 
-    /// What it can't probe now on its own host.
+    /// Returns the current failures of the pollsters that monitor the host itself.
     fn own_failures(&self) -> Vec<FailureView> {
         let mut pollsters = self.failures();
-        pollsters.retain(|(pollster, _)| !is_outside_pollster(pollster));
+        pollsters.retain(|(pollster, _)| !is_external_pollster(pollster));
         let view =
             |(pollster, _)| Some(self.failure_view(pollster, self.active_failure(pollster)?));
         pollsters.into_iter().filter_map(view).collect()
     }
 
-    /// The failure of this pollster, unless it is history or what it names has a newer reading.
+    /// Returns this pollster's failure, unless it is stale or superseded by a newer reading.
     fn active_failure(&self, pollster: &str) -> Option<&'a StateRow> {
         let failure = self.get_part(&meters::POLLSTER_FAILED, pollster)?;
         let reading = match pollster.strip_prefix(GATEWAY_POLLSTER) {
@@ -267,7 +273,7 @@ impl<'a> HostRows<'a> {
             None => self.states.get(&(pollster, self.host)).copied(),
         };
         let is_superseded = reading.is_some_and(|reading| order(reading) > order(failure));
-        (is_now(failure) && !is_superseded).then_some(failure)
+        (is_valid(failure) && !is_superseded).then_some(failure)
     }
 
     pub(super) fn failure_view(&self, pollster: &str, row: &StateRow) -> FailureView {
@@ -293,13 +299,13 @@ impl<'a> HostRows<'a> {
         views.collect()
     }
 
-    /// What stands behind `host/` in the resource, if it is about this host.
+    /// Returns the part of a resource ID after `HOST/`, if the resource belongs to this host.
     pub(super) fn part_of<'b>(&self, resource_id: &'b str) -> Option<&'b str> {
         let part = resource_id.strip_prefix(self.host)?.strip_prefix('/')?;
         (!part.is_empty()).then_some(part)
     }
 
-    /// For how long a reading's value has held.
+    /// Returns the seconds since a reading's value last changed.
     pub(super) fn held_seconds(&self, row: &StateRow) -> f64 {
         self.now.seconds_since(row.since)
     }

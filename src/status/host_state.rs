@@ -10,21 +10,22 @@ use crate::model::storage_probe::is_ping;
 use crate::model::{FailReason, UnknownReason, closed_list, meters};
 
 closed_list! {
-    /// What a host is like, in a word. The names are labels of metrics.
+    /// A host's overall state. The names are used as metric labels.
     pub HostState {
-        /// It doesn't reach its storage.
+        /// The host cannot reach its storage.
         Lost = "lost";
-        /// Nothing comes from it.
+        /// The host has stopped reporting.
         Silent = "silent";
-        /// Nobody knows whether it reaches its storage.
+        /// The host's storage connectivity is unknown.
         Unknown = "unknown";
-        /// It reaches its storage.
+        /// The host reaches its storage.
         Reachable = "reachable";
     }
 }
 
 impl HostView {
-    /// None for one that never told of its storage: who only looks at others is no such host.
+    /// Returns the host's overall state, or `None` if it has never reported storage connectivity, as for a pure
+    /// observer.
     pub fn state(&self) -> Option<HostState> {
         Some(match (self.storage.verdict, self.storage.reason) {
             (Verdict::Lost, _) => HostState::Lost,
@@ -35,43 +36,43 @@ impl HostView {
         })
     }
 
-    /// Whether nothing comes from it any more.
+    /// Whether the host has stopped reporting.
     pub(super) fn is_silent(&self) -> bool {
-        let is_heard = || self.paths.iter().any(|path| path.fresh);
+        let is_reporting = || self.paths.iter().any(|path| path.fresh);
         match self.storage.reason {
             Some(UnknownReason::Silent) => true,
             // Not every pipeline has a heartbeat.
-            Some(UnknownReason::Stale) => self.heartbeat.is_none() && !is_heard(),
+            Some(UnknownReason::Stale) => self.heartbeat.is_none() && !is_reporting(),
             _ => false,
         }
     }
 
-    /// Its libvirt, if that is known not to answer.
+    /// Returns the host's libvirt state if libvirt is known not to respond.
     pub(super) fn dead_hypervisor(&self) -> Option<&HypervisorView> {
         let hypervisor = self.hypervisor.as_ref();
         hypervisor.filter(|hypervisor| !hypervisor.stale && !hypervisor.answers)
     }
 
-    /// Why it can't look at something. That its instances can't be looked at follows from a dead libvirt.
-    pub(super) fn failures_to_tell(&self) -> impl Iterator<Item = &FailureView> {
-        let follows = |failure: &&FailureView| {
+    /// Returns the pollster failures, except an instance poll failure that an unresponsive libvirt already explains.
+    pub(super) fn reportable_failures(&self) -> impl Iterator<Item = &FailureView> {
+        let is_implied = |failure: &&FailureView| {
             self.dead_hypervisor().is_some()
                 && failure.pollster == meters::INSTANCE_ROUND.name
                 && failure.reason.code == Some(FailReason::HypervisorSilent.code())
         };
         self.failures
             .iter()
-            .filter(move |failure| !follows(failure))
+            .filter(move |failure| !is_implied(failure))
     }
 }
 
 impl FailureView {
-    /// The reason and the detail, for people.
+    /// Describes the failure's reason and detail.
     pub(super) fn words(&self, language: Language) -> String {
         let reason = language.reported("failure", &self.reason);
         let target = self.pollster.strip_prefix(GATEWAY_POLLSTER);
         match &self.detail {
-            // The words of the reasons are about pings.
+            // The reason texts describe pings, so use the detail for services and paths.
             Some(detail) if target.is_some_and(|name| !is_ping(name)) => {
                 match self.reason.code == Some(FailReason::NeverAnswered.code()) {
                     true => tr!(language, "reply-never", detail = detail),
@@ -85,20 +86,20 @@ impl FailureView {
 }
 
 impl GatewayView {
-    /// Whether it is known to answer this host or not.
-    pub(super) fn is_judged(&self) -> bool {
+    /// Whether the gateway has a current status, reachable or not.
+    pub(super) fn has_current_status(&self) -> bool {
         !self.stale && self.status.is_some()
     }
 
-    /// Whether it is known not to answer this host.
+    /// Whether the gateway is known to be unreachable from this host.
     pub(super) fn is_lost(&self) -> bool {
-        self.is_judged() && !self.answers
+        self.has_current_status() && !self.answers
     }
 
-    /// Describes its status.
+    /// Describes the gateway's status.
     pub(crate) fn status_words(&self, language: Language) -> String {
         match &self.status {
-            // These are the agent's own words for a failed service or path.
+            // In English, use the agent's own error message for a failed service or path.
             Some(status) if language == Language::English => status.words.clone(),
             Some(status) => probes::status_words(language, &self.address, status),
             None => language.text("evidence-no-status"),

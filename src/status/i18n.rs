@@ -42,12 +42,13 @@ impl Language {
         }
     }
 
-    /// A message without arguments.
+    /// Formats a message without arguments.
     pub(crate) fn text(self, key: &str) -> String {
         self.format(key, None)
     }
 
-    /// A message as plain text. A missing key or argument fails in debug builds and shows its name in release builds.
+    /// Formats a message as plain text. A missing key or argument panics in debug builds and shows its name in release
+    /// builds.
     pub(crate) fn format(self, key: &str, arguments: Option<&FluentArgs<'_>>) -> String {
         let text = self.lookup(key, arguments);
         debug_assert!(text.is_some(), "no {self:?} message {key}");
@@ -60,7 +61,7 @@ impl Language {
         text.unwrap_or_else(|| english.to_owned())
     }
 
-    /// Translates a reported code. One from a newer agent is shown by number.
+    /// Translates a reported code. An unknown code from a newer agent is shown by number.
     pub(crate) fn reported(self, group: &str, code: &CodeView) -> String {
         self.code(group, code.name.as_deref().unwrap_or_default(), &code.words)
     }
@@ -222,14 +223,14 @@ mod tests {
         let kinds = ProblemKind::ALL.iter().map(code_name);
         let mut used = BTreeSet::from_iter(kinds.map(|name| format!("problem-{name}")));
         used.extend(decider_keys());
-        for folder in [
+        for directory in [
             "src/status",
             "src/demo",
             "src/dashboard",
             "src/dashboard/failover",
             "src/dashboard/coverage",
         ] {
-            let files = std::fs::read_dir(folder)
+            let files = std::fs::read_dir(directory)
                 .unwrap()
                 .map(|file| file.unwrap().path());
             for file in files.filter(|path| path.is_file()) {

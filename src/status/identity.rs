@@ -13,8 +13,8 @@ use super::text::{age, printable};
 use super::view::{ConflictView, OutsideView};
 use crate::model::{HostNames, ObserverRow, Resolved};
 
-/// How far a clock, or what its readings take to be stored, may be off before it is shown, in seconds.
-/// A batch and a busy database take less.
+/// Clock skew in seconds, including storage latency, above which it is reported. Batching and a busy database add less
+/// than this.
 pub(crate) const CLOCK_OFF_SECONDS: f64 = 1.0;
 
 /// Moves external probe results to the agent's spelling of each name, and records aliases and ambiguous names.
@@ -53,13 +53,13 @@ pub(super) fn match_names<'a>(
     }
 }
 
-/// Explains that a name fits several hosts.
+/// Explains that a name matches several hosts.
 pub(crate) fn ambiguous_words(name: &str, hosts: &[impl Borrow<str>]) -> String {
     let (name, hosts) = (printable(name), printable(&hosts.join(", ")));
     format!("{name} fits several hosts: {hosts}")
 }
 
-/// The conflict that an observer is in, if it is in one.
+/// Returns the agent's host name conflict, if it has one.
 pub(super) fn conflict_view(row: &ObserverRow) -> Option<ConflictView> {
     let rival = row.rival?;
     Some(ConflictView {
@@ -69,7 +69,7 @@ pub(super) fn conflict_view(row: &ObserverRow) -> Option<ConflictView> {
     })
 }
 
-/// What to tell a person of a conflict, and what to do.
+/// Describes a host name conflict and its remedy.
 pub(super) fn conflict_words(language: Language, conflict: &ConflictView) -> String {
     tr!(
         language,
@@ -80,14 +80,14 @@ pub(super) fn conflict_words(language: Language, conflict: &ConflictView) -> Str
     )
 }
 
-/// What to tell of a clock that is off.
+/// Describes a clock's skew, or returns `None` if it is within `CLOCK_OFF_SECONDS`.
 pub(super) fn clock_words(behind_seconds: f64) -> Option<String> {
-    let way = match behind_seconds > 0.0 {
+    let direction = match behind_seconds > 0.0 {
         true => "behind the database clock, or readings are delayed",
         false => "ahead of the database clock",
     };
-    let off = behind_seconds.abs();
-    (off > CLOCK_OFF_SECONDS).then(|| format!("host clock is {} {way}", age(off)))
+    let skew = behind_seconds.abs();
+    (skew > CLOCK_OFF_SECONDS).then(|| format!("host clock is {} {direction}", age(skew)))
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_told_when_it_is_off_by_more_than_a_second() {
+    fn clock_skew_above_one_second_is_reported() {
         for (behind, word) in [
             (0.0, None),
             (1.0, None),

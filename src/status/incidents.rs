@@ -16,43 +16,43 @@ use super::view::FleetView;
 use crate::model::UtcTime;
 use crate::model::storage_probe::is_ping;
 
-/// How far apart problems may begin that count as one incident, one after the other, in seconds: hosts with an interval
-/// of 30 s don't see the same loss at once.
-const TOGETHER_SECONDS: f64 = 30.0;
+/// Maximum time, in seconds, between the starts of consecutive problems of one incident. Hosts that poll every 30 s
+/// detect the same loss at different times.
+const MERGE_WINDOW_SECONDS: f64 = 30.0;
 
-/// The most incidents of one kind, so that all of them fit on a screen. The last one has all the rest; JSON has every
-/// problem.
+/// Maximum number of incidents per kind, so that all fit on a screen. The last one absorbs the rest; the JSON output
+/// lists every problem.
 const INCIDENTS_MAX: usize = 3;
 
-/// How many hosts or clusters a sentence names; the others are counted.
+/// Maximum number of hosts or clusters named in a sentence. The rest are counted.
 const NAMED_MAX: usize = 5;
 
-/// How many different pieces of evidence a sentence gives, those of the most hosts.
+/// Maximum number of distinct pieces of evidence in a sentence. The most common ones are kept.
 const EVIDENCE_MAX: usize = 2;
 
 /// Problems of one kind that began together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Incident {
-    /// What is wrong.
+    /// The kind of the grouped problems.
     pub kind: ProblemKind,
-    /// All of it in a sentence.
+    /// A one-sentence description.
     pub words: String,
-    /// Whom it concerns, by name; nobody where several hosts have something in common.
+    /// The affected hosts, sorted by name. Empty for a problem of a shared component.
     pub hosts: Vec<String>,
 }
 
 impl Incident {
-    /// Whether it is urgent, given the problems that it was made from.
+    /// Whether the incident is urgent, given the problems that it was built from.
     pub(crate) fn is_urgent(&self, problems: &[Problem]) -> bool {
-        let is_ours = |host: &String| self.hosts.binary_search(host).is_ok();
+        let is_affected = |host: &String| self.hosts.binary_search(host).is_ok();
         let mut urgent = problems
             .iter()
             .filter(|it| it.urgent && it.kind == self.kind);
-        urgent.any(|problem| problem.host.as_ref().is_none_or(is_ours))
+        urgent.any(|problem| problem.host.as_ref().is_none_or(is_affected))
     }
 }
 
-/// All that is wrong in a few sentences, the most urgent first, and of each kind the newest.
+/// Groups the fleet's problems into incidents, the most urgent first and, within a kind, the newest first.
 pub fn incidents(fleet: &FleetView) -> Vec<Incident> {
     incidents_in(Language::English, fleet, &fleet.problems, &Details::new())
 }
@@ -64,14 +64,14 @@ pub(crate) fn incidents_in(
     problems: &[Problem],
     details: &Details,
 ) -> Vec<Incident> {
-    // How many hosts each cluster has.
+    // The number of hosts per cluster.
     let clusters = fleet
         .hosts
         .iter()
         .filter_map(|host| host.cluster.as_deref());
     let clusters = tally(clusters);
     let kinds = problems.chunk_by(|a, b| a.kind == b.kind);
-    let groups = kinds.flat_map(together);
+    let groups = kinds.flat_map(group_by_start);
     let mut incidents =
         Vec::from_iter(groups.filter_map(|group| incident(language, &group, &clusters, fleet.now)));
     for one in incidents
@@ -83,22 +83,23 @@ pub(crate) fn incidents_in(
     incidents
 }
 
-/// One problem in words.
+/// Describes one problem in a sentence.
 pub(super) fn sentence(language: Language, problem: &Problem, now: UtcTime) -> String {
     let alone = incident(language, &[problem], &BTreeMap::new(), now);
     alone.map_or_else(String::new, |incident| incident.words)
 }
 
-/// Problems of one kind by what began together, the newest first.
-fn together(alike: &[Problem]) -> Vec<Vec<&Problem>> {
+/// Groups problems of one kind by urgency, subject and start time. Urgent groups come first, then the newest.
+fn group_by_start(same_kind: &[Problem]) -> Vec<Vec<&Problem>> {
     let mut by_subject: BTreeMap<(bool, Option<&String>), Vec<&Problem>> = BTreeMap::new();
-    for problem in alike {
+    for problem in same_kind {
         by_subject
             .entry((problem.urgent, problem.subject.as_ref()))
             .or_default()
             .push(problem);
     }
-    let is_next = |a: &&Problem, b: &&Problem| apart(a.since, b.since) <= TOGETHER_SECONDS;
+    let is_next =
+        |a: &&Problem, b: &&Problem| seconds_apart(a.since, b.since) <= MERGE_WINDOW_SECONDS;
     let groups = by_subject
         .values()
         .flat_map(|problems| problems.chunk_by(is_next));
@@ -111,8 +112,8 @@ fn together(alike: &[Problem]) -> Vec<Vec<&Problem>> {
     groups
 }
 
-/// How long the one began after the other; what nobody knows the beginning of is far from all others.
-fn apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
+/// Returns the seconds between two start times. An unknown start is infinitely far from every known one.
+fn seconds_apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
     match (newer, older) {
         (Some(newer), Some(older)) => newer.seconds_since(older),
         (None, None) => 0.0,
@@ -133,7 +134,7 @@ fn incident(
     let fact = fact(
         language,
         problems,
-        &who(language, &hosts, clusters),
+        &host_list(language, &hosts, clusters),
         hosts.len(),
         now,
     )?;
@@ -148,18 +149,18 @@ fn incident(
     })
 }
 
-/// What is wrong with whom, and since when.
+/// Describes the problem, the affected hosts and the duration.
 fn fact(
     language: Language,
     problems: &[&Problem],
-    who: &str,
+    host_list: &str,
     count: usize,
     now: UtcTime,
 ) -> Option<String> {
     let since = problems.iter().filter_map(|problem| problem.since);
     let ages = [since.clone().min(), since.max()];
     let ages = ages.map(|since| since.map(|since| age(now.seconds_since(since))));
-    let lasts = match ages {
+    let duration_text = match ages {
         [Some(first), Some(last)] if first == last => tr!(language, "duration-exact", age = first),
         [Some(first), Some(_)] => tr!(language, "duration-up-to", age = first),
         _ => String::new(),
@@ -182,23 +183,24 @@ fn fact(
     Some(tr!(
         language,
         &key,
-        hosts = who,
+        hosts = host_list,
         count = count,
         subject = subject,
-        duration = lasts
+        duration = duration_text
     ))
 }
 
-/// `all 12 hosts of cluster rack-a, node-7 and 3 more`.
-fn who(
+/// Lists the hosts, such as `all 12 hosts of cluster rack-a, node-7 and 3 more`.
+fn host_list(
     language: Language,
     hosts: &BTreeMap<&str, Option<&str>>,
     clusters: &BTreeMap<&str, usize>,
 ) -> String {
-    let mut hit = tally(hosts.values().flatten().copied());
-    hit.retain(|cluster, count| *count > 1 && clusters.get(cluster) == Some(count));
-    let is_other =
-        |cluster: &Option<&str>| cluster.is_none_or(|cluster| !hit.contains_key(cluster));
+    let mut whole_clusters = tally(hosts.values().flatten().copied());
+    whole_clusters.retain(|cluster, count| *count > 1 && clusters.get(cluster) == Some(count));
+    let is_other = |cluster: &Option<&str>| {
+        cluster.is_none_or(|cluster| !whole_clusters.contains_key(cluster))
+    };
     let others = hosts.iter().filter(|(_, cluster)| is_other(cluster));
     let others = others.map(|(host, _)| ((*host).to_owned(), 1));
     let whole = |(cluster, count): (&&str, &usize)| {
@@ -207,25 +209,25 @@ fn who(
             *count,
         )
     };
-    language.some_of(hit.iter().map(whole).chain(others), NAMED_MAX)
+    language.some_of(whole_clusters.iter().map(whole).chain(others), NAMED_MAX)
 }
 
-/// What shows it; where hosts differ, of how many each is so.
+/// Summarizes the evidence, with a host count for each piece if the hosts differ.
 fn evidence(language: Language, problems: &[&Problem]) -> String {
-    let told = tally(problems.iter().filter_map(|one| one.evidence.as_deref()));
-    let mut told: Vec<(&str, usize)> = told.into_iter().collect();
-    if let [(evidence, count)] = told[..]
+    let pieces = tally(problems.iter().filter_map(|one| one.evidence.as_deref()));
+    let mut pieces: Vec<(&str, usize)> = pieces.into_iter().collect();
+    if let [(evidence, count)] = pieces[..]
         && count == problems.len()
     {
         return evidence.to_owned();
     }
-    told.sort_by_key(|(_, count)| Reverse(*count));
-    let has_more = told.len() > EVIDENCE_MAX;
-    let told = told.iter().take(EVIDENCE_MAX);
-    let told = told.map(|(evidence, count)| format!("{evidence} ({count})"));
+    pieces.sort_by_key(|(_, count)| Reverse(*count));
+    let has_more = pieces.len() > EVIDENCE_MAX;
+    let pieces = pieces.iter().take(EVIDENCE_MAX);
+    let pieces = pieces.map(|(evidence, count)| format!("{evidence} ({count})"));
     match has_more {
-        true => tr!(language, "list-truncated", items = language.list(told)),
-        false => language.list(told),
+        true => tr!(language, "list-truncated", items = language.list(pieces)),
+        false => language.list(pieces),
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use super::rows::{HostRows, is_now, text_of, texts};
+use super::rows::{HostRows, is_valid, text_of, texts};
 use super::text::printable;
 use crate::model::{Place, meters};
 
@@ -19,10 +19,10 @@ pub(crate) struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
 pub(super) struct AgentIndex {
     /// The agent's name in the database.
     agent: String,
-    /// Its sanitised name, as in the views.
+    /// The agent's sanitised name, as in the views.
     host: String,
     uuids: Box<str>,
-    /// The names of those instances, in lower case.
+    /// The names of the instances on the host, in lower case.
     names: Box<str>,
     /// The UUIDs of the instances that have left the host.
     departed: Box<str>,
@@ -37,7 +37,7 @@ impl AgentIndex {
         for row in rows.of_meter(&meters::INSTANCE_STATE) {
             let uuid = printable(&row.resource_id);
             let is_gone = row.place == Some(Place::Gone);
-            let place = row.place.filter(|_| is_gone || is_now(row));
+            let place = row.place.filter(|_| is_gone || is_valid(row));
             (&uuid, place, row.volume.to_bits()).hash(&mut states);
             if is_gone {
                 departed.extend([&uuid, "\n"]);
@@ -47,9 +47,9 @@ impl AgentIndex {
             if let Some(name) = row.metadata.get("name").and_then(text_of) {
                 names.extend([&name.to_lowercase(), "\n"]);
             }
-            let its_disks = texts(Some(row), "disks");
-            if !its_disks.is_empty() {
-                (uuid, its_disks).hash(&mut disks);
+            let instance_disks = texts(Some(row), "disks");
+            if !instance_disks.is_empty() {
+                (uuid, instance_disks).hash(&mut disks);
             }
         }
         AgentIndex {
@@ -101,18 +101,18 @@ impl InstanceIndex {
         })
     }
 
-    /// The names in the database of the agents on the chosen hosts, in order.
+    /// Returns the database names of the agents on the selected hosts, sorted.
     pub(crate) fn agents(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
         let chosen = self.0.iter().filter(|it| is_chosen(&it.host));
         chosen.map(|it| it.agent.clone()).collect()
     }
 
-    /// Changes when the disks of an instance do.
+    /// Returns a hash of the disks of all instances.
     pub(crate) fn disks_digest(&self) -> u64 {
         self.digest(|it| it.disks_digest)
     }
 
-    /// Changes when the state or place of an instance does.
+    /// Returns a hash of the state and placement of all instances.
     pub(crate) fn states_digest(&self) -> u64 {
         self.digest(|it| it.states_digest)
     }

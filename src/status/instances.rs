@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::rows::{HostRows, code_of, is_now, order, tally, text_of};
+use super::rows::{HostRows, code_of, is_valid, order, tally, text_of};
 use super::text::printable;
 use super::view::{
     CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
@@ -10,7 +10,7 @@ use super::view::{
 };
 use crate::model::{Place, StateRow, Value, instance_state_name, meters};
 
-/// Every instance that a host ever told of, and whether it is there.
+/// Lists every instance that a host has ever reported, with whether it is still on the host.
 pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
     let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
     let placed = instances.map(|row| {
@@ -18,9 +18,9 @@ pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
         PlacedInstanceView {
             host: printable(rows.host),
             place: match row.place {
-                // It doesn't come back because nothing is heard of its host any more.
+                // A departed instance stays `Gone` even when the host's readings become stale.
                 Some(Place::Gone) => Place::Gone,
-                place => place.filter(|_| is_now(row)).unwrap_or(Place::Unknown),
+                place => place.filter(|_| is_valid(row)).unwrap_or(Place::Unknown),
             },
             two_hosts: view.trouble == Some(Trouble::TwoHosts),
             uuid: view.uuid,
@@ -34,10 +34,10 @@ pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
     placed.collect()
 }
 
-/// The instances of a host; None if it never told of any, nor that it has none.
+/// Summarizes a host's instances. Returns `None` if the host has never reported an instance or an instance poll.
 pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
     let instances = rows.of_meter(&meters::INSTANCE_STATE);
-    // What the age of it all goes by.
+    // The reading that determines the summary's age and staleness.
     let anchor = rows
         .get(&meters::INSTANCE_ROUND, rows.host)
         .or_else(|| instances.iter().copied().max_by_key(|row| order(row)))?;
@@ -73,7 +73,7 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
             age_seconds: row.age_seconds,
         }),
         age_seconds: anchor.age_seconds,
-        stale: !is_now(anchor),
+        stale: !is_valid(anchor),
     })
 }
 
@@ -108,8 +108,8 @@ pub(super) fn state_name(volume: f64) -> Option<&'static str> {
     instance_state_name(code_of(volume)?)
 }
 
-/// What happened to an instance, by the names of libvirt's states and reasons. A guest whose crash
-/// leaves it running, or paused, or shut off, crashed all the same.
+/// Derives an instance's fault from libvirt's state and reason. A crash counts whether it leaves the guest running,
+/// paused or shut off.
 pub(super) fn trouble_of(row: &StateRow) -> Option<Trouble> {
     match (state_name(row.volume)?, reason_of(row).unwrap_or_default()) {
         ("paused", "ioerror") => Some(Trouble::IoError),

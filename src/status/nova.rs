@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::event::{Event, EventKind, NAMED_MAX, TOGETHER_SECONDS};
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
 use super::text::printable;
 use crate::model::{NovaDetail, NovaEvent, NovaNotification};
@@ -14,7 +14,7 @@ use crate::model::{NovaDetail, NovaEvent, NovaNotification};
 /// A rollback within this many seconds of an abort is part of the abort.
 const ABORT_SECONDS: f64 = 60.0;
 
-/// The events behind notifications; those of one host if one is named.
+/// Converts notifications into events, optionally only for one host.
 pub(super) fn events(
     language: Language,
     notifications: &[NovaNotification],
@@ -38,14 +38,14 @@ pub(super) fn events(
         !others.is_some_and(|others| is_superseded(one, others))
     };
     let shown = notifications.iter().filter(about).filter(is_current);
-    let (mut services, mut alike): (Vec<_>, Vec<_>) = shown.partition(|one| is_service(one));
+    let (mut services, mut group): (Vec<_>, Vec<_>) = shown.partition(|one| is_service(one));
     services.sort_by_key(|one| one.sent_at);
-    alike.sort_by_key(|one| (what(one), one.sent_at));
-    let together = alike.chunk_by(|a, b| {
-        what(a) == what(b) && b.sent_at.seconds_since(a.sent_at) < TOGETHER_SECONDS
+    group.sort_by_key(|one| (merge_key(one), one.sent_at));
+    let together = group.chunk_by(|a, b| {
+        merge_key(a) == merge_key(b) && b.sent_at.seconds_since(a.sent_at) < MERGE_WINDOW_SECONDS
     });
     together
-        .filter_map(|alike| event(language, alike))
+        .filter_map(|group| event(language, group))
         .chain(service_events(language, &services))
         .collect()
 }
@@ -72,7 +72,7 @@ fn is_service(one: &NovaNotification) -> bool {
     )
 }
 
-/// The state of a compute service. Nova reports all of it in each update, without saying what changed.
+/// The state of a compute service. Each Nova update carries the full state and does not indicate what changed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Service<'a> {
     is_forced_down: bool,
@@ -142,16 +142,16 @@ fn host_name(language: Language, host: Option<&str>) -> String {
     host.map_or_else(|| language.text("nova-unknown-host"), printable)
 }
 
-/// What is the same of notifications that are one event.
-fn what(one: &NovaNotification) -> (NovaEvent, [Option<&str>; 3]) {
+/// Returns the key by which notifications are merged into one event.
+fn merge_key(one: &NovaNotification) -> (NovaEvent, [Option<&str>; 3]) {
     let texts = [&one.host, &one.destination, &one.reason];
     (one.event, texts.map(Option::as_deref))
 }
 
-fn event(language: Language, alike: &[&NovaNotification]) -> Option<Event> {
-    let first = alike.first()?;
-    // One without a name is known by its id.
-    let names = alike.iter().filter_map(|one| {
+fn event(language: Language, group: &[&NovaNotification]) -> Option<Event> {
+    let first = group.first()?;
+    // An instance without a name is shown by its ID.
+    let names = group.iter().filter_map(|one| {
         let id = one.instance_id.as_deref()?;
         Some((
             id,
@@ -217,7 +217,7 @@ mod tests {
     use crate::model::UtcTime;
 
     #[test]
-    fn what_befell_several_instances_together_is_one_event_and_names_are_harmless() {
+    fn simultaneous_operations_are_merged_and_names_sanitised() {
         let evacuated = |seconds: i64, instance: &str, name: &str, to: &str| NovaNotification {
             message_id: String::new(),
             sent_at: UtcTime::from_unix_micros(seconds * 1_000_000),
@@ -228,16 +228,16 @@ mod tests {
             display_name: Some(name.to_owned()),
             reason: None,
         };
-        let told = [
+        let received = [
             evacuated(9, "2", "web\u{1b}[2J", "b"),
             evacuated(3, "1", "db", "b"),
-            // In the other format.
+            // The same notification in the other format (versioned or legacy).
             evacuated(3, "1", "db", "b"),
             evacuated(60, "3", "late", "b"),
             evacuated(3, "4", "other", "c"),
         ];
         let words = |host| -> Vec<String> {
-            let events = events(Language::English, &told, host).into_iter();
+            let events = events(Language::English, &received, host).into_iter();
             events.map(|event| event.words).collect()
         };
         assert_eq!(
@@ -253,7 +253,7 @@ mod tests {
         for event in NovaEvent::ALL {
             let notification = [NovaNotification {
                 event,
-                ..told[1].clone()
+                ..received[1].clone()
             }];
             for language in Language::ALL {
                 let text = events(language, &notification, None).remove(0).words;

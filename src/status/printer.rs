@@ -4,22 +4,22 @@
 
 use super::text::{columns, wrap};
 
-/// How a table is drawn.
+/// Options for terminal output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TableOptions {
-    /// Columns of the terminal; below [`WIDTH_MIN`] the table is drawn for that many.
+    /// The terminal's width in columns. Values below [`WIDTH_MIN`] are raised to it.
     pub width: usize,
-    /// Whether to colour by ANSI escape sequences. Nothing is said by colour alone.
+    /// Whether to use ANSI colours. No information is conveyed by colour alone.
     pub colour: bool,
 }
 
-/// The narrowest terminal that tables are drawn for, in columns.
+/// Minimum output width, in columns.
 const WIDTH_MIN: usize = 60;
 
-/// A blank at which no line is broken; only while lines are made, never in the output.
+/// Prevents a line break during wrapping. It is replaced by a normal space in the output.
 const NO_BREAK_SPACE: &str = "\u{a0}";
 
-/// What a colour stands for; the numbers are ANSI's.
+/// The severity that a colour indicates. The values are ANSI colour codes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Tone {
     Good = 32,
@@ -27,17 +27,17 @@ pub(crate) enum Tone {
     Bad = 31,
 }
 
-/// Lines that become a text.
+/// A builder for wrapped, coloured terminal output.
 #[derive(Debug)]
 pub(crate) struct Printer {
     pub(crate) width: usize,
     colour: bool,
-    /// All lines, each with its line feed.
+    /// The output so far, as newline-terminated lines.
     pub(crate) text: String,
 }
 
 impl Printer {
-    /// Begins with nothing.
+    /// Creates an empty printer.
     pub(crate) fn new(options: &TableOptions) -> Self {
         Printer {
             width: options.width.max(WIDTH_MIN),
@@ -46,29 +46,29 @@ impl Printer {
         }
     }
 
-    /// Adds a line as it is.
+    /// Adds a line without wrapping it.
     pub(crate) fn line(&mut self, line: &str) {
         let line = line.trim_end().replace(NO_BREAK_SPACE, " ");
         self.text.push_str(&line);
         self.text.push('\n');
     }
 
-    /// Adds words behind a prefix. Where they need further lines, these begin below the words.
+    /// Adds wrapped text after a prefix. Continuation lines are aligned with the start of the text.
     pub(crate) fn paragraph(&mut self, prefix: &str, words: &str, tone: Option<Tone>) {
         self.hanging(prefix, columns(prefix), words, tone);
     }
 
-    /// The same where further lines are indented by so many columns.
+    /// Like [`Self::paragraph`], with continuation lines indented by `indent` columns.
     pub(crate) fn hanging(&mut self, prefix: &str, indent: usize, words: &str, tone: Option<Tone>) {
         let mut margin = prefix.to_owned();
-        let room = self.width.saturating_sub(indent.max(columns(prefix)));
-        for line in wrap(words, room) {
+        let available = self.width.saturating_sub(indent.max(columns(prefix)));
+        for line in wrap(words, available) {
             self.line(&format!("{margin}{}", self.paint(&line, tone)));
             margin = " ".repeat(indent);
         }
     }
 
-    /// The text in a colour, if there are colours.
+    /// Colours the text, if colours are enabled.
     pub(crate) fn paint(&self, text: &str, tone: Option<Tone>) -> String {
         match tone.filter(|_| self.colour) {
             Some(tone) => format!("\x1b[{}m{text}\x1b[0m", tone as u8),
@@ -77,7 +77,7 @@ impl Printer {
     }
 }
 
-/// Words between which no line ends.
-pub(crate) fn tied(words: &str) -> String {
+/// Replaces spaces with no-break spaces, so that the text is not wrapped.
+pub(crate) fn unbreakable(words: &str) -> String {
     words.replace(' ', NO_BREAK_SPACE)
 }

@@ -1,4 +1,4 @@
-//! Describes the service and path probes that are listed among a host's gateways, and what they say about its pings.
+//! Describes the service and path probes that are listed among a host's gateways, and compares them with its pings.
 //!
 //! Pure: no I/O and no clock.
 
@@ -10,7 +10,8 @@ use super::view::{CodeView, FleetView, GatewayView, HostView, Verdict};
 use crate::model::GatewayStatus;
 use crate::model::storage_probe::{self, ProbeKind};
 
-/// Describes the status of the probe with this name. Services and paths share the codes of pings, but not their words.
+/// Describes the status of the probe with this name. Services and paths share the status codes of pings, but have their
+/// own texts.
 pub(crate) fn status_words(language: Language, name: &str, status: &CodeView) -> String {
     use GatewayStatus::{Answered, Silent, Unreachable};
     let key = match (
@@ -41,7 +42,8 @@ impl GatewayView {
 }
 
 impl HostView {
-    /// A responding service or path that contradicts a lost ping: one on the same server, or any if no ping is answered.
+    /// Finds a responding service or path that contradicts a lost ping: one on the same server or, if no ping is
+    /// answered, any.
     pub(super) fn contradiction(&self, lost: &GatewayView) -> Option<&GatewayView> {
         if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != Verdict::Reachable {
             return None;
@@ -55,7 +57,7 @@ impl HostView {
         })
     }
 
-    /// Its failed services and paths, each with its status.
+    /// Describes the host's failed services and paths, each with its status.
     pub(super) fn failed_probes(&self, language: Language) -> Option<String> {
         let failed = self
             .gateways
@@ -75,7 +77,7 @@ impl HostView {
 }
 
 impl FleetView {
-    /// What to do about a problem.
+    /// Returns the advice for a problem.
     pub(crate) fn advice(&self, language: Language, problem: &Problem) -> String {
         match self.probe_advice(problem) {
             Some(key) => language.text(key),
@@ -83,13 +85,17 @@ impl FleetView {
         }
     }
 
-    /// What to do about an incident, judged by one of the problems that it was made from.
+    /// Returns the advice for an incident, based on one of its problems.
     pub(crate) fn incident_advice(&self, language: Language, incident: &Incident) -> String {
-        let alike = self.problems.iter().filter(|one| one.kind == incident.kind);
-        let mut ours = alike.filter(|one| one.host.as_ref() == incident.hosts.first());
+        let same_kind = self.problems.iter().filter(|one| one.kind == incident.kind);
+        let mut of_first_host = same_kind.filter(|one| one.host.as_ref() == incident.hosts.first());
         let is_subject =
             |one: &&Problem| (one.subject.as_ref()).is_some_and(|it| incident.words.contains(it));
-        match ours.clone().find(is_subject).or_else(|| ours.next()) {
+        match of_first_host
+            .clone()
+            .find(is_subject)
+            .or_else(|| of_first_host.next())
+        {
             Some(problem) => self.advice(language, problem),
             None => (language).code("advice", &code_name(incident.kind), incident.kind.advice()),
         }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::model::UtcTime;
 
-/// Writes the closed list: variant, and what to do about it.
+/// Generates the `ProblemKind` enum from a list of variants and their advice.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident => $advice:literal,)+) => {
         /// The kind of a problem, most urgent first. The JSON names are stable.
@@ -16,10 +16,10 @@ macro_rules! kinds {
         pub enum ProblemKind { $($(#[$doc])* $variant,)+ }
 
         impl ProblemKind {
-            /// Every member, in this order.
+            /// All kinds, most urgent first.
             pub const ALL: &'static [ProblemKind] = &[$(ProblemKind::$variant),+];
 
-            /// What somebody should do about it; the documents have these very words.
+            /// Returns the advice for the operator. The documentation quotes it verbatim.
             pub fn advice(self) -> &'static str {
                 match self { $(ProblemKind::$variant => $advice),+ }
             }

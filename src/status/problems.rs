@@ -18,28 +18,28 @@ use super::view::{
 };
 use crate::model::{Liveness, UnknownReason, UtcTime, meters};
 
-/// How old the newest sign of life of a collector may be, in seconds, before it is said to be gone: a restart takes less.
+/// Age in seconds of a collector's last heartbeat beyond which it is reported as gone. A restart takes less.
 const COLLECTOR_GONE_SECONDS: f64 = 15.0;
 
-/// What is wrong, and whom the next problem is about.
+/// Collects problems, and holds the host that the next ones belong to.
 struct Problems<'a> {
     language: Language,
     now: UtcTime,
-    /// The host, or who looks at hosts; None for what several have in common.
+    /// The current host or observer, or `None` for a shared component.
     host: Option<&'a str>,
     cluster: Option<&'a str>,
-    /// That host's details.
+    /// The current host's details.
     details: &'a HostDetails,
     /// Whether no host has a known storage state.
-    is_fleet_unseen: bool,
-    /// For how long each instance that is active on two hosts has been so, by UUID.
-    twice_seconds: BTreeMap<&'a str, f64>,
-    /// Whether a collector is to blame for what is unknown.
+    is_whole_fleet_unknown: bool,
+    /// Seconds for which each duplicate instance has been active on two hosts, by UUID.
+    duplicate_seconds: BTreeMap<&'a str, f64>,
+    /// Whether a collector problem explains the hosts' unknown states.
     is_collector_blamed: bool,
     all: Vec<Problem>,
 }
 
-/// Everything that is wrong, the most urgent first, and of each kind the newest.
+/// Returns all current problems, the most urgent first and, within a kind, the newest first.
 pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> {
     let none = HostDetails::default();
     let mut problems = Problems {
@@ -48,13 +48,14 @@ pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> 
         host: None,
         cluster: None,
         details: &none,
-        is_fleet_unseen: (fleet.hosts.iter()).all(|host| host.storage.verdict == Verdict::Unknown),
-        twice_seconds: twice_seconds(&fleet.hosts),
+        is_whole_fleet_unknown: (fleet.hosts.iter())
+            .all(|host| host.storage.verdict == Verdict::Unknown),
+        duplicate_seconds: duplicate_seconds(&fleet.hosts),
         is_collector_blamed: fleet.collectors.iter().any(|one| one.trouble.is_some()),
         all: Vec::new(),
     };
     for collector in &fleet.collectors {
-        problems.of_collector(collector, fleet);
+        problems.add_collector_problems(collector, fleet);
     }
     let dead = problems.dead_gateways(&fleet.hosts);
     for host in &fleet.hosts {
@@ -62,13 +63,13 @@ pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> 
         problems.cluster = host.cluster.as_deref();
         problems.details = fleet.host_details.get(&host.host).unwrap_or(&none);
         problems.ambiguous_names();
-        problems.of_host(host, &dead);
+        problems.add_host_problems(host, &dead);
     }
     problems.cluster = None;
     for observer in &fleet.observers {
         problems.host = Some(&observer.observer);
         problems.details = fleet.host_details.get(&observer.observer).unwrap_or(&none);
-        problems.of_observer(observer);
+        problems.add_observer_problems(observer);
     }
     let mut problems = problems.all;
     for problem in &mut problems {
@@ -89,7 +90,8 @@ pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> 
 }
 
 impl Problems<'_> {
-    /// Adds one that has lasted so long, with the urgency of its kind. An empty subject or evidence is none.
+    /// Adds a problem that has lasted `held_seconds`, with its kind's default urgency. An empty subject or evidence is
+    /// omitted.
     fn add(
         &mut self,
         kind: ProblemKind,
@@ -127,14 +129,14 @@ impl Problems<'_> {
             cluster: self.cluster.map(str::to_owned),
             subject: Some(subject.to_owned()).filter(|text| !text.is_empty()),
             since,
-            // Made of all the rest.
+            // Derived from the other fields later.
             words: String::new(),
             evidence: (!evidence.is_empty())
                 .then(|| evidence.join(&self.language.text("list-clauses"))),
         });
     }
 
-    fn of_collector(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
+    fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
         let (name, age) = (&collector.collector, collector.age_seconds);
         let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
         let has_no_hosts = fleet.hosts.is_empty();
@@ -168,27 +170,31 @@ impl Problems<'_> {
         self.push(kind, kind.is_urgent(), name, since, [unknown, refused]);
     }
 
-    /// Names that may or may not denote this host.
+    /// Adds a problem for each name that may denote either this host or another.
     fn ambiguous_names(&mut self) {
         for name in &self.details.ambiguous_names {
             self.push(ProblemKind::IdentityConflict, false, name, None, []);
         }
     }
 
-    /// Adds the gateways that several hosts ask and that answer none of them, and returns their addresses.
+    /// Adds a problem for each gateway that several hosts probe and none reaches. Returns those gateways' addresses.
     fn dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
-        let mut asked: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
+        let mut probed: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
         let mut filtered = BTreeSet::new();
         for host in hosts {
-            for gateway in host.gateways.iter().filter(|gateway| gateway.is_judged()) {
-                asked.entry(&gateway.address).or_default().push(gateway);
+            for gateway in host
+                .gateways
+                .iter()
+                .filter(|gateway| gateway.has_current_status())
+            {
+                probed.entry(&gateway.address).or_default().push(gateway);
                 filtered.extend(host.contradiction(gateway).map(|_| &*gateway.address));
             }
         }
-        asked.retain(|address, _| !filtered.contains(address));
-        asked.retain(|_, views| views.len() > 1 && views.iter().all(|gateway| !gateway.answers));
-        for (address, views) in &asked {
-            // Nobody has had an answer since the last of them had one.
+        probed.retain(|address, _| !filtered.contains(address));
+        probed.retain(|_, views| views.len() > 1 && views.iter().all(|gateway| !gateway.answers));
+        for (address, views) in &probed {
+            // The outage began when the last host lost the gateway.
             let held = views.iter().map(|gateway| gateway.held_seconds);
             let statuses = views
                 .iter()
@@ -204,11 +210,11 @@ impl Problems<'_> {
             let held = held.reduce(f64::min);
             self.add(ProblemKind::GatewayDead, address, held, evidence);
         }
-        asked.into_keys().collect()
+        probed.into_keys().collect()
     }
 
-    fn of_host(&mut self, host: &HostView, dead: &BTreeSet<&str>) {
-        self.of_storage(host);
+    fn add_host_problems(&mut self, host: &HostView, dead: &BTreeSet<&str>) {
+        self.add_storage_problem(host);
         if host.is_silent() || self.details.is_missing() || self.details.unusable.is_some() {
             return;
         }
@@ -216,9 +222,9 @@ impl Problems<'_> {
             let lost = host.gateways.iter().filter(|gateway| gateway.is_lost());
             for gateway in lost.filter(|gateway| !dead.contains(gateway.address.as_str())) {
                 let since = Some(self.now.before(gateway.held_seconds));
-                let doubt = (host.contradiction(gateway))
+                let caveat = (host.contradiction(gateway))
                     .map(|one| tr!(self.language, "evidence-ping-vetoed", name = &one.address));
-                let evidence = [Some(gateway.status_words(self.language)), doubt];
+                let evidence = [Some(gateway.status_words(self.language)), caveat];
                 self.push(
                     ProblemKind::GatewayLost,
                     false,
@@ -240,19 +246,17 @@ impl Problems<'_> {
             let held = hypervisor.held_seconds;
             self.add(ProblemKind::HypervisorSilent, "", held, "");
         }
-        self.of_instances(host);
+        self.add_instance_problems(host);
         self.lost_networks(&host.outside);
-        let is_told = host.storage.reason == Some(UnknownReason::ProbeFailed);
-        self.failed_probes(
-            host.failures_to_tell().filter(|failure| {
-                !is_told || failure.pollster != meters::STORAGE_CONNECTIVITY.name
-            }),
-        );
+        let is_reported = host.storage.reason == Some(UnknownReason::ProbeFailed);
+        self.failed_probes(host.reportable_failures().filter(|failure| {
+            !is_reported || failure.pollster != meters::STORAGE_CONNECTIVITY.name
+        }));
         self.quiet_publishers(&host.paths);
     }
 
-    /// What is wrong with its storage, or with all that comes from it.
-    fn of_storage(&mut self, host: &HostView) {
+    /// Adds the host's storage problem, or the silence or name conflict that hides its storage state.
+    fn add_storage_problem(&mut self, host: &HostView) {
         let storage = &host.storage;
         let held = storage.verdict_seconds;
         let since = held.map(|seconds| self.now.before(seconds));
@@ -262,7 +266,7 @@ impl Problems<'_> {
             None if storage.verdict == Verdict::Lost => {
                 let gateways = lost_gateways(self.language, &host.gateways);
                 let paths = &self.details.storage_network_paths;
-                let doubt = (!paths.is_empty()).then(|| {
+                let caveat = (!paths.is_empty()).then(|| {
                     tr!(
                         self.language,
                         "evidence-storage-path",
@@ -274,12 +278,12 @@ impl Problems<'_> {
                     true,
                     "",
                     since,
-                    [host.failed_probes(self.language), Some(gateways), doubt],
+                    [host.failed_probes(self.language), Some(gateways), caveat],
                 );
             }
-            // Nobody said that an agent should run there: a router may serve as a witness.
+            // A host that never reported need not run an agent: it may be a router that serves as a witness.
             None | Some(UnknownReason::NeverReported) => {}
-            // That is said of the collector.
+            // Already reported as a collector problem.
             Some(reason) if reason.is_of_collector() && self.is_collector_blamed => {}
             Some(_) if self.details.unusable.is_some() => {
                 let evidence = self.details.unusable_words(self.language);
@@ -287,9 +291,11 @@ impl Problems<'_> {
             }
             Some(_) if host.is_silent() => self.silent(&host.outside, since),
             Some(reason) => {
-                // A host that cannot be seen at all is as urgent as a silent one.
+                // A host whose readings are all missing or unusable is as urgent as a silent one.
                 let is_urgent = match reason {
-                    UnknownReason::ClockOff | UnknownReason::ClockWentBack => self.is_fleet_unseen,
+                    UnknownReason::ClockOff | UnknownReason::ClockWentBack => {
+                        self.is_whole_fleet_unknown
+                    }
                     _ => reason.is_of_collector() && is_long_overdue(host),
                 };
                 let evidence = unknown_evidence(self.language, host, reason);
@@ -308,8 +314,8 @@ impl Problems<'_> {
     fn silent(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
         let (details, language) = (self.details, self.language);
         let observers = |key, answers| {
-            let those = outside.iter().filter(|view| view.answers == Some(answers));
-            let names: Vec<&str> = those.map(|view| view.observer.as_str()).collect();
+            let matching = outside.iter().filter(|view| view.answers == Some(answers));
+            let names: Vec<&str> = matching.map(|view| view.observer.as_str()).collect();
             (!names.is_empty()).then(|| tr!(language, key, observers = names.join(", ")))
         };
         let probes = observers("evidence-ping", true).or_else(|| match details.ignores_pings {
@@ -325,11 +331,12 @@ impl Problems<'_> {
         self.push(kind, !details.excused, "", since, evidence);
     }
 
-    fn of_instances(&mut self, host: &HostView) {
+    fn add_instance_problems(&mut self, host: &HostView) {
         let instances = host.instances.iter().filter(|instances| !instances.stale);
-        // They are in the order of their troubles.
-        let alike = instances.flat_map(|all| all.troubled.chunk_by(|a, b| a.trouble == b.trouble));
-        for instances in alike {
+        // `troubled` is sorted by fault.
+        let by_fault =
+            instances.flat_map(|all| all.troubled.chunk_by(|a, b| a.trouble == b.trouble));
+        for instances in by_fault {
             let names = instances
                 .iter()
                 .map(|one| one.name.as_ref().unwrap_or(&one.uuid));
@@ -337,7 +344,7 @@ impl Problems<'_> {
                 .language
                 .some_of(names.map(|name| (name.clone(), 1)), 1);
             let held = instances.iter().map(|instance| match instance.trouble {
-                Some(Trouble::TwoHosts) => self.twice_seconds.get(&*instance.uuid),
+                Some(Trouble::TwoHosts) => self.duplicate_seconds.get(&*instance.uuid),
                 _ => Some(&instance.held_seconds),
             });
             let held = held.flatten().copied();
@@ -356,7 +363,7 @@ impl Problems<'_> {
         }
     }
 
-    /// Networks on which somebody who looks from outside gets no answer.
+    /// Adds a problem for each network on which the host fails external probes.
     fn lost_networks(&mut self, outside: &[OutsideView]) {
         let mut lost: BTreeMap<&str, (f64, Vec<&str>)> = BTreeMap::new();
         for view in outside {
@@ -375,9 +382,9 @@ impl Problems<'_> {
                 observers = observers.join(", ")
             );
             let ignores = self.details.ignores_pings;
-            let doubt = ignores.then(|| self.language.text("evidence-ignores-pings"));
+            let caveat = ignores.then(|| self.language.text("evidence-ignores-pings"));
             let (kind, since) = (ProblemKind::NetworkLost, Some(self.now.before(held)));
-            self.push(kind, false, network, since, [Some(evidence), doubt]);
+            self.push(kind, false, network, since, [Some(evidence), caveat]);
         }
     }
 
@@ -393,7 +400,8 @@ impl Problems<'_> {
         }
     }
 
-    /// Where all are quiet, the host is silent, and that is said already.
+    /// Adds the publishers that deliver nothing while another does. If none delivers, the host is already reported as
+    /// silent.
     fn quiet_publishers(&mut self, paths: &[PathView]) {
         if paths.iter().any(|path| path.fresh) {
             for PathView {
@@ -405,10 +413,10 @@ impl Problems<'_> {
         }
     }
 
-    fn of_observer(&mut self, observer: &ObserverView) {
+    fn add_observer_problems(&mut self, observer: &ObserverView) {
         let age = observer.age_seconds;
         let beats = observer.heartbeat.as_ref().is_some_and(|beat| beat.fresh);
-        // What concerns it as a host is told there, if it is one.
+        // If the observer is also a host, these problems were already added for the host.
         if !observer.is_host {
             if observer.conflict.is_some() {
                 return self.add(ProblemKind::IdentityConflict, "", None, "");
@@ -433,8 +441,8 @@ impl Problems<'_> {
     }
 }
 
-/// For how long each instance has been active on two hosts: since the later of them started it.
-fn twice_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
+/// Returns how long each duplicate instance has been active on two hosts, counted from the later start.
+fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
     let instances = hosts.iter().flat_map(|host| &host.instances);
     let troubled = instances.flat_map(|instances| &instances.troubled);
     let mut seconds = BTreeMap::new();
@@ -445,10 +453,14 @@ fn twice_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
     seconds
 }
 
-/// How many pinged gateways are down and why, with a count per status if they differ. Empty if none is known to be down.
+/// Describes how many pinged gateways are down and why, with a count per status if they differ. Empty if none is known
+/// to be down.
 fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
     let pinged = gateways.iter().filter(|gateway| gateway.is_ping());
-    let total = pinged.clone().filter(|gateway| gateway.is_judged()).count();
+    let total = pinged
+        .clone()
+        .filter(|gateway| gateway.has_current_status())
+        .count();
     let lost = pinged.filter(|gateway| gateway.is_lost());
     let statuses = tally(lost.map(|gateway| gateway.status_words(language)));
     let count: usize = statuses.values().sum();
@@ -515,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn a_collector_that_is_gone_is_told_and_wakes_nobody() {
+    fn losing_a_redundant_collector_is_reported_but_not_urgent() {
         assert_eq!(of_collectors(&[(0.5, 0), (4.0, 0)]), []);
         let gone = (ProblemKind::CollectorGone, false);
         assert_eq!(of_collectors(&[(0.5, 0), (60.0, 0)]), [gone]);

@@ -6,7 +6,7 @@ use super::printer::{Printer, TableOptions};
 use super::text::{age, harmless, json, printable};
 use crate::model::{Quarantined, QuarantinedMessage};
 
-/// A line each: number, age, reason, and who said it about what by which meter.
+/// Renders one line per message: ID, age, reason, sender, meter and resource.
 pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
     printer.line(match rows.is_empty() {
@@ -14,16 +14,16 @@ pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
         false => "    ID      AGE  REASON                  FROM",
     });
     for row in rows {
-        let who = row.observer.as_deref().unwrap_or("legacy sender");
-        let [who, meter, resource] = [who, &row.meter, &row.resource_id].map(printable);
+        let sender = row.observer.as_deref().unwrap_or("legacy sender");
+        let [sender, meter, resource] = [sender, &row.meter, &row.resource_id].map(printable);
         let (id, age, reason) = (row.id, age(row.age_seconds), printable(&row.reason));
         let prefix = format!("{id:>6}  {age:>7}  {reason:<22}  ");
-        printer.paragraph(&prefix, &format!("{who}: {meter} of {resource}"), None);
+        printer.paragraph(&prefix, &format!("{sender}: {meter} of {resource}"), None);
     }
     printer.text
 }
 
-/// One message in full, a line for each thing that is known about it, and the message as JSON.
+/// Renders one message in full: a line per attribute, followed by the message as JSON.
 pub fn message_text(message: &QuarantinedMessage) -> String {
     let about = &message.about;
     let at = about.at.to_sql_text();
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_was_refused_steers_a_terminal_and_programs_get_it_all() {
+    fn quarantined_content_is_sanitised_in_text_and_intact_in_json() {
         let message = QuarantinedMessage {
             about: row(),
             message: "{\"a\": \"\\u001b[2J\\u009b\", \"\u{9b}\": \"\u{7f}\u{202e}🔥\"}".into(),
@@ -92,8 +92,8 @@ mod tests {
             message_text(&damaged),
             json(&damaged).unwrap(),
         ] {
-            let obeyed = |c: char| c != '\n' && printable(&c.to_string()) != c.to_string();
-            assert!(!text.contains(obeyed), "{text:?}");
+            let is_control = |c: char| c != '\n' && printable(&c.to_string()) != c.to_string();
+            assert!(!text.contains(is_control), "{text:?}");
         }
         let read: serde_json::Value = serde_json::from_str(&json(&message).unwrap()).unwrap();
         assert_eq!(read["detail"], row().detail);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_a_line_each_and_none_is_cut() {
+    fn table_lists_each_message_without_truncation() {
         assert_eq!(list_table(&[], &options(80)), "The quarantine is empty.\n");
         let long = Quarantined {
             id: 1_234_567,

@@ -11,27 +11,27 @@ use crate::model::{
     may_be_host,
 };
 
-/// How far apart two readings of one round may be by their observer's clock, in seconds. A round
-/// waits for answers for 0.2 s at least, so that no two rounds are this near to each other.
+/// Maximum difference, in seconds, between the timestamps of two readings of one poll. A poll waits at least 0.2 s for
+/// replies, so separate polls are never this close.
 const SAME_ROUND_SECONDS: f64 = 0.1;
 
-/// All that one observer reported.
+/// All current rows that one agent reported.
 #[derive(Debug)]
 pub(super) struct HostRows<'a> {
     pub(super) host: &'a str,
     pub(super) now: UtcTime,
-    /// By meter and resource.
+    /// The latest readings, by meter and resource.
     pub(super) states: BTreeMap<(&'a str, &'a str), &'a StateRow>,
     pub(super) paths: Vec<&'a PathRow>,
-    /// Rounds of instances, in their order.
+    /// The instance polls, oldest first.
     pub(super) rounds: Vec<&'a RoundRow>,
     pub(super) observer: Option<&'a ObserverRow>,
-    /// The UUIDs of its instances that another host has too.
+    /// The UUIDs of the host's instances that are also active on another host.
     pub(super) on_two_hosts: BTreeSet<&'a str>,
 }
 
 impl<'a> HostRows<'a> {
-    /// A host that has reported nothing.
+    /// Creates an empty set of rows for a host.
     pub(super) fn new(now: UtcTime, host: &'a str) -> Self {
         HostRows {
             host,
@@ -44,7 +44,7 @@ impl<'a> HostRows<'a> {
         }
     }
 
-    /// Adds a reading; of two about the same, the one with the greater (epoch, seq) stays.
+    /// Adds a reading. Of two for the same meter and resource, the one with the greater (epoch, seq) is kept.
     pub(super) fn add(&mut self, row: &'a StateRow) {
         let key = (row.meter.as_str(), row.resource_id.as_str());
         let kept = self.states.entry(key).or_insert(row);
@@ -72,7 +72,7 @@ impl<'a> HostRows<'a> {
     }
 }
 
-/// What hosts say. What is known beside states and paths belongs to those that have any.
+/// Groups the rows by agent. Poll and observer rows are kept only for agents that have states or paths.
 pub(super) fn by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
     let new = |host| HostRows::new(fleet.now, host);
@@ -98,8 +98,8 @@ pub(super) fn by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     hosts
 }
 
-/// Whether a reading says anything about now.
-pub(super) fn is_now(row: &StateRow) -> bool {
+/// Whether a reading is still valid, that is, describes the current state.
+pub(super) fn is_valid(row: &StateRow) -> bool {
     row.verdict.reason().is_none()
 }
 
@@ -107,13 +107,13 @@ pub(super) fn order(row: &StateRow) -> (u64, u64) {
     (row.epoch, row.seq)
 }
 
-/// Whether two readings of one observer are of one round, as far as its clock can tell.
+/// Whether two readings of one observer belong to the same poll, judging by their timestamps.
 pub(super) fn is_same_round(one: &StateRow, other: &StateRow) -> bool {
     let apart_seconds = one.observed_at.seconds_since(other.observed_at).abs();
     one.epoch == other.epoch && apart_seconds < SAME_ROUND_SECONDS
 }
 
-/// Whether a reading of a status says that what was probed answers.
+/// Whether a status reading shows that the probed target responded.
 pub(super) fn has_answered(status: &StateRow) -> bool {
     code_of(status.volume) == Some(GatewayStatus::Answered.code())
 }
@@ -124,8 +124,8 @@ pub(crate) fn gateway_status(volume: f64) -> CodeView {
 }
 
 impl CodeView {
-    /// A code of a list. `known` has the name and the words of each code that this build knows; of another one
-    /// only the name is known that came with it, if one did.
+    /// Decodes a status or reason code. `known` returns the name and description of each code that this build knows.
+    /// For any other code, `name` is the name that the agent sent, if any.
     pub(super) fn new(
         volume: f64,
         known: impl Fn(i64) -> Option<(&'static str, &'static str)>,
@@ -145,7 +145,7 @@ impl CodeView {
     }
 }
 
-/// The volume as a whole number, if it is one.
+/// Converts a sample value to an integer code, if it is a whole number.
 pub(super) fn code_of(volume: f64) -> Option<i64> {
     match volume.fract() == 0.0 {
         true => format!("{volume:.0}").parse().ok(),
@@ -153,7 +153,7 @@ pub(super) fn code_of(volume: f64) -> Option<i64> {
     }
 }
 
-/// A text or a number from metadata, ready to be shown; empty text is none.
+/// Formats a metadata string or number for display. An empty string gives `None`.
 pub(super) fn text_of(value: &Value) -> Option<String> {
     match value {
         Value::Text(text) if !text.is_empty() => Some(printable(text)),
@@ -171,7 +171,7 @@ pub(super) fn texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
     }
 }
 
-/// How often each of them comes.
+/// Counts the occurrences of each item.
 pub(super) fn tally<T: Ord>(all: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
     let mut counts = BTreeMap::new();
     for one in all {

@@ -31,7 +31,7 @@ impl Selection {
         }
     }
 
-    /// Adds the agents of a chunk, which has all their rows.
+    /// Adds the agents of a chunk, which must hold all their rows.
     pub(crate) fn add(&mut self, chunk: &Fleet, contested: &Contested) {
         for (name, mut rows) in by_observer(chunk) {
             rows.mark_contested(&contested.0);
@@ -44,13 +44,14 @@ impl Selection {
         self.collectors.clone_from(&chunk.collectors);
     }
 
-    /// The status of the fleet, if all its agents were added.
+    /// Returns the fleet's status. All agents must have been added.
     pub(crate) fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetStatus {
-        self.assembled().judged(liveness)
+        self.assembled().with_problems(liveness)
     }
 
-    /// The hosts, details and instances of the named hosts, whose agents were added. External probes, aliases and
-    /// collectors depend on other agents and are taken from `fleet`. There are no problems and observers.
+    /// Returns the views, details and instances of the named hosts, whose agents must have been added. External probes,
+    /// aliases and collectors depend on other agents and are taken from `fleet`. The result has no problems or
+    /// observers.
     pub(crate) fn into_hosts(
         mut self,
         names: &BTreeSet<&str>,

@@ -8,25 +8,26 @@ use super::problem::{Problem, ProblemKind};
 
 /// An open incident.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema), schema(as = OpenIncident))]
-pub(crate) struct Story {
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+pub(crate) struct OpenIncident {
     /// The incident's ID.
     pub(crate) id: u64,
     pub(crate) host: String,
-    /// Its phase, or `needs_operator`.
+    /// The incident's phase, or `needs_operator`.
     pub(crate) state: &'static str,
     /// Whether instances may be down.
     pub(crate) urgent: bool,
     /// Human-readable description. The wording may change.
     pub(crate) words: String,
-    /// The host's problems that it accounts for. They are also in `problems`.
+    /// The host's problems that the incident explains. They are also in `problems`.
     pub(crate) symptoms: Vec<Problem>,
-    /// Whether the host was powered off and has not returned. Its symptoms are then only the effect of that.
+    /// Whether the host was powered off and has not returned. The symptoms are then merely effects of the power-off.
     pub(crate) powered_off: bool,
 }
 
 impl Problem {
-    /// The host whose failure or fence would account for it. Threats to a disk always stand alone.
+    /// Returns the host whose failure or fence would explain this problem. Problems that endanger a disk are always
+    /// reported separately.
     pub(crate) fn symptom_of(&self) -> Option<&str> {
         let stands_alone = [ProblemKind::InstanceTwice, ProblemKind::IdentityConflict];
         self.host
@@ -65,10 +66,10 @@ mod of_incidents {
     pub(crate) struct FleetWithIncidents<'a> {
         #[serde(flatten)]
         pub(crate) fleet: &'a FleetStatus,
-        pub(crate) incidents: &'a [Story],
+        pub(crate) incidents: &'a [OpenIncident],
     }
 
-    pub(crate) fn stories(open: &[Incident], problems: &[Problem]) -> Vec<Story> {
+    pub(crate) fn stories(open: &[Incident], problems: &[Problem]) -> Vec<OpenIncident> {
         let language = Language::English;
         let mut symptoms: BTreeMap<&str, Vec<&Problem>> = BTreeMap::new();
         for (host, problem) in problems
@@ -86,7 +87,7 @@ mod of_incidents {
             };
             let (id, host) = (incident.id.to_string(), printable(&incident.host));
             let own = symptoms.get(&*host).into_iter().flatten();
-            Story {
+            OpenIncident {
                 id: incident.id,
                 state: incident.state(),
                 urgent: !incident.needs.is_empty() || incident.phase < Phase::Evacuated,
@@ -122,7 +123,7 @@ mod of_incidents {
         )
     }
 
-    /// One sentence on where the incident stands.
+    /// Describes the incident's progress in one sentence.
     pub(crate) fn situation(language: Language, incident: &Incident) -> String {
         let instances = || incident.instances.values();
         let total = instances().filter(|it| it.state != InstanceState::Deleted);

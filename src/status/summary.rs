@@ -23,7 +23,7 @@ pub(crate) struct FleetSummary {
 
 #[derive(Debug)]
 struct Summary {
-    /// The time that its ages are relative to.
+    /// The time that the summary's ages are relative to.
     at: UtcTime,
     status: AgentStatus,
     contact: Option<Contact>,
@@ -72,7 +72,7 @@ impl FleetSummary {
         if let Some(host) = summary.status.host.as_mut().filter(|_| has_reported) {
             host.heard_seconds = Some(agent.age_seconds);
             host.clock_behind_seconds = Some(agent.clock_behind_seconds);
-            // Events use it to tell which hosts kept reporting.
+            // The event list uses the heartbeat's age to determine which hosts kept reporting.
             if let Some(heartbeat) = &mut host.heartbeat {
                 heartbeat.age_seconds = agent.age_seconds;
             }
@@ -121,11 +121,11 @@ impl FleetSummary {
         let contacts = self.agents.values().filter_map(|it| it.contact.as_ref());
         let agents = self.agents.iter();
         let agents = agents.map(|(name, it)| (name.as_str(), it.status.clone()));
-        assemble(now, agents, collector_views(collectors, contacts)).judged(liveness)
+        assemble(now, agents, collector_views(collectors, contacts)).with_problems(liveness)
     }
 }
 
-/// The instances that are active on two hosts, which cannot be told from the rows of only some hosts.
+/// The instances that are active on two hosts. Detecting them needs the rows of all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Contested(pub(super) InstanceKeys);
 

@@ -10,8 +10,8 @@ use super::details::{Details, FleetStatus};
 use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
 use super::incidents::incidents_in;
-use super::printer::{Printer, TableOptions, Tone, tied};
-use super::stories::{Story, unexplained};
+use super::printer::{Printer, TableOptions, Tone, unbreakable};
+use super::stories::{OpenIncident, unexplained};
 use super::text::{age, columns, counted, pad_right, wrap};
 use super::view::{
     FailureView, FleetView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
@@ -19,32 +19,33 @@ use super::view::{
 };
 use crate::model::UnknownReason;
 
-/// The columns from STORAGE to CLUSTER, with the gaps of two columns. The widest that they hold are `reachable`,
+/// Width of the columns from STORAGE up to CLUSTER, including the two-space gaps. Their widest values are `reachable`,
 /// `119 min` and `119 min ago`.
 const FIXED_COLUMNS: usize = "  STORAGE    FOR      LAST SEEN    ".len();
 
-/// The columns that CLUSTER has at least. A longer tag is cut where there is no more room, unlike a
-/// host's name, by which someone may switch a machine off.
+/// Minimum width of the CLUSTER column. A longer tag is truncated if necessary. Host names never are, since an operator
+/// may power off a machine by its name.
 const CLUSTER_COLUMNS: usize = 10;
 
-/// All of a gateway's line but its address and status, with the indent and the gaps.
+/// Width of a gateway's line without its address and status, including the indent and gaps.
 const FIGURE_COLUMNS: usize = "    >99 %  99000 ms  ".len();
 
-/// The columns that a gateway's status has at least, so that at 80 columns the longest IPv6 address
-/// (39) keeps its line.
+/// Minimum width of a gateway's status, chosen so that the longest IPv6 address (39 characters) fits on an 80-column
+/// line.
 const STATUS_COLUMNS_MIN: usize = 20;
 
-/// The longest round-trip time that is shown, in microseconds: 99 s, beyond any timeout.
+/// Maximum displayed round-trip time, in microseconds: 99 s, beyond any timeout.
 const RTT_US_MAX: f64 = 99e6;
 
-/// How many instances of one host that something happened to are listed: a storage that is gone
-/// pauses all of them at once, and their host must leave room for others. JSON has them all.
+/// Maximum number of faulty instances listed per host. A storage outage pauses all of them at once, which would crowd
+/// out other hosts. The JSON output lists all.
 const INSTANCES_LISTED_MAX: usize = 10;
 
-/// How many of the decider's incidents are described. The problems of further hosts are grouped as usual.
+/// Maximum number of the decider's incidents that are described. The problems of further hosts are grouped as usual.
 const STORIES_MAX: usize = 5;
 
-/// What is wrong, and the table below it; every line ends in a line feed and is at most `options.width` columns wide.
+/// Renders the problems, followed by the host table. Every line ends in a newline and is at most `options.width`
+/// columns wide.
 pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
     render_with_details(view, &Details::new(), &[], options)
 }
@@ -52,7 +53,7 @@ pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
 /// Like [`render_table`], with each host's maintenance and announced shutdown.
 pub(crate) fn render_status(
     status: &FleetStatus,
-    stories: &[Story],
+    stories: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
     render_with_details(status, &status.host_details, stories, options)
@@ -61,7 +62,7 @@ pub(crate) fn render_status(
 fn render_with_details(
     view: &FleetView,
     details: &Details,
-    stories: &[Story],
+    stories: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
@@ -73,7 +74,7 @@ fn render_with_details(
     printer.text
 }
 
-/// What is wrong, alone.
+/// Renders only the problems, without the host table.
 pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
     render_problems_with(view, &Details::new(), &[], options)
 }
@@ -82,7 +83,7 @@ pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
 pub(crate) fn render_problems_with(
     view: &FleetView,
     details: &Details,
-    stories: &[Story],
+    stories: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
@@ -94,8 +95,13 @@ fn is_empty(view: &FleetView) -> bool {
     view.hosts.is_empty() && view.observers.is_empty()
 }
 
-/// A sentence for each, and whose they are.
-fn print_problems(printer: &mut Printer, view: &FleetView, details: &Details, stories: &[Story]) {
+/// Prints one sentence per incident, followed by the fleet's caption.
+fn print_problems(
+    printer: &mut Printer,
+    view: &FleetView,
+    details: &Details,
+    stories: &[OpenIncident],
+) {
     let shown = stories.get(..STORIES_MAX).unwrap_or(stories);
     for story in shown {
         let tone = if story.urgent {
@@ -134,7 +140,7 @@ fn print_problems(printer: &mut Printer, view: &FleetView, details: &Details, st
     printer.line(&caption(view));
 }
 
-/// The table, with the widths that all its lines share.
+/// The host table, with the column widths that all its lines share.
 struct Table<'p> {
     printer: &'p mut Printer,
     details: &'p Details,
@@ -143,7 +149,7 @@ struct Table<'p> {
 }
 
 impl<'p> Table<'p> {
-    /// A column is as wide as its longest name, as long as the others have their room.
+    /// Sizes each name column to its longest entry, limited by the space that the other columns need.
     fn new(printer: &'p mut Printer, view: &FleetView, details: &'p Details) -> Self {
         let hosts = view.hosts.iter().map(|host| columns(&host.host));
         let gateways = view.hosts.iter().flat_map(|host| &host.gateways);
@@ -178,14 +184,14 @@ impl<'p> Table<'p> {
         let cells = self.host_cells(host);
         self.printer.line(&format!("{name}{cells}"));
         self.notices(&host.host);
-        // What a failed probe says stands below among the failures.
+        // A failed probe is listed below, with the pollster failures.
         if let Some(words) = &host.storage.words
             && host.storage.reason != Some(UnknownReason::ProbeFailed)
         {
-            self.doubt("  ? ", words);
+            self.warning("  ? ", words);
         }
         self.clock(host.clock_behind_seconds);
-        self.outside_troubled(&host.outside);
+        self.failed_external_probes(&host.outside);
         for gateway in &host.gateways {
             self.gateway(gateway);
         }
@@ -193,21 +199,21 @@ impl<'p> Table<'p> {
             let words = "libvirt is not responding: instances cannot be polled";
             self.printer.paragraph("  ! ", words, Some(Tone::Bad));
         }
-        self.failures(host.failures_to_tell());
+        self.failures(host.reportable_failures());
         let none = Impact::default();
         let impact = self.details.get(&host.host).map_or(&none, |it| &*it.impact);
         self.affected(impact);
         if let Some(instances) = &host.instances {
             self.instances(instances, impact);
         }
-        self.outside_calm(&host.outside);
+        self.successful_external_probes(&host.outside);
         self.paths(&host.paths);
-        // Only where it is better than what every sender of the fleet has.
+        // The shared secret is the default, so only other kinds of authentication are shown.
         if host.quality.as_deref() == Some("host_key") {
             self.printer.line("  authenticated with a per-host key");
         }
         if host.quality.as_deref() == Some("legacy") {
-            self.doubt("  ! ", &English.text("host-legacy-agent"));
+            self.warning("  ! ", &English.text("host-legacy-agent"));
         }
     }
 
@@ -215,7 +221,7 @@ impl<'p> Table<'p> {
         let tone = observer.stale.then_some(Tone::Doubtful);
         let words = format!("{} {}", observer.observer, observer_words(observer));
         self.printer.paragraph("observer ", &words, tone);
-        // What is said of a host stands there.
+        // For an observer that is also a host, the host's entry already shows these lines.
         if !observer.is_host {
             self.notices(&observer.observer);
             if let Some(conflict) = &observer.conflict {
@@ -224,9 +230,9 @@ impl<'p> Table<'p> {
             }
             self.clock(observer.clock_behind_seconds);
         }
-        self.outside_troubled(&observer.outside);
+        self.failed_external_probes(&observer.outside);
         self.failures(observer.failures.iter());
-        self.outside_calm(&observer.outside);
+        self.successful_external_probes(&observer.outside);
         if !observer.is_host {
             self.paths(&observer.paths);
         }
@@ -238,7 +244,7 @@ impl<'p> Table<'p> {
             return;
         };
         for words in details.notices(English) {
-            self.doubt("  * ", &words);
+            self.warning("  * ", &words);
         }
     }
 
@@ -249,25 +255,25 @@ impl<'p> Table<'p> {
             Verdict::Reachable => ("reachable", Tone::Good),
         };
         let storage = self.printer.paint(&format!("{word:<9}"), Some(tone));
-        // Nothing lasts for less than no time, nor was heard in the future, but where the database's clock went back.
+        // Negative ages occur only if the database's clock went backwards; show them as zero.
         let age = |seconds: Option<f64>| seconds.map(|seconds| age(seconds.max(0.0)));
         let held = age(host.storage.verdict_seconds).unwrap_or_else(|| "-".to_owned());
-        let heard =
+        let last_seen =
             age(host.heard_seconds).map_or_else(|| "-".to_owned(), |age| format!("{age} ago"));
         let tone = host.is_silent().then_some(Tone::Doubtful);
-        let heard = self.printer.paint(&format!("{heard:<11}"), tone);
+        let last_seen = self.printer.paint(&format!("{last_seen:<11}"), tone);
         let cluster = self.cut_cluster(host.cluster.as_deref().unwrap_or("-"));
-        format!("  {storage}  {held:<7}  {heard}  {cluster}")
+        format!("  {storage}  {held:<7}  {last_seen}  {cluster}")
     }
 
-    /// Adds what makes something doubtful.
-    fn doubt(&mut self, prefix: &str, words: &str) {
+    /// Adds a paragraph in the warning colour.
+    fn warning(&mut self, prefix: &str, words: &str) {
         self.printer.paragraph(prefix, words, Some(Tone::Doubtful));
     }
 
     fn clock(&mut self, behind_seconds: Option<f64>) {
         if let Some(words) = behind_seconds.and_then(clock_words) {
-            self.doubt("  ! ", &words);
+            self.warning("  ! ", &words);
         }
     }
 
@@ -298,7 +304,7 @@ impl<'p> Table<'p> {
     fn failures<'a>(&mut self, failures: impl Iterator<Item = &'a FailureView>) {
         for failure in failures {
             let words = format!("{}: {}", failure.pollster, failure.words(English));
-            self.doubt("  ! ", &words);
+            self.warning("  ! ", &words);
         }
     }
 
@@ -314,7 +320,7 @@ impl<'p> Table<'p> {
         }
         if let count @ 1.. = impact.possibly_affected.len() {
             let instances = counted(count, "instance");
-            self.doubt(
+            self.warning(
                 "  ? ",
                 &format!("{instances} with unknown disks may be affected"),
             );
@@ -343,23 +349,24 @@ impl<'p> Table<'p> {
         self.printer.paragraph("  instances ", &words, tone);
     }
 
-    /// Those who see anything but answers: a line each.
-    fn outside_troubled(&mut self, outside: &[OutsideView]) {
-        for view in outside.iter().filter(|view| !is_calm(view)) {
+    /// Adds one line per observer whose probes did not all succeed.
+    fn failed_external_probes(&mut self, outside: &[OutsideView]) {
+        for view in outside.iter().filter(|view| !is_fully_reachable(view)) {
             let tone = match view.has_problem() {
                 true => Tone::Bad,
                 false => Tone::Doubtful,
             };
             self.printer
-                .paragraph("  probe from ", &outside_words(view), Some(tone));
+                .paragraph("  probe from ", &external_probe_words(view), Some(tone));
         }
     }
 
-    /// Those who get every answer, in one paragraph.
-    fn outside_calm(&mut self, outside: &[OutsideView]) {
-        let calm = outside.iter().filter(|view| is_calm(view));
-        let calm = calm.map(|view| format!("{} {}", view.observer, age(view.age_seconds)));
-        self.list("  reachable from ", calm, None);
+    /// Lists the observers whose probes all succeeded in one paragraph.
+    fn successful_external_probes(&mut self, outside: &[OutsideView]) {
+        let reachable = outside.iter().filter(|view| is_fully_reachable(view));
+        let reachable =
+            reachable.map(|view| format!("{} {}", view.observer, age(view.age_seconds)));
+        self.list("  reachable from ", reachable, None);
     }
 
     fn paths(&mut self, paths: &[PathView]) {
@@ -371,16 +378,16 @@ impl<'p> Table<'p> {
         self.list("  via ", words, is_doubtful.then_some(Tone::Doubtful));
     }
 
-    /// Adds all of these in one paragraph, if there are any. Each stays on one line where it fits.
+    /// Adds the items, if any, as one paragraph. An item is not split across lines if it fits on one.
     fn list(&mut self, prefix: &str, all: impl Iterator<Item = String>, tone: Option<Tone>) {
-        let words = Vec::from_iter(all.map(|one| tied(&one))).join(", ");
+        let words = Vec::from_iter(all.map(|one| unbreakable(&one))).join(", ");
         if !words.is_empty() {
             self.printer.paragraph(prefix, &words, tone);
         }
     }
 
-    /// A name in its column. A name is never cut, because someone may act on it: one that is too
-    /// long gets lines of its own, and its column stays blank.
+    /// Pads a name to its column. A name is never truncated, because an operator may act on it; one that is too long is
+    /// printed on its own lines and its column stays blank.
     fn name(&mut self, indent: &str, name: &str, width: usize) -> String {
         if columns(name) <= width {
             return format!("{indent}{}", pad_right(name, width));
@@ -399,26 +406,26 @@ impl<'p> Table<'p> {
     }
 }
 
-/// `5 hosts at 2026-03-01 03:00:00 UTC`.
+/// Returns the caption, such as `5 hosts at 2026-03-01 03:00:00 UTC`.
 fn caption(view: &FleetView) -> String {
     let hosts = counted(view.hosts.len(), "host");
     let now = view.now.to_second_text();
-    let well = match view.problems.is_empty() {
+    let suffix = match view.problems.is_empty() {
         true => ": no problems",
         false => "",
     };
-    format!("{hosts} at {now} UTC{well}")
+    format!("{hosts} at {now} UTC{suffix}")
 }
 
-/// Its name, if it has one, its UUID, and what happened to it.
+/// Describes a faulty instance: its name if it has one, its UUID and the fault.
 fn instance_words(instance: &InstanceView, is_stale: bool) -> String {
     let named = named(instance.name.as_deref(), &instance.uuid);
-    let stale = aside_if(is_stale, instance.age_seconds);
+    let stale = stale_suffix(is_stale, instance.age_seconds);
     let words = instance.trouble.map_or("", Trouble::words);
     format!("{named}{stale}: {words}")
 }
 
-/// `web (UUID): rbd:vms, I/O errors`.
+/// Describes an affected instance, such as `web (UUID): rbd:vms, I/O errors`.
 fn affected_words(instance: &DependentInstance) -> String {
     let paused = instance.io_error.then(|| Trouble::IoError.words());
     let causes = Vec::from_iter(instance.disks.iter().map(String::as_str).chain(paused));
@@ -433,42 +440,43 @@ fn named(name: Option<&str>, uuid: &str) -> String {
     name.map_or_else(|| uuid.to_owned(), |name| format!("{name} ({uuid})"))
 }
 
-/// `12: 11 running, 1 shutoff`, and what makes that doubtful, if anything does.
+/// Summarizes a host's instances, such as `12: 11 running, 1 shutoff`. Also returns whether the data is stale or
+/// incomplete.
 fn instances_words(instances: &InstancesView) -> (String, bool) {
     let mut states: Vec<_> = instances.by_state.iter().collect();
     states.sort_by_key(|(name, count)| (std::cmp::Reverse(**count), name.as_str()));
     let states = states.into_iter();
     let states = counts_words(states.map(|(name, count)| (*count, name.as_str())));
-    let stale = aside_if(instances.stale, instances.age_seconds);
-    let mut doubt = String::new();
+    let stale = stale_suffix(instances.stale, instances.age_seconds);
+    let mut caveat = String::new();
     match &instances.round {
-        None => doubt += "; no complete poll received",
+        None => caveat += "; no complete poll received",
         Some(round) if round.missing_readings > 0 => {
-            doubt = format!(
+            caveat = format!(
                 "; {} of the last poll's {} readings missing, {} not confirmed",
                 round.missing_readings,
                 round.instances,
                 instances.unconfirmed.len(),
             );
             if let Some(round) = &instances.complete_round {
-                doubt += &format!("; last complete poll {} ago", age(round.age_seconds));
+                caveat += &format!("; last complete poll {} ago", age(round.age_seconds));
             }
         }
         Some(_) => {}
     }
-    let words = format!("{}{stale}{states}{doubt}", instances.there);
-    (words, instances.stale || !doubt.is_empty())
+    let words = format!("{}{stale}{states}{caveat}", instances.there);
+    (words, instances.stale || !caveat.is_empty())
 }
 
-/// Whether the observer gets an answer on every network now.
-fn is_calm(view: &OutsideView) -> bool {
+/// Whether the host currently answers the observer's probes on every network.
+fn is_fully_reachable(view: &OutsideView) -> bool {
     view.answers == Some(true) && view.networks.iter().all(|network| network.answers)
 }
 
-/// `controller-1 0.6 s: unreachable: management silent, storage silent`.
-fn outside_words(view: &OutsideView) -> String {
+/// Describes an external probe, such as `controller-1 0.6 s: unreachable: management silent, storage silent`.
+fn external_probe_words(view: &OutsideView) -> String {
     let when = match view.stale {
-        true => aside_if(true, view.age_seconds),
+        true => stale_suffix(true, view.age_seconds),
         false => format!(" {}", age(view.age_seconds)),
     };
     let answers = match view.answers {
@@ -485,21 +493,21 @@ fn outside_words(view: &OutsideView) -> String {
     format!("{}{when}{answers}{colon}{networks}", view.observer)
 }
 
-fn network_words(view: &OutsideNetworkView, tell_stale: bool) -> String {
+fn network_words(view: &OutsideNetworkView, show_stale: bool) -> String {
     let words = match &view.status {
         Some(status) => status.words.as_str(),
         None if view.answers => "reachable",
         None if view.stale => "no status received",
         None => "unreachable",
     };
-    let stale = match tell_stale && view.stale {
+    let stale = match show_stale && view.stale {
         true => format!(" ({})", ago_words(view.age_seconds)),
         false => String::new(),
     };
     format!("{}{stale} {words}", view.network)
 }
 
-/// `0.6 s, 300 hosts: 299 reachable, 1 unreachable`.
+/// Summarizes an observer, such as `0.6 s, 300 hosts: 299 reachable, 1 unreachable`.
 fn observer_words(observer: &ObserverView) -> String {
     let counts = [
         (observer.hosts_answering, "reachable"),
@@ -518,7 +526,7 @@ fn observer_words(observer: &ObserverView) -> String {
     format!("{when}, {hosts}{}", counts_words(counts))
 }
 
-/// `: 11 running, 1 shutoff`, without those of which there are none.
+/// Formats the non-zero counts, such as `: 11 running, 1 shutoff`.
 fn counts_words<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> String {
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);
     let counts = counts.map(|(count, word)| format!("{count} {word}"));
@@ -528,21 +536,21 @@ fn counts_words<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> Strin
     }
 }
 
-/// `, stale, 4 min ago` behind what isn't so any more, if it isn't.
-fn aside_if(stale: bool, age_seconds: f64) -> String {
+/// Returns a suffix such as `, stale, 4 min ago` for stale data, or an empty string.
+fn stale_suffix(stale: bool, age_seconds: f64) -> String {
     match stale {
         true => format!(", {}", ago_words(age_seconds)),
         false => String::new(),
     }
 }
 
-/// `stale, 4 min ago`.
+/// Formats the age of stale data, such as `stale, 4 min ago`.
 fn ago_words(age_seconds: f64) -> String {
     let direction = if age_seconds < 0.0 { "ahead" } else { "ago" };
     format!("stale, {} {direction}", age(age_seconds.abs()))
 }
 
-/// Never `0 %` for a loss and never `100 %` for a partial one.
+/// Formats a loss ratio without rounding a partial loss to `0 %` or `100 %`.
 fn loss_words(ratio: f64) -> String {
     match ratio {
         0.0..=1.0 if ratio > 0.0 && ratio < 0.01 => "<1 %".to_owned(),

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::text::columns;
 use super::*;
-use crate::model::{Fleet, PathRow, StateRow, UtcTime, Value, Verdict as Judged, meters};
+use crate::model::{Fleet, PathRow, StateRow, UtcTime, Value, Verdict as RowVerdict, meters};
 
 fn any_volume() -> impl Strategy<Value = f64> {
     prop_oneof![Just(0.0), Just(1.0), Just(2.0), Just(3.0), any::<f64>()]
@@ -28,18 +28,18 @@ fn any_time() -> impl Strategy<Value = UtcTime> {
     any::<i64>().prop_map(UtcTime::from_unix_micros)
 }
 
-fn any_verdict() -> impl Strategy<Value = Judged> {
+fn any_verdict() -> impl Strategy<Value = RowVerdict> {
     prop::sample::select(vec![
-        Judged::Up,
-        Judged::Down,
-        Judged::Known,
-        Judged::Unknown(UnknownReason::Silent),
-        Judged::Unknown(UnknownReason::IdentityConflict),
-        Judged::Unknown(UnknownReason::ClockWentBack),
-        Judged::Unknown(UnknownReason::ProbeFailed),
-        Judged::Unknown(UnknownReason::EarlierLife),
-        Judged::Unknown(UnknownReason::Stale),
-        Judged::Unknown(UnknownReason::StrangeValue),
+        RowVerdict::Up,
+        RowVerdict::Down,
+        RowVerdict::Known,
+        RowVerdict::Unknown(UnknownReason::Silent),
+        RowVerdict::Unknown(UnknownReason::IdentityConflict),
+        RowVerdict::Unknown(UnknownReason::ClockWentBack),
+        RowVerdict::Unknown(UnknownReason::ProbeFailed),
+        RowVerdict::Unknown(UnknownReason::EarlierLife),
+        RowVerdict::Unknown(UnknownReason::Stale),
+        RowVerdict::Unknown(UnknownReason::StrangeValue),
     ])
 }
 
@@ -145,7 +145,7 @@ fn any_path() -> impl Strategy<Value = PathRow> {
 }
 
 proptest! {
-    /// Whatever the rows hold, it is drawn within the terminal and steers nothing.
+    /// For arbitrary rows, the table fits the terminal and contains no control characters.
     #[test]
     fn any_rows_can_be_shown(
         states in prop::collection::vec(any_row(), 0..24),
@@ -162,14 +162,13 @@ proptest! {
         }
     }
 
-    /// Lost is said only where the database says so: everything else is unknown or reachable, and stays so in the
-    /// table.
+    /// The view and the table show storage as lost only if the database's verdict is down.
     #[test]
     fn unknown_is_never_shown_as_lost(states in prop::collection::vec(any_row(), 0..24)) {
         let fleet = view(UtcTime::from_unix_micros(0), &states, &[]);
         for host in &fleet.hosts {
             let is_lost = |row: &StateRow| {
-                row.verdict == Judged::Down && row.meter == meters::STORAGE_CONNECTIVITY.name
+                row.verdict == RowVerdict::Down && row.meter == meters::STORAGE_CONNECTIVITY.name
             };
             let storage = &host.storage;
             prop_assert!(storage.verdict != Verdict::Lost || states.iter().any(is_lost));

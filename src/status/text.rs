@@ -5,19 +5,18 @@
 use std::borrow::Cow;
 use std::fmt;
 
-/// How many terminal columns a text takes. Escape sequences that colour it take none.
+/// Returns the display width of a text in terminal columns. Colour escape sequences have no width.
 pub(crate) use textwrap::core::display_width as columns;
 use textwrap::{WordSeparator, WordSplitter};
 
 use super::i18n::Language;
 
-/// The most characters of one text from the network that are shown. A host's name has at most 253;
-/// what is longer is cut, and an ellipsis says so.
+/// Maximum displayed length of a text from the network, in characters. A host name has at most 253. Longer texts are
+/// truncated with an ellipsis.
 pub(super) const TEXT_CHARS_MAX: usize = 256;
 
-/// The text without anything that a terminal would obey instead of showing it: control characters,
-/// escape sequences, changes of writing direction, invisible characters. Each becomes U+FFFD, so
-/// that a doctored name is seen to be one.
+/// Sanitises untrusted text for display and truncates it to `TEXT_CHARS_MAX`. Control characters, bidirectional
+/// controls and invisible characters each become U+FFFD, so that a tampered name is recognizable.
 pub(crate) fn printable(text: &str) -> String {
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {
         return harmless(text);
@@ -26,22 +25,21 @@ pub(crate) fn printable(text: &str) -> String {
     harmless(&start) + "…"
 }
 
-/// The same for a text that is shown in full.
+/// Like [`printable`], without truncation.
 pub(crate) fn harmless(text: &str) -> String {
     text.replace(is_unprintable, "\u{fffd}")
 }
 
-/// The longest age that is shown, in days: 27 years stand for whatever is longer, so that ages keep
-/// their column.
+/// Maximum displayed age, in days. Longer ages are capped at these 27 years, so that they fit their column.
 const AGE_DAYS_MAX: f64 = 9999.0;
 
-/// The text, and blanks up to that many columns.
+/// Pads the text with spaces to `width` columns.
 pub(crate) fn pad_right(text: &str, width: usize) -> String {
     format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
 }
 
-/// The text in lines of at most that many columns, broken at blanks, and inside a word only where
-/// the word alone is too long. Never empty.
+/// Wraps text into lines of at most `width` columns. Breaks at spaces, and inside a word only if the word alone is too
+/// long. Returns at least one line.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let options = textwrap::Options::new(width)
         .word_separator(WordSeparator::AsciiSpace)
@@ -50,13 +48,13 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     lines.into_iter().map(Cow::into_owned).collect()
 }
 
-/// JSON that people can read too, without a character that a terminal would obey.
+/// Serializes a value as pretty-printed JSON, with unprintable characters escaped.
 pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
     Ok(escaped(&serde_json::to_string_pretty(value)?) + "\n")
 }
 
-/// The same JSON, with an escape for whatever a terminal would obey. Between the texts of JSON there is nothing
-/// of that kind but line feeds.
+/// Escapes the unprintable characters in JSON text. Outside its strings, JSON contains none but newlines, which are
+/// kept.
 pub(crate) fn escaped(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
@@ -71,7 +69,7 @@ pub(crate) fn escaped(json: &str) -> String {
     text
 }
 
-/// So many things for people: `1 host`, `2 hosts`.
+/// Formats a count with its noun: `1 host`, `2 hosts`.
 pub(crate) fn counted<N: Copy + fmt::Display + PartialEq + From<u8>>(
     count: N,
     noun: &str,
@@ -85,12 +83,12 @@ pub(crate) fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize
     Language::English.some_of(names, shown)
 }
 
-/// An age for people: `0.4 s`, `12 s`, `3 min`, `2 h`, `5 d`.
+/// Formats an age compactly: `0.4 s`, `12 s`, `3 min`, `2 h`, `5 d`.
 pub(crate) fn age(seconds: f64) -> String {
     let sign = if seconds <= -0.05 { "-" } else { "" };
     let seconds = seconds.abs();
     let (minutes, hours, days) = (seconds / 60.0, seconds / 3600.0, seconds / 86_400.0);
-    // Each limit is where the rounded number would need one more digit.
+    // Each threshold is the value at which rounding would reach the next format.
     let amount = if seconds < 9.95 {
         format!("{seconds:.1} s")
     } else if seconds < 119.5 {
@@ -105,7 +103,7 @@ pub(crate) fn age(seconds: f64) -> String {
     format!("{sign}{amount}")
 }
 
-/// Whether a terminal would obey a character, or show nothing for it.
+/// Whether a character is a control character or is invisible on a terminal.
 pub(crate) fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(u32::from(character),
@@ -123,7 +121,8 @@ pub(crate) fn is_unprintable(character: char) -> bool {
         )
 }
 
-/// For an error about a file: what copying it from a web page has left in it, if anything.
+/// Returns a hint to append to a parse error if the file contains copy-and-paste artefacts from a web page, or else an
+/// empty string.
 pub(crate) fn paste_hint(file: &str) -> String {
     let found = (1..)
         .zip(file.lines())
@@ -142,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_a_terminal_obeys_is_left() {
+    fn control_and_invisible_characters_are_replaced() {
         for (text, expected) in [
             ("node-1", "node-1"),
             ("żółw-東京", "żółw-東京"),
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_and_say_so() {
+    fn long_texts_are_truncated_with_an_ellipsis() {
         let fits = "x".repeat(TEXT_CHARS_MAX);
         assert_eq!(printable(&fits), fits);
         let cut = printable(&format!("{fits}x"));
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_count_what_a_terminal_draws() {
+    fn columns_measures_terminal_display_width() {
         for (text, expected) in [
             ("node", 4),
             ("żółw", 4),
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_break_at_blanks_and_inside_a_word_only_when_they_must() {
+    fn wrap_breaks_at_spaces_and_splits_only_overlong_words() {
         assert_eq!(wrap("one two three", 7), ["one two", "three"]);
         assert_eq!(wrap("a abcdefgh b", 3), ["a", "abc", "def", "gh", "b"]);
         assert_eq!(wrap("東京都", 5), ["東京", "都"]);
@@ -193,11 +192,11 @@ mod tests {
             "tied by a no-break space"
         );
         assert_eq!(wrap("", 5), [""]);
-        assert_eq!(wrap("東", 1), ["東"], "no room is no reason to lose text");
+        assert_eq!(wrap("東", 1), ["東"], "a wide character is kept");
     }
 
     #[test]
-    fn ages_are_short() {
+    fn ages_are_formatted_compactly() {
         for (seconds, expected) in [
             (0.0, "0.0 s"),
             (-0.04, "0.0 s"),

@@ -76,7 +76,7 @@ pub struct HostView {
     pub heard_seconds: Option<f64>,
     /// The agent's latest heartbeat; null if none was received.
     pub heartbeat: Option<HeartbeatView>,
-    /// Its storage gateways, by address.
+    /// The host's storage gateways, sorted by address.
     pub gateways: Vec<GatewayView>,
     /// libvirt connectivity; null if never reported.
     pub hypervisor: Option<HypervisorView>,
@@ -220,7 +220,7 @@ pub struct PathView {
     pub path: String,
     /// Seconds since it last delivered an authenticated reading.
     pub age_seconds: f64,
-    /// Its last delivery is not overdue.
+    /// Whether the publisher's last delivery is recent enough.
     pub fresh: bool,
 }
 
@@ -240,13 +240,13 @@ pub struct HypervisorView {
     pub answers: bool,
 }
 
-/// The instances of one host. During a migration two hosts show the same one.
+/// The instances of one host. During a migration, both hosts list the migrating instance.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct InstancesView {
     /// Number of instances found by the last complete poll or reported since.
     pub there: usize,
-    /// The same by state: `nostate`, `running`, `blocked`, `paused`, `shutdown`, `shutoff`,
+    /// The number of those instances per state: `nostate`, `running`, `blocked`, `paused`, `shutdown`, `shutoff`,
     /// `crashed`, `pmsuspended`, or `unknown` for a code that this build doesn't know.
     pub by_state: BTreeMap<String, usize>,
     /// Instances with a fault.
@@ -280,7 +280,7 @@ pub struct RoundView {
 pub struct CompleteRoundView {
     /// Number of instances found.
     pub instances: u64,
-    /// How long ago its last reading was stored, in seconds.
+    /// Seconds since the poll's last reading was stored.
     pub age_seconds: f64,
 }
 
@@ -292,9 +292,9 @@ pub struct PlacedInstanceView {
     pub uuid: String,
     /// Instance name.
     pub name: Option<String>,
-    /// The project that owns it.
+    /// The project that owns the instance.
     pub project: Option<String>,
-    /// The host.
+    /// The host that reported the instance.
     pub host: String,
     /// Whether the instance is still on this host.
     pub place: Place,
@@ -302,7 +302,7 @@ pub struct PlacedInstanceView {
     pub two_hosts: bool,
     /// libvirt's state as the host last saw it.
     pub state: CodeView,
-    /// Age in seconds of that reading.
+    /// Age in seconds of the instance's latest reading.
     pub age_seconds: f64,
     /// Seconds since a complete poll last included the instance; null if none has.
     pub confirmed_age_seconds: Option<f64>,
@@ -316,7 +316,7 @@ pub struct InstanceView {
     pub uuid: String,
     /// Instance name.
     pub name: Option<String>,
-    /// The project that owns it.
+    /// The project that owns the instance.
     pub project: Option<String>,
     /// libvirt's state.
     pub state: CodeView,
@@ -337,20 +337,20 @@ pub struct InstanceView {
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Trouble {
-    /// Another host has it too, and it isn't migrating.
+    /// The instance is also active on another host and is not migrating.
     TwoHosts,
-    /// A disk of it failed or is full. It is paused, or keeps running with failed requests.
+    /// One of the instance's disks failed or is full. The instance is paused, or keeps running with failed requests.
     IoError,
-    /// Its guest crashed.
+    /// The guest crashed.
     Crashed,
-    /// Its QEMU died, or failed to start.
+    /// The QEMU process died or failed to start.
     Failed,
-    /// Paused by its watchdog.
+    /// The instance was paused by its watchdog.
     Watchdog,
 }
 
 impl Trouble {
-    /// What happened, for people.
+    /// Returns a human-readable description.
     pub fn words(self) -> &'static str {
         match self {
             Trouble::IoError => "I/O errors",
@@ -394,7 +394,7 @@ pub struct OutsideNetworkView {
     pub held_seconds: f64,
     /// The result is too old, predates a restart of the observer, or was followed by a pollster failure.
     pub stale: bool,
-    /// The host answered, and that is not stale.
+    /// Whether the host replied and the result is not stale.
     pub answers: bool,
 }
 
@@ -414,7 +414,7 @@ pub struct ObserverView {
     pub hosts_unknown: usize,
     /// Seconds since its latest probe result or pollster failure.
     pub age_seconds: f64,
-    /// That reading is overdue or predates a restart.
+    /// Whether the latest probe result is overdue or predates a restart.
     pub stale: bool,
     /// Set if two agents use this host name; their readings are then not trusted.
     pub conflict: Option<ConflictView>,
@@ -431,14 +431,14 @@ pub struct ObserverView {
 }
 
 impl OutsideView {
-    /// Whether the observer sees the host not answering, on one network at least.
+    /// Whether the host fails the observer's probes on at least one network.
     pub fn has_problem(&self) -> bool {
         self.answers == Some(false) || self.networks.iter().any(OutsideNetworkView::is_lost)
     }
 }
 
 impl OutsideNetworkView {
-    /// Whether the host is known not to answer there.
+    /// Whether the host is known to be unreachable on this network.
     pub(super) fn is_lost(&self) -> bool {
         !self.stale && !self.answers
     }

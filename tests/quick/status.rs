@@ -1,4 +1,4 @@
-//! What `compute-ha status` makes of the present: rows in a database, the view `ha_present` over them, text out.
+//! Tests `compute-ha status` from database rows, through the view `ha_present`, to the rendered text and JSON.
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 
@@ -20,7 +20,7 @@ const NOW_MICROS: i64 = 1_772_334_000_000_000;
 const EPOCH: u64 = 1_772_330_000_000;
 
 fn ago(seconds: f64) -> i64 {
-    #[allow(clippy::cast_possible_truncation)] // test ages are small
+    #[allow(clippy::cast_possible_truncation)] // Test ages are small enough.
     let micros = (seconds * 1e6) as i64;
     NOW_MICROS - micros
 }
@@ -43,29 +43,30 @@ struct StateRow {
 /// A row of `ha_path`: observer, path, received_at.
 type PathRow = (String, String, i64);
 
-/// What is in the tables.
+/// The contents of the database tables.
 #[derive(Debug, Clone, Default)]
 struct Rows {
     states: Vec<StateRow>,
     paths: Vec<PathRow>,
-    /// Complete rounds beside the newest ones: observer, seq, instances, received_at.
+    /// Earlier complete instance polls: observer, seq, instances, received_at.
     rounds: Vec<(String, u64, u64, i64)>,
-    /// Of observers: by how many seconds its clock is behind, and when a rival was heard last.
+    /// Per observer: its name, the seconds by which its clock is behind, and when a second agent with its name was last
+    /// seen.
     observers: Vec<(String, f64, Option<i64>)>,
-    /// Of the collector that heard all of them, how many seconds ago: when its newest sign was sent, and from when to
-    /// when it has listened.
+    /// The collector of all readings, as ages in seconds: its newest heartbeat, and the start and end of its listening
+    /// period.
     collector: Option<[f64; 3]>,
 }
 
-/// A database whose clock stands.
-struct Stage {
+/// A test database with a frozen clock.
+struct TestDatabase {
     _dir: tempfile::TempDir,
     runtime: Runtime,
     tables: SqliteConnection,
     database: Database,
 }
 
-static STAGE: LazyLock<Mutex<Stage>> = LazyLock::new(|| {
+static DATABASE: LazyLock<Mutex<TestDatabase>> = LazyLock::new(|| {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("ha.sqlite");
     let url = Secret::new(format!("sqlite:///{}", file.display()));
@@ -81,7 +82,7 @@ static STAGE: LazyLock<Mutex<Stage>> = LazyLock::new(|| {
         clock.execute(&mut tables).await.unwrap();
         (tables, Database::open_read_only(&url).await.unwrap())
     });
-    Mutex::new(Stage {
+    Mutex::new(TestDatabase {
         _dir: dir,
         runtime,
         tables,
@@ -89,8 +90,8 @@ static STAGE: LazyLock<Mutex<Stage>> = LazyLock::new(|| {
     })
 });
 
-impl Stage {
-    /// What the database says of these rows.
+impl TestDatabase {
+    /// Replaces the tables' contents with `rows` and reads the fleet back.
     fn fleet(&mut self, rows: &Rows) -> Fleet {
         let mut texts = vec![
             "BEGIN; DELETE FROM ha_state; DELETE FROM ha_round; DELETE FROM ha_path; DELETE FROM ha_instance_round; \
@@ -141,20 +142,21 @@ impl Rows {
         texts
     }
 
-    /// The round that an `instance.round` ends, and how many of its readings are there.
+    /// Returns the SQL for the poll that an `instance.round` reading ends, with its count of missing readings.
     fn round_of(&self, row: &StateRow) -> Option<String> {
         if row.meter != meters::INSTANCE_ROUND.name {
             return None;
         }
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // a handful
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+        // Tests have only a few instances.
         let instances = row.volume as u64;
         let numbers = row.seq - instances..row.seq;
-        let of_it = self.states.iter().filter(|other| {
+        let received = self.states.iter().filter(|other| {
             other.meter == meters::INSTANCE_STATE.name
                 && (&other.observer, other.epoch) == (&row.observer, row.epoch)
                 && numbers.contains(&other.seq)
         });
-        let missing = instances - of_it.count() as u64;
+        let missing = instances - received.count() as u64;
         let (observer, epoch, seq) = (quoted(&row.observer), row.epoch, row.seq);
         Some(format!(
             "INSERT INTO ha_instance_round VALUES ({observer}, {epoch}, {seq}, {instances}, {missing}, {})",
@@ -171,9 +173,9 @@ impl Rows {
             self.states.iter().map(|row| &row.observer).collect();
         let text = |observer: &String| {
             let newest = newest(observer);
-            let told = self.observers.iter().find(|(name, ..)| name == observer);
-            let (behind, rival_at) = told.map_or((0.0, None), |(_, behind, at)| (*behind, *at));
-            #[allow(clippy::cast_possible_truncation)] // seconds
+            let settings = self.observers.iter().find(|(name, ..)| name == observer);
+            let (behind, rival_at) = settings.map_or((0.0, None), |(_, behind, at)| (*behind, *at));
+            #[allow(clippy::cast_possible_truncation)] // Test clock offsets are small enough.
             let observed_at = newest.received_at - (behind * 1e6) as i64;
             let rival =
                 rival_at.map_or("NULL, NULL".to_owned(), |at| format!("{}, {at}", EPOCH - 1));
@@ -236,7 +238,7 @@ fn json(value: &Value) -> serde_json::Value {
     }
 }
 
-/// A reading of `host` about `part` of itself (empty: the host), that many seconds old.
+/// Builds a reading by `host` about `part`, or about the host itself if `part` is empty.
 fn row(host: &str, meter: &Meter, part: &str, seq: u64, volume: f64, age_seconds: f64) -> StateRow {
     let resource_id = match part {
         "" => host.to_owned(),
@@ -303,8 +305,8 @@ fn path(host: &str, path: &str, age_seconds: f64) -> PathRow {
 }
 
 fn shown(rows: &Rows) -> FleetView {
-    let mut stage = STAGE.lock().unwrap_or_else(PoisonError::into_inner);
-    ceilometer_ha::status::view(&stage.fleet(rows))
+    let mut database = DATABASE.lock().unwrap_or_else(PoisonError::into_inner);
+    ceilometer_ha::status::view(&database.fleet(rows))
 }
 
 fn view(states: &[StateRow], paths: &[PathRow]) -> FleetView {
@@ -342,8 +344,8 @@ fn libvirt(host: &str, seq: u64, volume: f64) -> StateRow {
     row(host, &meters::HYPERVISOR_CONNECTIVITY, "", seq, volume, 0.4)
 }
 
-/// A reading of an observer about another host, or about `host/network`.
-fn outside(
+/// Builds an observer's reading about another host, or about `host/network`.
+fn probe_reading(
     observer: &str,
     meter: &Meter,
     about: &str,
@@ -358,8 +360,9 @@ fn outside(
     .with("interval", "1")
 }
 
-/// One round's look at a host over networks with these codes; all that answer answer.
-fn look(
+/// Builds the readings of one external probe of a host, given each network's status code. The host is reachable if any
+/// network answers.
+fn external_probe(
     observer: &str,
     host: &str,
     seq: u64,
@@ -369,7 +372,7 @@ fn look(
     let answers = |code: f64| f64::from(u8::from(code == 0.0));
     let any = networks.iter().any(|(_, code)| *code == 0.0);
     let whole = f64::from(u8::from(any));
-    let mut rows = vec![outside(
+    let mut rows = vec![probe_reading(
         observer,
         &meters::HOST_CONNECTIVITY,
         host,
@@ -382,7 +385,7 @@ fn look(
         let connectivity = &meters::HOST_NETWORK_CONNECTIVITY;
         let status = &meters::HOST_NETWORK_STATUS;
         rows.push(
-            outside(
+            probe_reading(
                 observer,
                 connectivity,
                 &about,
@@ -392,7 +395,7 @@ fn look(
             )
             .with("address", "10.1.0.7"),
         );
-        rows.push(outside(
+        rows.push(probe_reading(
             observer,
             status,
             &about,
@@ -421,7 +424,7 @@ fn only_host(states: &[StateRow]) -> HostView {
 /// A fleet with one host of each kind.
 fn mixed_fleet() -> (Vec<StateRow>, Vec<PathRow>) {
     let states = vec![
-        // All is well, by two gateways.
+        // Healthy, with two gateways.
         heartbeat("node-1", 9, 0.4),
         storage("node-1", 10, 1.0, 0.4),
         gateway("node-1", "10.0.0.10", 11, 0.0, 0.4),
@@ -451,7 +454,7 @@ fn mixed_fleet() -> (Vec<StateRow>, Vec<PathRow>) {
             12_600.0,
             0.4,
         ),
-        // Storage is gone; the round-trip time in the database is of the last good round.
+        // Storage is lost. The stored round-trip time is from the last successful poll.
         heartbeat("node-2", 9, 0.2),
         storage("node-2", 10, 0.0, 0.2),
         gateway("node-2", "fd00::1", 11, 4.0, 0.2),
@@ -468,11 +471,11 @@ fn mixed_fleet() -> (Vec<StateRow>, Vec<PathRow>) {
         heartbeat("node-3", 9, 12.0),
         storage("node-3", 10, 1.0, 12.0),
         gateway("node-3", "10.0.0.9", 11, 0.0, 12.0),
-        // Nothing can be probed.
+        // The storage pollster lacks permission to ping.
         heartbeat("node-4", 12, 0.3),
         storage("node-4", 10, 1.0, 2.3),
         failed("node-4", "storage_connectivity", 11, 1.0, 0.3).with("reason", "no_permission"),
-        // One gateway of it doesn't answer; of the other a newer agent says what we don't know.
+        // One gateway is silent. For the other, a newer agent reports an unknown status code.
         heartbeat("node-5", 9, 0.4),
         storage("node-5", 10, 1.0, 0.4),
         gateway("node-5", "10.0.0.9", 11, 17.0, 0.4),
@@ -487,8 +490,8 @@ fn mixed_fleet() -> (Vec<StateRow>, Vec<PathRow>) {
     (states, paths)
 }
 
-/// What status begins with, a line each.
-fn wrong(rows: &Rows) -> Vec<String> {
+/// Returns the problem lines that the status output starts with.
+fn problem_lines(rows: &Rows) -> Vec<String> {
     let options = TableOptions {
         width: 1000,
         colour: false,
@@ -498,7 +501,7 @@ fn wrong(rows: &Rows) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-/// A host that has seen its gateways in these states for so many seconds, and its storage accordingly.
+/// Builds a host whose gateways have had these status codes for `held` seconds, with the matching storage reading.
 fn node(host: &str, cluster: &str, codes: &[f64], held: f64) -> Vec<StateRow> {
     let since = |row: StateRow| StateRow {
         since: Some(ago(held)),
@@ -522,9 +525,9 @@ fn node(host: &str, cluster: &str, codes: &[f64], held: f64) -> Vec<StateRow> {
 }
 
 #[test]
-fn what_is_wrong_is_said_first_and_in_few_sentences() {
+fn problems_come_first_and_are_grouped_into_few_sentences() {
     let silent = |host: &str, age| vec![heartbeat(host, 9, age), storage(host, 10, 1.0, age)];
-    let seen = |host: &str, code| look("ctl", host, 1, 0.4, &[("net", code)]);
+    let seen = |host: &str, code| external_probe("ctl", host, 1, 0.4, &[("net", code)]);
     let many = |codes: &[f64], held| {
         let hosts = (0..300).map(|n| {
             node(
@@ -540,7 +543,7 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
     type Case<'a> = (&'a str, Vec<Vec<StateRow>>, &'a [&'a str]);
     let cases: Vec<Case<'_>> = vec![
         (
-            "all is well",
+            "healthy",
             vec![node("a", "x", &[answers], 9.0)],
             &["1 host at 2026-03-01 03:00:00 UTC: no problems"],
         ),
@@ -610,7 +613,7 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
             ],
         ),
         (
-            "who is silent may be dead, or may have lost its agent alone",
+            "a silent host may be dead, or only its agent may be",
             vec![
                 silent("a", 12.0),
                 silent("b", 12.0),
@@ -635,16 +638,16 @@ fn what_is_wrong_is_said_first_and_in_few_sentences() {
         ),
     ];
     for (case, states, expected) in cases {
-        let said = wrong(&Rows {
+        let matching = problem_lines(&Rows {
             states: states.concat(),
             ..Rows::default()
         });
-        assert_eq!(said, expected, "{case}");
+        assert_eq!(matching, expected, "{case}");
     }
 }
 
 #[test]
-fn a_mixed_fleet_at_80_columns() {
+fn mixed_fleet_renders_at_80_columns() {
     let (states, paths) = mixed_fleet();
     assert_eq!(
         table(&states, &paths, 80),
@@ -682,7 +685,7 @@ node-1  reachable  0.4 s    0.4 s ago    prod
 }
 
 #[test]
-fn names_are_never_cut_but_get_a_line_of_their_own() {
+fn long_names_get_their_own_line_and_are_not_truncated() {
     let host = "compute-0017.rack-12.row-b.datacentre-north.cloud.example.internal";
     let gateway_name = "storage-gateway-0002.storage.datacentre-north.cloud.example.internal";
     let states = [
@@ -711,19 +714,19 @@ compute-0017.rack-12.row-b.datacentre-north.cloud.example.internal
     );
     assert!(
         table(&states, &[], 120).contains(&format!("\n{host}  reachable")),
-        "there is room"
+        "the name fits at 120 columns"
     );
 }
 
 #[test]
-fn an_empty_fleet_says_what_to_check() {
+fn an_empty_fleet_shows_troubleshooting_advice() {
     let text = table(&[], &[], 80);
     assert!(text.starts_with("No host has reported yet. Check that ceilometer-polling-ha runs"));
     assert!(text.contains("telemetry_secret"));
 }
 
 #[test]
-fn colour_is_added_only_where_asked_and_changes_no_text() {
+fn colour_is_optional_and_does_not_change_the_text() {
     let (states, paths) = mixed_fleet();
     let fleet = view(&states, &paths);
     let plain = render_table(
@@ -751,7 +754,7 @@ fn colour_is_added_only_where_asked_and_changes_no_text() {
 }
 
 #[test]
-fn nothing_from_the_network_steers_a_terminal() {
+fn control_characters_from_the_network_are_replaced() {
     let evil = "no\u{1b}]0;pwn\u{7}de\u{9b}2J\n\u{202e}1";
     let states = [
         heartbeat(evil, 2, 0.4).with("version", "\u{1b}[2J"),
@@ -771,8 +774,8 @@ fn nothing_from_the_network_steers_a_terminal() {
         },
     );
     for shown in [json, text.replace('\n', "")] {
-        let steering = |c: char| c.is_control() || c == '\u{202e}';
-        assert!(!shown.contains(steering), "{shown:?}");
+        let is_unsafe = |c: char| c.is_control() || c == '\u{202e}';
+        assert!(!shown.contains(is_unsafe), "{shown:?}");
         assert!(
             !shown.contains("\\u00"),
             "JSON hides none behind an escape: {shown}"
@@ -783,12 +786,12 @@ fn nothing_from_the_network_steers_a_terminal() {
     assert_eq!(named.count(), 1, "one line a host");
 }
 
-/// Readings of `node-1`, the verdict, and why it is unknown.
+/// Each case has readings of `node-1` and the expected verdict, or the reason why it is unknown.
 #[test]
-fn a_verdict_is_given_only_on_evidence_about_now() {
+fn storage_verdict_requires_a_valid_current_reading() {
     use UnknownReason::*;
     let beat = || heartbeat("node-1", 50, 0.4);
-    let told = |seconds| vec![beat(), storage("node-1", 20, 0.0, seconds)];
+    let reported = |seconds| vec![beat(), storage("node-1", 20, 0.0, seconds)];
     let failing = |seq, age| {
         let failure =
             failed("node-1", "storage_connectivity", seq, 8.0, age).with("detail", "3 of 4");
@@ -796,18 +799,18 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
     };
     let probe_failed = "the probe failed: not all probes could be sent (3 of 4)";
     let earlier = EPOCH - 1;
-    type Judged<'a> = Result<Verdict, (UnknownReason, &'a str)>;
-    let cases: Vec<(&str, Vec<StateRow>, Judged<'_>)> = vec![
+    type Expected<'a> = Result<Verdict, (UnknownReason, &'a str)>;
+    let cases: Vec<(&str, Vec<StateRow>, Expected<'_>)> = vec![
         (
             "reachable",
             vec![beat(), storage("node-1", 20, 1.0, 0.4)],
             Ok(Verdict::Reachable),
         ),
-        ("lost", told(0.4), Ok(Verdict::Lost)),
-        ("just believed", told(3.0), Ok(Verdict::Lost)),
+        ("lost", reported(0.4), Ok(Verdict::Lost)),
+        ("at the age limit", reported(3.0), Ok(Verdict::Lost)),
         (
             "too old",
-            told(3.2),
+            reported(3.2),
             Err((Stale, "the last reading is 3.2 s old")),
         ),
         (
@@ -832,7 +835,7 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
             Ok(Verdict::Lost),
         ),
         (
-            "an interval of a day is believed for three minutes",
+            "a reading with an interval of a day is valid for three minutes",
             vec![storage("node-1", 1, 1.0, 181.0).with("interval", "86400")],
             Err((Stale, "the last reading is 3 min old")),
         ),
@@ -848,7 +851,7 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
             Ok(Verdict::Lost),
         ),
         (
-            "a failure of an earlier life",
+            "a failure of an earlier epoch",
             vec![
                 beat(),
                 storage("node-1", 1, 0.0, 0.4),
@@ -866,7 +869,7 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
             Ok(Verdict::Lost),
         ),
         (
-            "a reading of an earlier life",
+            "a reading of an earlier epoch",
             vec![beat(), storage("node-1", 99, 0.0, 0.8).of_epoch(earlier)],
             Err((
                 EarlierLife,
@@ -898,7 +901,7 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
         ),
         (
             "from the future",
-            told(-600.0),
+            reported(-600.0),
             Err((
                 ClockWentBack,
                 "the last reading is 10 min in the future: the database clock moved backwards",
@@ -929,15 +932,15 @@ fn a_verdict_is_given_only_on_evidence_about_now() {
 }
 
 #[test]
-fn a_gateway_that_cannot_be_judged_does_not_answer() {
+fn gateway_without_a_valid_status_is_stale_and_not_answering() {
     let beat = || heartbeat("node-1", 50, 0.4);
     let seen = |age| gateway("node-1", "fd00::1", 20, 0.0, age);
     let failure = |seq| failed("node-1", "storage_gateway/fd00::1", seq, 8.0, 0.2);
     for (case, states, stale, failures) in [
         ("it answers", vec![beat(), seen(0.4)], false, 0),
-        ("not asked any more", vec![beat(), seen(300.0)], true, 0),
+        ("no longer probed", vec![beat(), seen(300.0)], true, 0),
         (
-            "of an earlier life",
+            "of an earlier epoch",
             vec![beat(), seen(0.8).of_epoch(EPOCH - 1)],
             true,
             0,
@@ -964,7 +967,7 @@ fn a_gateway_that_cannot_be_judged_does_not_answer() {
 }
 
 #[test]
-fn a_gateway_that_was_taken_out_of_the_configuration_is_gone_after_a_minute() {
+fn gateway_removed_from_the_configuration_disappears_after_a_minute() {
     let storage = || storage("node-1", 90, 1.0, 0.4);
     let seen = |age| gateway("node-1", "fd00::1", 20, 0.0, age);
     let failure = failed("node-1", "storage_gateway/fd00::1", 91, 8.0, 0.2);
@@ -978,7 +981,7 @@ fn a_gateway_that_was_taken_out_of_the_configuration_is_gone_after_a_minute() {
 }
 
 #[test]
-fn a_host_is_in_the_cluster_that_its_newest_reading_names() {
+fn host_cluster_comes_from_the_newest_tagged_reading() {
     let retagged = heartbeat("node-1", 10, 0.4).with("cluster", "new");
     let states = [
         retagged,
@@ -1000,7 +1003,7 @@ fn a_host_is_in_the_cluster_that_its_newest_reading_names() {
 }
 
 #[test]
-fn codes_of_a_newer_agent_are_shown_as_they_are() {
+fn unknown_codes_from_a_newer_agent_are_shown_by_number() {
     let host = only_host(&[
         heartbeat("node-1", 50, 0.4),
         gateway("node-1", "10.0.0.1", 20, 99.0, 0.4),
@@ -1041,7 +1044,7 @@ fn codes_of_a_newer_agent_are_shown_as_they_are() {
 }
 
 #[test]
-fn a_host_is_silent_only_if_its_collector_listened() {
+fn host_is_silent_only_if_its_collector_was_receiving() {
     let silent = Some(UnknownReason::Silent);
     let unproven = Some(UnknownReason::CollectorSilent);
     let deaf = Some(UnknownReason::CollectorDeaf);
@@ -1049,14 +1052,14 @@ fn a_host_is_silent_only_if_its_collector_listened() {
         (Some([0.5, 600.0, 0.5]), 1.0, None),
         (Some([0.5, 600.0, 0.5]), 10.0, silent),
         (None, 10.0, silent),
-        // It has begun to listen since, or heard nobody either.
+        // The collector started listening only later, or received nothing from other hosts either.
         (Some([0.5, 2.0, 0.5]), 10.0, deaf),
         (Some([0.5, 600.0, 9.5]), 10.0, deaf),
         (Some([0.5, 600.0, 7.0]), 10.0, deaf),
         (Some([0.5, 600.0, 6.9]), 10.0, silent),
         (Some([6.0, 600.0, 6.0]), 10.0, unproven),
         (Some([6.0, 600.0, 6.0]), 1.0, unproven),
-        // The database's clock was set back, and the next sign says so.
+        // The database's clock was set back, which the collector's next heartbeat will reflect.
         (Some([-6.0, 600.0, -6.0]), 1.0, None),
     ] {
         let fleet = shown(&Rows {
@@ -1067,11 +1070,11 @@ fn a_host_is_silent_only_if_its_collector_listened() {
         let reason = fleet.hosts[0].storage.reason;
         assert_eq!(reason, expected, "{collector:?} {beat}");
         let trouble = reason.filter(|reason| reason.is_of_collector());
-        let told = fleet
+        let reported = fleet
             .collectors
             .first()
             .and_then(|collector| collector.trouble);
-        assert_eq!(told, trouble);
+        assert_eq!(reported, trouble);
         let table = render_table(
             &fleet,
             &TableOptions {
@@ -1088,7 +1091,7 @@ fn a_host_is_silent_only_if_its_collector_listened() {
 }
 
 #[test]
-fn json_is_a_contract() {
+fn status_json_format_is_stable() {
     let states = [
         heartbeat("node-1", 12, 0.5),
         storage("node-1", 10, 1.0, 2.5),
@@ -1111,7 +1114,7 @@ fn json_is_a_contract() {
     let networks = [("management", 0.0)];
     let mut states = [
         &states[..],
-        &look("controller-1", "node-1", 5, 0.5, &networks),
+        &external_probe("controller-1", "node-1", 5, 0.5, &networks),
     ]
     .concat();
     for row in states.iter_mut().filter(|row| row.resource_id == "c") {
@@ -1328,9 +1331,9 @@ fn json_is_a_contract() {
     assert_eq!(serde_json::to_value(&fleet).unwrap(), expected);
 }
 
-/// A source may be slower than the one that carries the heartbeat.
+/// A pipeline source may have a longer interval than the heartbeat's source.
 #[test]
-fn a_reading_is_overdue_by_the_interval_that_it_declares_itself() {
+fn reading_expires_by_its_own_declared_interval() {
     for (interval, age_seconds, expected) in [
         ("30", 89.0, Verdict::Lost),
         ("30", 91.0, Verdict::Unknown),
@@ -1343,16 +1346,16 @@ fn a_reading_is_overdue_by_the_interval_that_it_declares_itself() {
     }
 }
 
-/// A fleet at night: one host of each kind that instances and the outside can make.
-fn night() -> Vec<StateRow> {
+/// A fleet with one host for each combination of instance faults and external probe results.
+fn fleet_with_instances_and_probes() -> Vec<StateRow> {
     let both = |code| [("management", code), ("storage", code)];
-    let well = |host: &str| vec![heartbeat(host, 90, 0.4), storage(host, 91, 1.0, 0.4)];
-    let look_of = look;
-    let look =
-        |host: &str, seq, networks: &[(&str, f64)]| look_of("ctl-1", host, seq, 0.6, networks);
+    let healthy = |host: &str| vec![heartbeat(host, 90, 0.4), storage(host, 91, 1.0, 0.4)];
+    let probe_from = external_probe;
+    let external_probe =
+        |host: &str, seq, networks: &[(&str, f64)]| probe_from("ctl-1", host, seq, 0.6, networks);
     let mut states = Vec::new();
-    // All is well; one of the two observers lost its witnesses.
-    states.extend(well("node-1"));
+    // Healthy. One of the two observers has too few responding witnesses.
+    states.extend(healthy("node-1"));
     states.extend([
         instance("node-1", "a", 1, 1.0, "booted"),
         instance("node-1", "b", 2, 5.0, "user"),
@@ -1361,9 +1364,9 @@ fn night() -> Vec<StateRow> {
         instance("node-1", "c", 3, 1.0, "booted"),
         round("node-1", 4, 3.0, 20.0),
     ]);
-    states.extend(look("node-1", 10, &both(0.0)));
-    states.extend(look_of("ctl-2", "node-1", 10, 0.5, &both(0.0)));
-    // Dead: silent inside, no answer outside.
+    states.extend(external_probe("node-1", 10, &both(0.0)));
+    states.extend(probe_from("ctl-2", "node-1", 10, 0.5, &both(0.0)));
+    // Dead: the agent is silent and external probes fail.
     states.extend([
         heartbeat("node-2", 9, 12.0),
         storage("node-2", 10, 1.0, 12.0),
@@ -1372,17 +1375,17 @@ fn night() -> Vec<StateRow> {
         instance("node-2", "d", 1, 1.0, "booted"),
         round("node-2", 2, 1.0, 40.0),
     ]);
-    states.extend(look("node-2", 20, &both(1.0)));
-    states.extend(look_of("ctl-2", "node-2", 2, 8.0, &both(0.0)));
+    states.extend(external_probe("node-2", 20, &both(1.0)));
+    states.extend(probe_from("ctl-2", "node-2", 2, 8.0, &both(0.0)));
     states.push(failed("ctl-2", "host_network/management", 40, 24.0, 0.5).with("interval", "1"));
-    // Silent inside for the agent alone.
+    // Only the agent is silent; external probes succeed.
     states.extend([
         heartbeat("node-3", 9, 50.0),
         storage("node-3", 10, 1.0, 50.0),
     ]);
-    states.extend(look("node-3", 30, &both(0.0)));
-    // Guests in trouble; one network is gone.
-    states.extend(well("node-4"));
+    states.extend(external_probe("node-3", 30, &both(0.0)));
+    // Faulty instances, and one unreachable network.
+    states.extend(healthy("node-4"));
     states.extend([
         instance("node-4", "e", 1, 3.0, "ioerror"),
         instance("node-4", "f", 9, 6.0, "panicked"),
@@ -1391,9 +1394,13 @@ fn night() -> Vec<StateRow> {
         round("node-4", 3, 2.0, 20.0),
         instance("node-4", "old", 0, 1.0, "booted"),
     ]);
-    states.extend(look("node-4", 40, &[("management", 0.0), ("storage", 2.0)]));
+    states.extend(external_probe(
+        "node-4",
+        40,
+        &[("management", 0.0), ("storage", 2.0)],
+    ));
     // libvirt hangs.
-    states.extend(well("node-5"));
+    states.extend(healthy("node-5"));
     states.extend([
         instance("node-5", "g", 1, 1.0, "booted"),
         round("node-5", 2, 1.0, 45.0),
@@ -1403,14 +1410,18 @@ fn night() -> Vec<StateRow> {
         failed("node-5", "instance.round", 71, 16.0, 0.4),
     ]);
     // Never reported: a witness, or a host whose agent was never started.
-    states.extend(look("router", 50, &[("management", 0.0)]));
+    states.extend(external_probe("router", 50, &[("management", 0.0)]));
     states
 }
 
 #[test]
-fn instances_and_the_outside_at_80_columns() {
+fn instances_and_external_probes_render_at_80_columns() {
     assert_eq!(
-        table(&night(), &[path("ctl-1", "udp://10.1.0.6:4953", 0.6)], 80),
+        table(
+            &fleet_with_instances_and_probes(),
+            &[path("ctl-1", "udp://10.1.0.6:4953", 0.6)],
+            80
+        ),
         "\
 node-2 has been down or isolated for 12 s: no reply to pings from ctl-1
 node-3 has not reported for 50 s: still replies to pings from ctl-1
@@ -1458,10 +1469,10 @@ observer ctl-1 0.6 s, 5 hosts: 4 reachable, 1 unreachable
 }
 
 #[test]
-fn instances_that_cannot_be_looked_at_are_stale_and_never_none() {
-    let well = || vec![heartbeat("n", 50, 0.4), storage("n", 51, 1.0, 0.4)];
-    let told = |age| {
-        let mut rows = well();
+fn failed_instance_poll_marks_instances_stale_not_absent() {
+    let healthy = || vec![heartbeat("n", 50, 0.4), storage("n", 51, 1.0, 0.4)];
+    let reported = |age| {
+        let mut rows = healthy();
         rows.extend([
             instance("n", "a", 8, 1.0, "booted"),
             round("n", 9, 1.0, age),
@@ -1475,34 +1486,34 @@ fn instances_that_cannot_be_looked_at_are_stale_and_never_none() {
     let failing = |seq| failed("n", "instance.round", seq, 16.0, 0.4);
     type Case<'a> = (&'a str, Vec<StateRow>, Option<(usize, bool)>, usize);
     let cases: Vec<Case<'_>> = vec![
-        ("seen", told(20.0), Some((1, false)), 0),
-        ("no round for long", told(91.0), Some((1, true)), 0),
+        ("seen", reported(20.0), Some((1, false)), 0),
+        ("no recent poll", reported(91.0), Some((1, true)), 0),
         (
             "libvirt hangs",
-            and(told(20.0), failing(60)),
+            and(reported(20.0), failing(60)),
             Some((1, true)),
             1,
         ),
         (
             "it hung before",
-            and(told(20.0), failing(5)),
+            and(reported(20.0), failing(5)),
             Some((1, false)),
             0,
         ),
         (
-            "the agent was started anew",
-            and(told(20.0), heartbeat("n", 1, 0.1).of_epoch(EPOCH + 1)),
+            "the agent restarted",
+            and(reported(20.0), heartbeat("n", 1, 0.1).of_epoch(EPOCH + 1)),
             Some((1, true)),
             0,
         ),
         (
             "there are none",
-            and(well(), round("n", 9, 0.0, 0.4)),
+            and(healthy(), round("n", 9, 0.0, 0.4)),
             Some((0, false)),
             0,
         ),
-        ("none was ever looked at", well(), None, 0),
-        ("nor could be", and(well(), failing(60)), None, 1),
+        ("never polled", healthy(), None, 0),
+        ("every poll failed", and(healthy(), failing(60)), None, 1),
     ];
     for (case, states, expected, failures) in cases {
         let host = only_host(&states);
@@ -1514,7 +1525,7 @@ fn instances_that_cannot_be_looked_at_are_stale_and_never_none() {
 }
 
 #[test]
-fn a_libvirt_is_dead_only_on_a_fresh_reading() {
+fn libvirt_is_reported_down_only_on_a_fresh_reading() {
     let failing = failed("n", "hypervisor.connectivity", 61, 13.0, 0.4);
     for (case, rows, stale, answers, problem) in [
         ("answers", vec![libvirt("n", 60, 1.0)], false, true, false),
@@ -1527,25 +1538,25 @@ fn a_libvirt_is_dead_only_on_a_fresh_reading() {
             false,
         ),
         (
-            "we may not ask",
+            "permission denied",
             vec![libvirt("n", 60, 1.0), failing],
             true,
             false,
             true,
         ),
     ] {
-        let well = vec![heartbeat("n", 50, 0.4), storage("n", 51, 1.0, 0.4)];
-        let fleet = view(&[rows, well].concat(), &[]);
+        let healthy = vec![heartbeat("n", 50, 0.4), storage("n", 51, 1.0, 0.4)];
+        let fleet = view(&[rows, healthy].concat(), &[]);
         let hypervisor = fleet.hosts[0].hypervisor.as_ref().unwrap();
-        let is_wrong = !fleet.problems.is_empty();
-        let shown = (hypervisor.stale, hypervisor.answers, is_wrong);
+        let has_problem = !fleet.problems.is_empty();
+        let shown = (hypervisor.stale, hypervisor.answers, has_problem);
         assert_eq!(shown, (stale, answers, problem), "{case}");
     }
 }
 
 /// All instances of a host whose storage is gone pause at once.
 #[test]
-fn many_instances_in_trouble_leave_room_for_other_hosts() {
+fn faulty_instances_listed_per_host_are_limited() {
     for (number, listed, more) in [(10, 10, None), (11, 10, Some(1)), (500, 10, Some(490))] {
         let uuids: Vec<String> = (0..number).map(|n| format!("{n:03}")).collect();
         let mut states: Vec<_> = (1..)
@@ -1569,23 +1580,28 @@ fn many_instances_in_trouble_leave_room_for_other_hosts() {
     }
 }
 
-/// Who is a host, and who only looks at hosts.
+/// Each case lists the expected hosts and the expected observers.
 #[test]
-fn who_only_looks_at_others_is_no_host() {
-    let looks = || look("ctl", "n", 1, 0.4, &[("net", 0.0)]);
-    let and = |rows: Vec<StateRow>| [looks(), rows].concat();
+fn agent_that_only_probes_others_is_an_observer_not_a_host() {
+    let probes = || external_probe("ctl", "n", 1, 0.4, &[("net", 0.0)]);
+    let and = |rows: Vec<StateRow>| [probes(), rows].concat();
     let no_witness = |pollster: &str| failed("ctl", pollster, 60, 24.0, 0.4);
-    let seen = look("other", "ctl", 1, 0.4, &[("net", 0.0)]);
+    let seen = external_probe("other", "ctl", 1, 0.4, &[("net", 0.0)]);
     type Names<'a> = &'a [&'a str];
     let cases: Vec<(&str, Vec<StateRow>, Names<'_>, Names<'_>)> = vec![
-        ("it looks", looks(), &["n"], &["ctl"]),
+        ("it probes a host", probes(), &["n"], &["ctl"]),
         (
             "with a heartbeat",
             and(vec![heartbeat("ctl", 50, 0.4)]),
             &["n"],
             &["ctl"],
         ),
-        ("another looks at it", and(seen), &["n"], &["ctl", "other"]),
+        (
+            "another observer probes it",
+            and(seen),
+            &["n"],
+            &["ctl", "other"],
+        ),
         (
             "a node of its own",
             and(vec![storage("ctl", 50, 1.0, 0.4)]),
@@ -1605,26 +1621,26 @@ fn who_only_looks_at_others_is_no_host() {
             &["ctl"],
         ),
         (
-            "a node that sees nothing",
+            "a node whose external probes fail",
             vec![storage("ctl", 50, 1.0, 0.4), no_witness("host_network/net")],
             &["ctl"],
             &["ctl"],
         ),
         (
-            "it sees nothing",
+            "its probes fail",
             vec![no_witness("host_network/net")],
             &[],
             &["ctl"],
         ),
         (
-            "it has nothing to look at",
+            "it has no targets",
             vec![no_witness("host.connectivity")],
             &[],
             &["ctl"],
         ),
         (
-            "it looks at itself alone",
-            look("ctl", "ctl", 1, 0.4, &[("net", 0.0)]),
+            "it probes only itself",
+            external_probe("ctl", "ctl", 1, 0.4, &[("net", 0.0)]),
             &[],
             &["ctl"],
         ),
@@ -1660,15 +1676,15 @@ fn who_only_looks_at_others_is_no_host() {
             .map(|one| (&one.observer, &one.outside));
         for (name, outside) in hosts.chain(observers) {
             let itself = outside.iter().any(|view| view.observer == *name);
-            assert!(!itself, "{case}: nobody sees itself from outside");
+            assert!(!itself, "{case}: self-probes are ignored");
         }
     }
 }
 
-/// What is said about `n` of net `net` at 0.4 s, and the host as a whole: stale, answers.
+/// Each case has probes of host `n` on network `net`, the expected `(stale, answers)` and the observer's failure count.
 #[test]
-fn what_an_observer_cannot_see_says_nothing_about_a_host() {
-    let lost = |age| look("ctl", "n", 10, age, &[("net", 1.0)]);
+fn observer_failure_makes_its_probe_results_unknown() {
+    let lost = |age| external_probe("ctl", "n", 10, age, &[("net", 1.0)]);
     let and = |mut rows: Vec<StateRow>, row: StateRow| {
         rows.push(row);
         rows
@@ -1686,7 +1702,7 @@ fn what_an_observer_cannot_see_says_nothing_about_a_host() {
             1,
         ),
         (
-            "a void round since",
+            "a failed poll since",
             and(lost(1.4), failing("host.connectivity", 50, 0.4)),
             (true, None),
             1,
@@ -1709,7 +1725,7 @@ fn what_an_observer_cannot_see_says_nothing_about_a_host() {
             (false, Some(false)),
             1,
         ),
-        // Others of the network had no witness in this very round, this one had.
+        // In the same poll, other hosts on the network lacked a witness, but this one had one.
         (
             "in the same round",
             and(lost(0.4), failing("host_network/net", 50, 0.4)),
@@ -1723,22 +1739,23 @@ fn what_an_observer_cannot_see_says_nothing_about_a_host() {
             0,
         ),
         (
-            "a void round before",
+            "a failed poll before",
             and(lost(0.4), failing("host.connectivity", 5, 1.4)),
             (false, Some(false)),
             0,
         ),
         (
-            "its trouble before",
+            "an earlier failure for this host",
             and(lost(0.4), failing("host_network/n/net", 5, 1.4)),
             (false, Some(false)),
             0,
         ),
         (
-            "of an earlier life",
+            "of an earlier epoch",
             and(
                 lost(0.4),
-                outside("ctl", &meters::HOST_CONNECTIVITY, "m", 1, 1.0, 0.1).of_epoch(EPOCH + 1),
+                probe_reading("ctl", &meters::HOST_CONNECTIVITY, "m", 1, 1.0, 0.1)
+                    .of_epoch(EPOCH + 1),
             ),
             (true, None),
             0,
@@ -1763,12 +1780,12 @@ fn what_an_observer_cannot_see_says_nothing_about_a_host() {
 #[test]
 fn the_most_urgent_host_comes_first() {
     let silent = |host| vec![heartbeat(host, 9, 12.0), storage(host, 10, 1.0, 12.0)];
-    let well = |host| vec![heartbeat(host, 9, 0.4), storage(host, 10, 1.0, 0.4)];
-    let seen = |host: &str, code| look("ctl", host, 1, 0.4, &[("net", code)]);
+    let healthy = |host| vec![heartbeat(host, 9, 0.4), storage(host, 10, 1.0, 0.4)];
+    let seen = |host: &str, code| external_probe("ctl", host, 1, 0.4, &[("net", code)]);
     let states = [
-        well("a-well"),
+        healthy("a-well"),
         seen("b-never-reported", 0.0),
-        well("c-seen-silent"),
+        healthy("c-seen-silent"),
         seen("c-seen-silent", 1.0),
         silent("d-silent"),
         silent("e-dead"),
@@ -1789,10 +1806,10 @@ fn the_most_urgent_host_comes_first() {
     assert_eq!(order, expected);
 }
 
-/// Two agents of one name: all that the name says is unknown, of itself and of others, and what others
-/// say of it stands.
+/// With two agents under one name, all their readings are unknown, including their probes of other hosts. Other
+/// observers' probes of that host stay valid.
 #[test]
-fn nothing_is_believed_of_a_name_that_two_agents_use() {
+fn readings_of_a_duplicate_host_name_are_unknown() {
     let fleet = |rival_seconds: Option<f64>| {
         let observer = |name: &str| (name.to_owned(), 0.0, rival_seconds.map(ago));
         let own = vec![
@@ -1804,12 +1821,12 @@ fn nothing_is_believed_of_a_name_that_two_agents_use() {
             round("node-1", 14, 1.0, 0.4),
             storage("node-2", 10, 0.0, 0.4),
         ];
-        let looks = [
-            look("controller-1", "node-2", 5, 0.4, &[("net", 1.0)]),
-            look("controller-2", "node-1", 5, 0.4, &[("net", 1.0)]),
+        let probes = [
+            external_probe("controller-1", "node-2", 5, 0.4, &[("net", 1.0)]),
+            external_probe("controller-2", "node-1", 5, 0.4, &[("net", 1.0)]),
         ];
         shown(&Rows {
-            states: [own, looks.concat()].concat(),
+            states: [own, probes.concat()].concat(),
             observers: vec![observer("node-1"), observer("controller-1")],
             ..Rows::default()
         })
@@ -1847,31 +1864,32 @@ fn nothing_is_believed_of_a_name_that_two_agents_use() {
         "it has a name of its own"
     );
     assert_eq!((two.outside[0].answers, two.outside[0].stale), (None, true));
-    let looking = &fleet.observers;
+    let probers = &fleet.observers;
     assert_eq!(
-        looking[0].observer, "controller-1",
+        probers[0].observer, "controller-1",
         "the one with a problem is first"
     );
-    assert!(looking[0].conflict.is_some() && looking[0].hosts_unknown == 1);
+    assert!(probers[0].conflict.is_some() && probers[0].hosts_unknown == 1);
 
     let options = TableOptions {
         width: 80,
         colour: false,
     };
     let table = render_table(&fleet, &options);
-    let said = table
+    let matching = table
         .lines()
         .filter(|line| line.contains("two agents use this name"));
-    assert_eq!(said.count(), 2, "{table}");
+    assert_eq!(matching.count(), 2, "{table}");
     assert!(table.contains(&format!("{}", EPOCH - 1)), "{table}");
 }
 
-/// Each host as (state, reason, seconds since it was seen, seconds since it is in that state); whether two have it.
+/// Each host is (state, reason, seconds since last seen, seconds in that state). The flag is whether a conflict is
+/// expected.
 #[test]
-fn an_instance_that_two_hosts_have_is_a_conflict_unless_it_migrates() {
+fn instance_on_two_hosts_is_a_conflict_unless_migrating() {
     let (running, paused, shutoff) = (1.0, 3.0, 5.0);
-    type Has<'a> = (f64, &'a str, f64, f64);
-    type Case<'a> = (&'a str, [Has<'a>; 2], bool);
+    type HostCase<'a> = (f64, &'a str, f64, f64);
+    type Case<'a> = (&'a str, [HostCase<'a>; 2], bool);
     let cases: [Case<'_>; 8] = [
         (
             "both run it",
@@ -1882,7 +1900,7 @@ fn an_instance_that_two_hosts_have_is_a_conflict_unless_it_migrates() {
             true,
         ),
         (
-            "one would go on",
+            "one is paused and could resume",
             [
                 (paused, "ioerror", 9.0, 900.0),
                 (running, "booted", 5.0, 60.0),
@@ -1955,16 +1973,18 @@ fn an_instance_that_two_hosts_have_is_a_conflict_unless_it_migrates() {
         }
         for host in &fleet.hosts {
             let instances = host.instances.as_ref().unwrap();
-            let told = instances.troubled.iter().map(|instance| instance.trouble);
-            let is_told = told.flatten().any(|trouble| trouble == Trouble::TwoHosts);
-            assert_eq!(is_told, is_conflict, "{case}");
+            let reported = instances.troubled.iter().map(|instance| instance.trouble);
+            let is_reported = reported
+                .flatten()
+                .any(|trouble| trouble == Trouble::TwoHosts);
+            assert_eq!(is_reported, is_conflict, "{case}");
         }
     }
 }
 
-/// The clock of a host is shown when it is off, and only while the host is heard.
+/// A host's clock skew is shown only if it exceeds one second and the host is reporting.
 #[test]
-fn a_clock_that_is_off_is_shown() {
+fn clock_skew_is_shown_for_reporting_hosts() {
     for (behind, age_seconds, word) in [
         (0.4, 0.4, None),
         (4.0, 0.4, Some("host clock is 4.0 s behind")),

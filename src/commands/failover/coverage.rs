@@ -53,12 +53,12 @@ pub struct CoverageArgs {
 #[derive(Serialize)]
 struct Report {
     age_seconds: f64,
-    /// Why the report is not as fresh as it should be.
+    /// Why the report may be out of date.
     warning: Option<String>,
-    /// Of the whole cloud, even with `--host`.
+    /// Covers the whole cloud, even with `--host`.
     summary: Summary,
     unchecked: &'static [&'static str],
-    /// Worst first.
+    /// Sorted with the least protected host first.
     hosts: Vec<HostRow>,
     #[serde(skip)]
     now: UtcTime,
@@ -79,7 +79,7 @@ pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonEr
     })
 }
 
-/// Has the leader make a report, and waits for it. Returns why that did not happen.
+/// Asks the leader for a new report and waits for it. Returns a warning if none was produced.
 async fn refresh(settings: &Settings, journal: &Journal) -> Result<Option<String>, Failure> {
     let (asked_at, end) = (journal.now().await?, End::here()?);
     match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {
@@ -148,7 +148,7 @@ async fn read(
     })
 }
 
-/// The report also has hosts without an agent, so its own names are searched.
+/// Resolves a host name against the report, which also includes hosts without an agent.
 fn resolve(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
     let names = hosts.iter().map(|row| row.host.as_str());
     resolve_among(names, name, "the report has no compute host")
@@ -222,7 +222,7 @@ fn host_table(page: &mut Page, rows: &[&HostRow]) {
     }
 }
 
-/// Describes each reason once, with whom it affects.
+/// Describes each reason once, with the hosts and instances that it affects.
 fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
     type Subjects<'a> = BTreeMap<&'a str, BTreeSet<String>>;
     let mut gaps: BTreeMap<Reason, (&Finding, Subjects<'_>)> = BTreeMap::new();
@@ -264,7 +264,7 @@ fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
     }
 }
 
-/// Names are not unique, so the start of the ID follows.
+/// Labels an instance with its name and, since names are not unique, a prefix of its ID.
 fn label(instance: &InstanceRow, row: &HostRow) -> String {
     let (name, host) = (printable(&instance.name), printable(&row.host));
     format!("{name} ({:.8} on {host})", instance.id)
@@ -277,12 +277,12 @@ fn totals(counts: Counts, hosts: usize) -> String {
         needs_approval,
         unprotected,
     } = counts;
-    let doubtful = match unverified {
+    let unverified_text = match unverified {
         0 => String::new(),
         count => format!(" {count} unverified,"),
     };
     format!(
-        "{} on {}: {protected} protected,{doubtful} {needs_approval} after approval, {unprotected} unprotected",
+        "{} on {}: {protected} protected,{unverified_text} {needs_approval} after approval, {unprotected} unprotected",
         counted(
             protected + unverified + needs_approval + unprotected,
             "instance"

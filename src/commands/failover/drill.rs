@@ -18,10 +18,10 @@ use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::text::{harmless, printable};
 use crate::storage::journal::{Entry, Journal, JournalError};
 
-/// The pause between two requests for the checks' result, and between two reads of the journal.
+/// Interval for polling the result of the checks and the journal.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the checks may take.
+/// Timeout for the checks that precede a drill.
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(110);
 
 /// The arguments of `compute-ha drill`.
@@ -55,7 +55,7 @@ pub struct DrillArgs {
     format: Format,
 }
 
-/// How far a drill came.
+/// The result of the checks and, if the drill started, its incident and timeline.
 struct Outcome {
     report: DrillReport,
     run: Option<(Incident, Vec<Entry>)>,
@@ -187,7 +187,7 @@ async fn confirm(report: &DrillReport) -> Result<(), Failure> {
         "\n{}\nType the host's name to start: ",
         page.finish()
     ))?;
-    // A blocking task of the runtime would keep the program from ending until a line arrives.
+    // Read on a plain thread: a Tokio blocking task would delay process exit until a line is entered.
     let (sender, line) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
     let typed = tokio::select! {
@@ -200,7 +200,7 @@ async fn confirm(report: &DrillReport) -> Result<(), Failure> {
     }
 }
 
-/// Shows the incident's journal until it is closed. A database outage only delays this.
+/// Prints the incident's timeline until the incident is closed. Retries during a database outage.
 async fn follow(
     journal: &Journal,
     id: u64,
@@ -213,7 +213,7 @@ async fn follow(
     }
     let (mut shown, mut is_failing) = (0, false);
     loop {
-        // The incident first, so that the timeline of a closed one is complete.
+        // Read the incident first, so that the timeline of a closed incident is complete.
         let read = async {
             Ok::<_, JournalError>((journal.incident(id).await?, journal.timeline(id).await?))
         };
@@ -252,7 +252,7 @@ fn render_entries<'a>(incident: &Incident, entries: impl Iterator<Item = &'a Ent
 }
 
 impl Outcome {
-    /// Why the drill did not pass.
+    /// Returns why the drill failed, or `None` if it passed.
     fn problem(&self) -> Option<String> {
         let Some((incident, _)) = &self.run else {
             return (!self.report.has_passed())

@@ -38,9 +38,10 @@ struct Explanation {
 /// Where an assessment comes from.
 enum Source {
     Leader,
-    /// The journal, because the leader is unavailable for this reason.
+    /// The journal, because the leader is unavailable. Holds the reason.
     Fallback(String),
-    /// The journal at a past time, when the host had this incident. Its record describes today, so it is not shown.
+    /// The journal at a past time, with the ID of the host's incident at that time. The incident record holds only its
+    /// current state, so it is not shown.
     Past(Option<u64>),
 }
 
@@ -105,7 +106,8 @@ async fn past(journal: &Journal, host: String, at: &str) -> Result<(HostReport, 
     Ok((report, Source::Past(incident)))
 }
 
-/// Timelines show whole seconds, so a time copied from one has to include the entries of that second.
+/// Rounds a whole second up to its last microsecond. Timelines show whole seconds, so a time copied from one must
+/// include the entries of that second.
 fn end_of_second(time: UtcTime) -> UtcTime {
     match time.unix_micros() {
         micros if micros % 1_000_000 == 0 => UtcTime::from_unix_micros(micros + 999_999),

@@ -11,7 +11,8 @@ use crate::decider::{Fence, FencedBy, Incident, Instance, InstanceState, Phase};
 use crate::model::UtcTime;
 use crate::status::text::printable;
 
-/// The JSON of the commands. Unlike the stored record, it has stable field names and readable times.
+/// Converts an incident to the commands' JSON output. Unlike the stored record, it has stable field names and readable
+/// times.
 pub(super) fn to_json(incident: &Incident) -> Value {
     let approval = incident.approval.as_ref().map(|it| {
         json!({"by": it.by, "reason": it.reason, "at": Value::from(it.at), "until": Value::from(it.until)})
@@ -58,7 +59,7 @@ fn instance_json((id, instance): (&String, &Instance)) -> Value {
     })
 }
 
-/// Adds what has happened and what the incident needs, in a few lines.
+/// Adds a short summary of the incident's progress and of the operator actions that it needs.
 pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     let Incident { id, failed_at, .. } = *incident;
     let mut state = incident.state().to_owned();
@@ -108,7 +109,7 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     }
 }
 
-/// Whether the host was fenced or, in `observe` mode, would have been.
+/// Describes whether the host was fenced or, in `observe` mode, would have been.
 fn fence_text(incident: &Incident) -> Option<String> {
     let after = |at| between(incident.failed_at, at);
     if let Some(at) = incident.fenced_at {

@@ -11,7 +11,7 @@ use crate::program::{ConfigArgs, DaemonError};
 use crate::status::text::printable;
 use crate::storage::journal::{DeciderStatus, Entry, IncidentFilter, Journal, RunningDecider};
 
-/// The most closed incidents in a list. The list says when it leaves older ones out.
+/// Maximum number of closed incidents listed. The output notes when older ones are omitted.
 const CLOSED_MAX: u16 = 1000;
 
 /// The arguments of `compute-ha incidents`.

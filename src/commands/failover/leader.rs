@@ -8,13 +8,13 @@ use crate::log::Chain;
 use crate::program::signals::End;
 use crate::storage::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
 
-/// The pause between two reads of the answer.
+/// Interval for polling the leader's response.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a withdrawal is retried while the database is unavailable.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Why there is no answer.
+/// Why the leader did not respond.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoAnswer {
     #[error("no decider is running")]
@@ -58,7 +58,7 @@ pub(super) async fn send(
     })
 }
 
-/// Ignores errors, since the withdrawal reports one that lasts.
+/// Polls until a response arrives. Database errors are ignored, since the withdrawal reports a persistent one.
 async fn poll(journal: &Journal, ticket: Ticket) -> Response {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -48,13 +48,13 @@ fn run<T>(
     })
 }
 
-/// The agent's name for a host, given any spelling of it.
+/// Resolves any spelling of a host name to the name that its agent reports.
 async fn resolve(journal: &Journal, name: &str) -> Result<String, Failure> {
     let hosts = journal.hosts().await?;
     resolve_among(hosts.iter().map(String::as_str), name, "unknown host")
 }
 
-/// The one of `hosts` that `name` refers to. `unknown` begins the error if there is none.
+/// Resolves `name` among `hosts`. If nothing matches, the error message starts with `unknown`.
 fn resolve_among<'h>(
     hosts: impl Iterator<Item = &'h str> + Clone,
     name: &str,

@@ -15,7 +15,7 @@ use crate::program::{ConfigArgs, DaemonError};
 use crate::status::text::{harmless, printable};
 use crate::storage::journal::{IncidentFilter, Journal};
 
-/// The longest approval, in hours, so that a forgotten one cannot permit a fence days later.
+/// Maximum validity of an approval, in hours, so that a forgotten one cannot permit a fence days later.
 const APPROVAL_HOURS_MAX: u32 = 24;
 
 /// The options of a command whose reason is optional.
@@ -92,9 +92,9 @@ pub struct ConfirmIdentityArgs {
     options: Options,
 }
 
-/// What a command did.
+/// The result of a command.
 struct Outcome {
-    /// None if there was nothing to do.
+    /// The executed order, or `None` if there was nothing to do.
     order: Option<Order>,
     /// One line for each host concerned.
     message: String,
@@ -118,7 +118,7 @@ pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonErro
             });
         }
         let order = Order::Approve { incidents, until };
-        carry_out(settings, journal, args.options.reason(), order).await
+        execute(settings, journal, args.options.reason(), order).await
     };
     run(config, "approval", command, printer(args.options.format))
 }
@@ -159,7 +159,7 @@ pub fn confirm_identity(
     let command = async |settings: &Settings, journal: &Journal| {
         let host = resolve(journal, &args.host).await?;
         let order = Order::ConfirmIdentity { host };
-        carry_out(settings, journal, args.options.reason(), order).await
+        execute(settings, journal, args.options.reason(), order).await
     };
     run(config, &what, command, printer(args.options.format))
 }
@@ -178,12 +178,12 @@ fn run_order(
     format: Format,
 ) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
-        carry_out(settings, journal, reason, order).await
+        execute(settings, journal, reason, order).await
     };
     run(config, what, command, printer(format))
 }
 
-async fn carry_out(
+async fn execute(
     settings: &Settings,
     journal: &Journal,
     reason: &str,
@@ -229,7 +229,7 @@ async fn awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
     Ok(incidents.iter().map(|incident| incident.id).collect())
 }
 
-/// Logs and prints an outcome.
+/// Returns a function that logs and prints an outcome.
 fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), DaemonError> {
     move |settings, outcome| {
         if outcome.order.is_some() {

@@ -5,13 +5,13 @@
 use crate::model::UtcTime;
 use crate::status::text::{age, columns, harmless, pad_right, wrap};
 
-/// The fewest columns for text beside a label, however narrow the terminal is.
+/// Minimum width of the text beside a label, however narrow the terminal is.
 const TEXT_COLUMNS_MIN: usize = 20;
 
-/// A no-break space.
-const TIE: char = '\u{a0}';
+/// A no-break space, which prevents wrapping inside a command.
+const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Text under construction. Everything that is added loses its control characters.
+/// A builder for terminal output. Control characters in all added text are replaced.
 pub(super) struct Page {
     text: String,
     width: usize,
@@ -45,8 +45,8 @@ impl Page {
         let mut margin = pad_right(&harmless(label), indent);
         let indent = columns(&margin);
         let width = self.width.saturating_sub(indent).max(TEXT_COLUMNS_MIN);
-        for line in wrap(&tie_commands(&harmless(text)), width) {
-            self.text += (margin + &line.replace(TIE, " ")).trim_end();
+        for line in wrap(&make_commands_unbreakable(&harmless(text)), width) {
+            self.text += (margin + &line.replace(NO_BREAK_SPACE, " ")).trim_end();
             self.text.push('\n');
             margin = " ".repeat(indent);
         }
@@ -57,17 +57,17 @@ impl Page {
     }
 }
 
-/// `2026-03-01 02:00:00 UTC`.
+/// Formats a time as `2026-03-01 02:00:00 UTC`.
 pub(super) fn utc(time: UtcTime) -> String {
     format!("{} UTC", time.to_second_text())
 }
 
-/// The time between two moments, such as `45 s`.
+/// Formats the interval between two times, such as `45 s`.
 pub(super) fn between(start: UtcTime, end: UtcTime) -> String {
     age(end.seconds_since(start).max(0.0))
 }
 
-/// A text with an optional explanation after a colon.
+/// Appends `detail` after a colon, unless it is empty.
 pub(super) fn with_detail(text: &str, detail: &str) -> String {
     match detail {
         "" => text.to_owned(),
@@ -76,12 +76,12 @@ pub(super) fn with_detail(text: &str, detail: &str) -> String {
 }
 
 /// Keeps each `compute-ha COMMAND ARGUMENT` on one line, so that it can be copied.
-fn tie_commands(text: &str) -> String {
-    let tied = |rest: &str| rest.replacen(' ', &TIE.to_string(), 1);
+fn make_commands_unbreakable(text: &str) -> String {
+    let tied = |rest: &str| rest.replacen(' ', &NO_BREAK_SPACE.to_string(), 1);
     let mut parts = text.split("compute-ha ");
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |text, rest| {
-        format!("{text}compute-ha{TIE}{}", tied(rest))
+        format!("{text}compute-ha{NO_BREAK_SPACE}{}", tied(rest))
     })
 }
 

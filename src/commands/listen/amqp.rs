@@ -4,18 +4,18 @@ use futures_util::StreamExt;
 use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 
-use super::{END_NOTICED, Listener};
+use super::{Listener, STOP_CHECK_INTERVAL};
 use crate::broker::{Broker, BrokerError, Link, Queue};
 use crate::clock;
 use crate::config::Settings;
 use crate::program::{DaemonError, files};
 use crate::wire::{Via, envelope};
 
-/// The most bodies that wait in the broker for a listener that is slow; then the oldest goes. It is a look,
-/// and not a receiver.
-const WAITING_MAX: i32 = 10_000;
+/// Maximum number of messages that the broker queues for a slow listener. Beyond it the oldest is dropped, which is
+/// acceptable for a diagnostic tool.
+const QUEUE_LENGTH_MAX: i32 = 10_000;
 
-/// Shows what comes until it is enough.
+/// Prints messages from the topic until the listener is done.
 pub(super) async fn listen(
     settings: &Settings,
     topic: &str,
@@ -26,7 +26,7 @@ pub(super) async fn listen(
     let name = format!("listen on {}", settings.host);
     let broker = Broker::new(files::usable_broker(settings)?, name);
     let link = connect(&broker, settings).await.map_err(failed)?;
-    let queue = own_queue(settings, topic);
+    let queue = temporary_queue(settings, topic);
     let name = queue.name.clone();
     let declared = link.declare(&settings.broker.declared, &[queue]).await;
     declared.map_err(failed)?;
@@ -38,8 +38,8 @@ pub(super) async fn listen(
     let consuming = link.consume(&name, 0, options).await;
     let (_channel, mut consumer) = consuming.map_err(failed)?;
     listener.ready(&format!("{topic}.sample at {}", link.member()));
-    while !listener.is_over() {
-        let Ok(next) = tokio::time::timeout(END_NOTICED, consumer.next()).await else {
+    while !listener.is_done() {
+        let Ok(next) = tokio::time::timeout(STOP_CHECK_INTERVAL, consumer.next()).await else {
             continue;
         };
         let delivery = match next {
@@ -56,17 +56,17 @@ pub(super) async fn listen(
         match envelope::open(&delivery.data) {
             Ok(opened) => {
                 for message in opened.messages() {
-                    listener.hear(message, via, link.member())?;
+                    listener.handle_message(message, via, link.member())?;
                 }
             }
-            Err(refusal) => listener.hear::<String>(Err(refusal), via, link.member())?,
+            Err(refusal) => listener.handle_message::<String>(Err(refusal), via, link.member())?,
         }
     }
     link.close().await;
     Ok(())
 }
 
-/// To the first member that lets us in; the last one's words if none does.
+/// Connects to the first cluster member that accepts the connection. If none does, returns the last error.
 async fn connect(broker: &Broker, settings: &Settings) -> Result<Link, BrokerError> {
     let mut last = broker.connect().await;
     for _ in settings.broker.members.iter().skip(1) {
@@ -78,10 +78,10 @@ async fn connect(broker: &Broker, settings: &Settings) -> Result<Link, BrokerErr
     last
 }
 
-/// A queue that is for this connection alone and goes with it, with a name that nobody else has.
-fn own_queue(settings: &Settings, topic: &str) -> Queue {
+/// Defines an exclusive, auto-deleted queue with a unique name.
+fn temporary_queue(settings: &Settings, topic: &str) -> Queue {
     let mut arguments = FieldTable::default();
-    arguments.insert("x-max-length".into(), AMQPValue::LongInt(WAITING_MAX));
+    arguments.insert("x-max-length".into(), AMQPValue::LongInt(QUEUE_LENGTH_MAX));
     let options = QueueDeclareOptions {
         exclusive: true,
         auto_delete: true,

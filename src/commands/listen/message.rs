@@ -11,28 +11,28 @@ use crate::model::{Evidence, Proof, Received, UtcTime, Value};
 use crate::status::text::printable;
 use crate::wire::{Frame, Refusal, Verifier, Via, accept, entry};
 
-/// A message, or what couldn't be read as one.
+/// A received message with its verification result, or the reason why it could not be decoded.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct InspectedMessage {
-    /// When it came, by our clock.
+    /// Time of receipt, by the local clock.
     #[serde(serialize_with = "crate::model::as_text")]
     at: UtcTime,
-    /// Whom it came from.
+    /// The sender's address, or the broker member that delivered the message.
     from: String,
-    /// `ok`, or the label of a refusal.
+    /// `ok`, or the label of the rejection reason.
     verdict: &'static str,
-    /// The refusal in words.
+    /// Description of the rejection reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
-    /// What the message says. Where the verdict isn't `ok`, anybody may have written it.
+    /// The message content. It is unauthenticated unless the verdict is `ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     says: Option<Claims>,
-    /// How its origin is proven, and whether it speaks of now; of a message that is ok.
+    /// How the message was authenticated and whether it is live. Set only if the verdict is `ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     evidence: Option<Evidence>,
 }
 
-/// The part of a message that a person looks for.
+/// The message fields that are shown to the operator.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct Claims {
     observer: Option<String>,
@@ -44,21 +44,21 @@ struct Claims {
     unit: Option<String>,
     resource_id: Option<String>,
     timestamp: Option<String>,
-    /// Its time before ours, in seconds.
+    /// Time of receipt minus the message's timestamp, in seconds.
     age_seconds: Option<f64>,
     message_id: Option<String>,
 }
 
-/// How many messages were heard of each verdict.
+/// The number of received messages per verdict.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Tally(BTreeMap<&'static str, u64>);
 
-/// The verdict on a message that may be believed.
+/// The verdict for an accepted message.
 const OK: &str = "ok";
 
 impl InspectedMessage {
-    /// Judges one message as the collector would.
-    pub(super) fn judge<K: AsRef<str> + Clone>(
+    /// Verifies one message as the collector would.
+    pub(super) fn verify<K: AsRef<str> + Clone>(
         message: Result<Vec<(K, Value)>, Refusal>,
         (verifier, via): (&Verifier, Via<'_>),
         from: &str,
@@ -155,7 +155,7 @@ impl Claims {
 }
 
 impl fmt::Display for InspectedMessage {
-    /// One line for people; what comes from the network can't obey a terminal.
+    /// Formats one human-readable line. Control characters from the network are replaced to protect the terminal.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.at, self.verdict)?;
         if let Some(why) = &self.why {
@@ -197,17 +197,17 @@ fn shown(value: Option<impl ToString>) -> String {
 }
 
 impl Tally {
-    /// One more.
+    /// Counts one message.
     pub(super) fn add(&mut self, message: &InspectedMessage) {
         *self.0.entry(message.verdict).or_default() += 1;
     }
 
-    /// How many messages were heard.
+    /// Returns the number of received messages.
     pub(super) fn all(&self) -> u64 {
         self.0.values().sum()
     }
 
-    /// How many of them were refused.
+    /// Returns the number of rejected messages.
     pub(super) fn refused(&self) -> u64 {
         self.all() - self.0.get(OK).copied().unwrap_or(0)
     }
@@ -258,16 +258,16 @@ mod tests {
         )
     }
 
-    fn heard(datagram: &[u8]) -> InspectedMessage {
+    fn inspect_datagram(datagram: &[u8]) -> InspectedMessage {
         let message = msgpack::messages(datagram).remove(0);
         let verifier = Verifier::new(Secret::new("right"));
         let now = UtcTime::from_unix_micros(NOW);
-        InspectedMessage::judge(message, (&verifier, Via::Anywhere), "192.0.2.1:5", now)
+        InspectedMessage::verify(message, (&verifier, Via::Anywhere), "192.0.2.1:5", now)
     }
 
     #[test]
-    fn a_message_says_who_what_and_how_old_and_a_forged_one_that_anybody_may_have_said_it() {
-        let good = heard(&datagram("n", "right"));
+    fn messages_are_formatted_and_forged_ones_marked_unverified() {
+        let good = inspect_datagram(&datagram("n", "right"));
         assert_eq!(
             good.to_string(),
             "2016-05-04T03:02:03.000000 ok n 7/9 m=0.5 W of r, 2.000 s old, via udp://h:1 from \
@@ -277,11 +277,11 @@ mod tests {
         assert_eq!(json["says"]["epoch"], 7);
         assert_eq!(json["evidence"]["proof"], "shared_secret");
         assert_eq!(json["evidence"]["standing"], "live");
-        let forged = heard(&datagram("n\u{1b}[2J", "wrong"));
+        let forged = inspect_datagram(&datagram("n\u{1b}[2J", "wrong"));
         let line = forged.to_string();
         assert!(line.contains("bad_signature: the message's signature is invalid: check that sender and collector have the same telemetry_secret; unverified content: n\u{fffd}[2J 7/9"), "{line}");
         assert!(forged.evidence.is_none());
-        let noise = heard(&[0xc1]);
+        let noise = inspect_datagram(&[0xc1]);
         assert!(noise.to_string().ends_with("from 192.0.2.1:5"), "{noise}");
         let mut tally = Tally::default();
         for one in [&good, &good, &forged, &noise] {

@@ -16,10 +16,10 @@ use crate::model::Value;
 use crate::program::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
 use crate::wire::{KeyOwners, Policy, Refusal, Verifier, Via};
 
-/// How long an end may go unnoticed where nothing comes.
-const END_NOTICED: Duration = Duration::from_millis(100);
+/// Interval at which an idle listener checks whether it should stop.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What to listen to.
+/// The arguments of `compute-ha listen`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ListenArgs {
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub struct ListenArgs {
     format: Format,
 }
 
-/// Where messages come from.
+/// The transport to listen on.
 #[derive(Debug, Clone, clap::Args)]
 #[group(required = true, multiple = false)]
 struct Source {
@@ -47,7 +47,7 @@ struct Source {
     topic: Option<String>,
 }
 
-/// How to show it.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
     /// One line of text per message.
@@ -56,7 +56,7 @@ enum Format {
     Json,
 }
 
-/// Who shows what is heard, and knows when it is enough.
+/// Verifies, prints and counts received messages until a stop condition is met.
 struct Listener<'a> {
     args: &'a ListenArgs,
     verifier: Verifier,
@@ -64,7 +64,8 @@ struct Listener<'a> {
     stop: Stop,
 }
 
-/// Listens until it has heard enough: 0 if it heard something and a collector would take all of it.
+/// Listens until `--count` or `--seconds` is reached or a signal arrives. Succeeds only if at least one message arrived
+/// and a collector would accept them all.
 pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     let Loaded {
         settings, texts, ..
@@ -75,10 +76,10 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
     let stop = signals::stop_at_end(&runtime)?;
     if let Some(seconds) = listen.seconds {
-        let over = stop.clone();
+        let timer_stop = stop.clone();
         runtime.spawn(async move {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
-            over.stop();
+            timer_stop.stop();
         });
     }
     let secondary = RotationSettings::from_draft(&texts).secondary_secret;
@@ -97,7 +98,8 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     listener.conclude()
 }
 
-/// Takes what a collector with these settings would. Without its keys nobody can say whether a proof by one is right.
+/// Builds a verifier that accepts what a collector with these settings would. It loads the collector's host keys,
+/// without which a host key MAC cannot be verified.
 fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
     let mut policy = Policy::default();
     if let Some(path) = &settings.collector.trust.host_keys_file {
@@ -113,44 +115,50 @@ fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
 }
 
 impl Listener<'_> {
-    /// Says that messages are taken from now on.
+    /// Reports on stderr that the listener is ready to receive.
     fn ready(&self, place: &str) {
         output::complain(format_args!("listening on {place}"));
     }
 
-    /// Judges a message and shows it.
-    fn hear<K: AsRef<str> + Clone>(
+    /// Verifies a message and prints it.
+    fn handle_message<K: AsRef<str> + Clone>(
         &mut self,
         message: Result<Vec<(K, Value)>, Refusal>,
         via: Via<'_>,
         from: &str,
     ) -> Result<(), DaemonError> {
-        let heard = InspectedMessage::judge(message, (&self.verifier, via), from, clock::utc());
-        self.print(&heard)
+        let inspected =
+            InspectedMessage::verify(message, (&self.verifier, via), from, clock::utc());
+        self.print(&inspected)
     }
 
     /// Prints each reading of a compact frame.
-    fn hear_frame(&mut self, datagram: &[u8], via: Via<'_>, from: &str) -> Result<(), DaemonError> {
+    fn handle_frame(
+        &mut self,
+        datagram: &[u8],
+        via: Via<'_>,
+        from: &str,
+    ) -> Result<(), DaemonError> {
         let all = InspectedMessage::of_frame(datagram, (&self.verifier, via), from, clock::utc());
-        all.iter().try_for_each(|heard| self.print(heard))
+        all.iter().try_for_each(|inspected| self.print(inspected))
     }
 
-    fn print(&mut self, heard: &InspectedMessage) -> Result<(), DaemonError> {
-        self.tally.add(heard);
+    fn print(&mut self, inspected: &InspectedMessage) -> Result<(), DaemonError> {
+        self.tally.add(inspected);
         match self.args.format {
-            Format::Text => output::say!("{heard}"),
+            Format::Text => output::say!("{inspected}"),
             Format::Json => {
-                let line = serde_json::to_string(heard)
+                let line = serde_json::to_string(inspected)
                     .map_err(|error| DaemonError::failed("writing JSON", error))?;
                 output::say!("{line}")
             }
         }
     }
 
-    /// Whether enough was heard, or somebody says so.
-    fn is_over(&self) -> bool {
-        let is_enough = |count| self.tally.all() >= count;
-        self.stop.is_set() || self.args.count.is_some_and(is_enough)
+    /// Whether `--count` or `--seconds` is reached, or a signal has arrived.
+    fn is_done(&self) -> bool {
+        let is_reached = |count| self.tally.all() >= count;
+        self.stop.is_set() || self.args.count.is_some_and(is_reached)
     }
 
     fn conclude(self) -> Result<(), DaemonError> {

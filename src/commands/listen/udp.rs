@@ -3,14 +3,14 @@
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 
-use super::{END_NOTICED, Listener};
+use super::{Listener, STOP_CHECK_INTERVAL};
 use crate::program::DaemonError;
 use crate::wire::{Via, is_frame, msgpack};
 
-/// The largest datagram there is.
+/// Receive buffer size, large enough for any UDP datagram.
 const DATAGRAM_MAX: usize = 65_536;
 
-/// Shows what comes until it is enough.
+/// Prints the messages received on `address` until the listener is done.
 pub(super) fn listen(address: SocketAddr, listener: &mut Listener<'_>) -> Result<(), DaemonError> {
     let failed = |error: io::Error| {
         let hint = match error.kind() {
@@ -22,16 +22,18 @@ pub(super) fn listen(address: SocketAddr, listener: &mut Listener<'_>) -> Result
         DaemonError::failed(format!("listening on {address}"), format!("{error}{hint}"))
     };
     let socket = UdpSocket::bind(address).map_err(failed)?;
-    socket.set_read_timeout(Some(END_NOTICED)).map_err(failed)?;
+    socket
+        .set_read_timeout(Some(STOP_CHECK_INTERVAL))
+        .map_err(failed)?;
     let local = socket.local_addr().map_err(failed)?;
     listener.ready(&format!("udp {local}"));
-    // Behind an address for all of ours, nobody says here to which of them a datagram came.
+    // On a wildcard address, the datagram's destination address is unknown, so the path is not checked.
     let via = match local.ip().is_unspecified() {
         true => Via::Anywhere,
         false => Via::Udp(local),
     };
     let mut buffer = vec![0; DATAGRAM_MAX];
-    while !listener.is_over() {
+    while !listener.is_done() {
         let (length, from) = match socket.recv_from(&mut buffer) {
             Ok(received) => received,
             Err(error) => match error.kind() {
@@ -42,11 +44,11 @@ pub(super) fn listen(address: SocketAddr, listener: &mut Listener<'_>) -> Result
         let from = from.to_string();
         let datagram = buffer.get(..length).unwrap_or_default();
         if is_frame(datagram) {
-            listener.hear_frame(datagram, via, &from)?;
+            listener.handle_frame(datagram, via, &from)?;
             continue;
         }
         for message in msgpack::messages(datagram) {
-            listener.hear(message, via, &from)?;
+            listener.handle_message(message, via, &from)?;
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use super::manifest::{HostState, Manifest};
 use crate::model::meters;
 use crate::storage::{Database, SMALL_FLEET, StoreError};
 
-/// How many samples are read at once.
+/// Number of samples read per query.
 const PAGE: usize = 10_000;
 
 /// Each host's samples: the time in Unix microseconds, and the value.
@@ -36,16 +36,16 @@ pub(super) async fn read(database: &Database, manifest: &Manifest) -> Result<Sam
     }
 }
 
-/// What is wrong with one host's samples in a fleet of `hosts`, given `[database] history_interval`.
+/// Returns the first discrepancy in one host's history, given the fleet size `hosts` and `[database] history_interval`.
 pub(super) fn difference(
-    told: &HostState,
+    reported: &HostState,
     samples: &mut [(i64, Option<f64>)],
     interval: Duration,
     hosts: usize,
 ) -> Option<String> {
-    let sent = told.sent?;
+    let sent = reported.sent?;
     samples.sort_by_key(|(at, _)| *at);
-    let expected = |at: i64| f64::from(told.storage == 1 || at < told.since);
+    let expected = |at: i64| f64::from(reported.storage == 1 || at < reported.since);
     if let Some((at, _)) = samples.iter().find(|(at, it)| *it != Some(expected(*at))) {
         return Some(format!(
             "history has a sample that is not {}",
@@ -55,12 +55,12 @@ pub(super) fn difference(
     if !samples.is_sorted_by(|a, b| a.0 < b.0) {
         return Some("history has a sample twice".to_owned());
     }
-    // The first samples of a large fleet are spread over time.
+    // In a large fleet, the collector staggers the hosts' first samples.
     let may_begin_late = hosts > SMALL_FLEET && !interval.is_zero();
     if samples.is_empty() && !may_begin_late {
         return Some("history has no sample".to_owned());
     }
-    // Any reading of an interval can be its sample.
+    // Any reading within an interval can become its sample, so two samples can be two intervals apart.
     let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
     let gap_max = sent.gap_max.saturating_add(interval.saturating_mul(2));
     let start = (!may_begin_late).then_some(sent.first_at);
@@ -77,9 +77,9 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    /// A host that reported every second from 0 to 100 s, and lost its storage at 50 s.
+    /// Checks samples against a host that reported every second from 0 to 100 s and lost its storage at 50 s.
     fn check(seconds: &[(i64, u8)], hosts: usize) -> Option<String> {
-        let told = HostState {
+        let reported = HostState {
             since: 50 * SECOND,
             sent: Some(SentTimes {
                 first_at: 0,
@@ -90,7 +90,7 @@ mod tests {
         };
         let samples = seconds.iter();
         let mut samples = Vec::from_iter(samples.map(|(at, it)| (at * SECOND, Some((*it).into()))));
-        difference(&told, &mut samples, Duration::from_secs(20), hosts)
+        difference(&reported, &mut samples, Duration::from_secs(20), hosts)
     }
 
     #[test]

@@ -23,22 +23,23 @@ use crate::program::{ConfigArgs, DaemonError, Stop, output};
 use crate::publisher::queue::Batch;
 use crate::wire::Signing;
 
-/// The most hosts that one run simulates.
+/// Maximum number of simulated hosts.
 const HOSTS_MAX: u32 = 100_000;
-/// How often instances are told of, unless hosts are to say less often anything at all: as the shipped pipeline does.
+/// Instance polling interval, as in the shipped pipeline. A longer `--interval` takes precedence.
 const INSTANCES_EVERY: Duration = Duration::from_secs(30);
-/// How long a sleep is worth it: hosts whose round begins within it go together.
-const SLOT: Duration = Duration::from_millis(2);
-/// How often a terminal is told how far it is.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// Of how many rounds a host on a bad network loses one.
+/// Minimum sleep. Hosts whose poll is due within it are sent without sleeping.
+const SLEEP_MIN: Duration = Duration::from_millis(2);
+/// Interval between progress updates on a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A lossy host loses one in this many polling rounds.
 const LOSS_EVERY: u32 = 3;
-/// How far a wrong clock is off, in microseconds: within the default of `clock_tolerance`.
+/// Clock offset of a skewed host, in microseconds. It is within the default `clock_tolerance`.
 const SKEW_MICROS: i64 = 120_000_000;
-/// After how long a collector has to know of a second agent. Before, it may take the first one's readings for late ones.
-const DOUBLE_KNOWN_AFTER: Duration = Duration::from_millis(2500);
+/// Time after which the collector must have detected a second agent. Until then, it may treat the first agent's
+/// readings as late arrivals.
+const DUPLICATE_DETECTION_TIME: Duration = Duration::from_millis(2500);
 
-/// A fleet, and what befalls it.
+/// The arguments of `compute-ha simulate-fleet`: the fleet's size and the faults to inject.
 #[derive(Debug, Clone, clap::Args)]
 pub struct FleetArgs {
     /// Number of hosts, named simulated-00001 and so on
@@ -90,7 +91,7 @@ pub struct FleetArgs {
 }
 
 impl FleetArgs {
-    /// How many hosts each fault befalls, in the order of their names.
+    /// Returns the number of hosts per fault. Faults are assigned in this order to the hosts sorted by name.
     fn faults(&self) -> [(u32, Fault); 6] {
         [
             (self.cut, Fault::Cut),
@@ -103,7 +104,7 @@ impl FleetArgs {
     }
 }
 
-/// What befalls a host.
+/// The fault injected into a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     None,
@@ -115,45 +116,44 @@ enum Fault {
     Skewed,
 }
 
-/// A host that there isn't.
+/// The state of one simulated host.
 struct SimulatedHost {
     name: String,
     address: Ipv4Addr,
     fault: Fault,
-    /// How far its clock is ahead, in microseconds.
+    /// Clock offset in microseconds; positive if the clock is ahead.
     skew: i64,
-    /// How long after the first host it starts.
+    /// Start time relative to the first host.
     start_delay: Duration,
     emitter: Emitter,
-    /// The second agent of its name.
-    rival: Option<Emitter>,
+    /// A second agent that uses the same host name.
+    second_agent: Option<Emitter>,
     signing: Signing,
-    told: HostState,
-    /// Its last health frame, while it has no fault.
+    reported: HostState,
+    /// Template of the host's health frame, used only while it has no fault.
     template: Option<FrameTemplate>,
 }
 
-/// The address before that of the first host: a collector gives each address its share.
+/// Base of the hosts' source addresses. Each host has its own, because the collector queues fairly per address.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 0);
-/// How many hosts share a cluster.
+/// Number of hosts per cluster.
 const CLUSTER_HOSTS: u32 = 40;
 
-/// Simulates the fleet, or verifies what came of an earlier run. Fails if readings couldn't be sent, and if the database
-/// shows something else.
+/// Simulates the fleet or, with `--verify`, checks the result of an earlier run. Fails if readings could not be sent or
+/// the database differs from the manifest.
 pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     if let Some(file) = &fleet.verify {
         return super::run(args, async |settings| verify::verify(settings, file).await);
     }
-    let befallen: u64 = fleet
+    let faulty: u64 = fleet
         .faults()
         .iter()
         .map(|(hosts, _)| u64::from(*hosts))
         .sum();
-    if befallen > fleet.hosts.into() {
+    if faulty > fleet.hosts.into() {
         let what = format!("simulating {} hosts", fleet.hosts);
-        let why = format!(
-            "{befallen} faults requested, but each host can have only one; increase --hosts"
-        );
+        let why =
+            format!("{faulty} faults requested, but each host can have only one; increase --hosts");
         return Err(DaemonError::failed(what, why));
     }
     let publishers = (fleet.publisher.as_slice(), crate::pipeline::COMPACT);
@@ -161,9 +161,9 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
         let mut hosts = hosts(fleet, signing);
         let (sent, late) = send_all(fleet, &mut hosts, sending, stop);
         if let Some(file) = &fleet.manifest {
-            let heard = hosts.iter().filter(|host| host.told.seq > 0);
-            let told = heard.map(|host| (host.name.clone(), host.told));
-            manifest::write(file, &told.collect())?;
+            let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
+            let reported = reporting.map(|host| (host.name.clone(), host.reported));
+            manifest::write(file, &reported.collect())?;
         }
         let what = format!(
             "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
@@ -177,8 +177,8 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     })
 }
 
-/// The hosts in the order in which they send. As in a real fleet that is not the order of their names: else a batch would find
-/// all its rows in a few pages, and a database would seem faster than it is.
+/// Creates the hosts in sending order. As in a real fleet, this is not name order; otherwise a batch's rows would share
+/// a few database pages and the database would appear faster than it is.
 fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
     let faults = fleet.faults().into_iter();
@@ -196,59 +196,59 @@ fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
             emitter: Emitter::new(&name, epoch, metadata([("cluster", cluster.into())])),
             signing: signing.clone().ready_for(&name),
             start_delay: fleet.ramp.unwrap_or_default() * (number - 1) / fleet.hosts,
-            rival: None,
+            second_agent: None,
             template: None,
             address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
             fault,
             skew,
             name,
-            told: HostState {
+            reported: HostState {
                 is_double: Some(false),
                 ..HostState::default()
             },
         }
     };
     let mut hosts: Vec<SimulatedHost> = (1..=fleet.hosts).map(host).collect();
-    hosts.sort_by_cached_key(|host| scattered(&host.name, 0));
+    hosts.sort_by_cached_key(|host| stable_hash(&host.name, 0));
     hosts
 }
 
-/// Bits that look like chance, and are the same in each run.
-fn scattered(host: &str, number: u32) -> u128 {
+/// Returns a deterministic pseudo-random value for a host and a number.
+fn stable_hash(host: &str, number: u32) -> u128 {
     let sum = Sha256::new_with_prefix(host).chain_update(number.to_be_bytes());
     u128::from_be_bytes(sum.finalize().first_chunk().copied().unwrap_or_default())
 }
 
-/// Sends each host's rounds at their time, and returns what was sent and how late the latest round began.
+/// Sends each host's polls on schedule. Returns the send statistics and the maximum delay of a poll.
 fn send_all(
     fleet: &FleetArgs,
     hosts: &mut [SimulatedHost],
     mut sending: Sending,
     stop: &Stop,
 ) -> (Sent, Duration) {
-    let begun = clock::now();
-    let middle = begun + fleet.length / 2;
-    let apart = fleet.interval / fleet.hosts;
+    let started = clock::now();
+    let middle = started + fleet.length / 2;
+    let spacing = fleet.interval / fleet.hosts;
     let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
-    let (mut late, mut told) = (Duration::ZERO, begun);
+    let (mut late, mut last_progress) = (Duration::ZERO, started);
     'all: for round in 0_u32.. {
-        let round_at = begun + fleet.interval * round;
-        if round_at >= begun + fleet.length {
+        let round_at = started + fleet.interval * round;
+        if round_at >= started + fleet.length {
             break;
         }
         for (number, host) in (0..).zip(&mut *hosts) {
-            let due = round_at + apart * number;
+            let due = round_at + spacing * number;
             let now = clock::now();
-            if now + SLOT < due && stop.wait_until(due) || stop.is_set() {
+            if now + SLEEP_MIN < due && stop.wait_until(due) || stop.is_set() {
                 break 'all;
             }
             late = late.max(now.saturating_duration_since(due));
             let has_failed = due >= middle;
-            let begins_at = begun + host.start_delay;
+            let begins_at = started + host.start_delay;
             if due < begins_at || (has_failed && host.fault == Fault::Silent) {
                 continue;
             }
-            // Instances of the fleet are spread over the rounds, as agents do that began at different times.
+            // Stagger the instance polls across rounds, like agents that started at different times.
             let has_instances = (round + number) % instances_every == 0;
             if has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0 {
                 host.health(fleet, has_failed, drop);
@@ -259,13 +259,13 @@ fn send_all(
             host.send_health(fleet, has_failed, &mut sending, stop);
             if has_instances {
                 sending.send(&host.instance_poll(fleet), stop);
-                host.told.instances = Some(fleet.instances);
+                host.reported.instances = Some(fleet.instances);
             }
         }
         let now = clock::now();
-        if now - told >= PROGRESS_EVERY {
-            told = now;
-            let seconds = (now - begun).as_secs();
+        if now - last_progress >= PROGRESS_INTERVAL {
+            last_progress = now;
+            let seconds = (now - started).as_secs();
             output::progress(&format!("{seconds} of {} s", fleet.length.as_secs()));
         }
     }
@@ -273,13 +273,13 @@ fn send_all(
     (sending.finish(), late)
 }
 
-/// How many rounds there are in so long a time, at least one.
+/// Returns the number of polling rounds in the period `every`, at least one.
 fn rounds_between(every: Duration, interval: Duration) -> u32 {
     let rounds = every.as_millis() / interval.as_millis().max(1);
     u32::try_from(rounds).unwrap_or(u32::MAX).max(1)
 }
 
-/// Takes a poll's samples at this time.
+/// Produces one poll's samples for a given time.
 type Pollster<'p> = &'p dyn Fn(UtcTime) -> Vec<Sample>;
 
 impl SimulatedHost {
@@ -294,12 +294,12 @@ impl SimulatedHost {
         if let Some((frame, seq)) =
             template.and_then(|it| it.next(&self.emitter, &self.signing, now))
         {
-            self.told.seq = seq;
-            self.told.sent = Some(SentTimes::with(self.told.sent, now.unix_micros()));
+            self.reported.seq = seq;
+            self.reported.sent = Some(SentTimes::with(self.reported.sent, now.unix_micros()));
             return sending.send_frame(frame);
         }
         let mut polls = Vec::new();
-        self.told = self.health(fleet, has_failed, |poll| polls.push(poll));
+        self.reported = self.health(fleet, has_failed, |poll| polls.push(poll));
         sending.send_together(&polls, stop);
         if self.fault == Fault::None {
             let frame = sending.single_frame(&polls);
@@ -307,7 +307,7 @@ impl SimulatedHost {
         }
     }
 
-    /// The time by its own clock.
+    /// Returns the time by the host's own, possibly skewed, clock.
     fn now(&self) -> UtcTime {
         UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew)
     }
@@ -323,29 +323,30 @@ impl SimulatedHost {
         self.emit(interval, self.instances(fleet, self.now()))
     }
 
-    /// Makes the polls of one interval, each pollster's by itself as an agent does. Returns what
-    /// the database has to show if they arrive.
+    /// Emits one interval's polls, one batch per pollster as an agent does. Returns the expected database state if they
+    /// arrive.
     fn health(
         &mut self,
         fleet: &FleetArgs,
         has_failed: bool,
         mut send: impl FnMut(Batch),
     ) -> HostState {
-        let mut told = self.told;
+        let mut reported = self.reported;
         if has_failed && self.fault == Fault::Restart {
             self.fault = Fault::None;
             self.emitter.begin(clock::utc().unix_millis());
         }
         if has_failed && self.fault == Fault::Double {
             let begin = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
-            let rival = self.rival.get_or_insert_with(begin);
+            let second_agent = self.second_agent.get_or_insert_with(begin);
             let now = clock::utc();
             let beat = Sample::of_host(meters::HEARTBEAT, 0, &self.name, now);
-            rival.emit(fleet.interval, vec![beat], |readings| {
+            second_agent.emit(fleet.interval, vec![beat], |readings| {
                 send(readings.into());
             });
-            let lived = Duration::from_millis(now.unix_millis().saturating_sub(rival.epoch()));
-            told.is_double = (lived > DOUBLE_KNOWN_AFTER).then_some(true);
+            let uptime =
+                Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()));
+            reported.is_double = (uptime > DUPLICATE_DETECTION_TIME).then_some(true);
         }
         let is_up = !(has_failed && self.fault == Fault::Cut);
         let host = self.name.as_str();
@@ -356,20 +357,20 @@ impl SimulatedHost {
             &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now),
         ];
         for (pollster, poll) in pollsters.iter().enumerate() {
-            // No two pollsters poll at the same moment.
+            // Each pollster gets its own timestamp.
             let now = self.now();
             let batch = self.emit(fleet.interval, poll(now));
             if let (0, Some(first)) = (pollster, batch.first()) {
                 let storage = i64::from(is_up);
-                if told.storage != storage || told.since == 0 {
-                    (told.storage, told.since) = (storage, now.unix_micros() - self.skew);
+                if reported.storage != storage || reported.since == 0 {
+                    (reported.storage, reported.since) = (storage, now.unix_micros() - self.skew);
                 }
-                (told.epoch, told.seq) = (first.identity.epoch, first.identity.seq);
-                told.sent = Some(SentTimes::with(told.sent, now.unix_micros()));
+                (reported.epoch, reported.seq) = (first.identity.epoch, first.identity.seq);
+                reported.sent = Some(SentTimes::with(reported.sent, now.unix_micros()));
             }
             send(batch);
         }
-        told
+        reported
     }
 
     fn storage(&self, fleet: &FleetArgs, is_up: bool, now: UtcTime) -> Vec<Sample> {
@@ -405,7 +406,7 @@ impl SimulatedHost {
     fn instances(&self, fleet: &FleetArgs, now: UtcTime) -> Vec<Sample> {
         let host = self.name.as_str();
         let instance = |instance: u32| {
-            let id = uuid(scattered(host, instance), 8);
+            let id = uuid(stable_hash(host, instance), 8);
             let about = metadata([
                 ("host", host.into()),
                 (

@@ -19,12 +19,12 @@ enum Reported {
 
 pub(super) struct FrameTemplate {
     frame: Box<[u8]>,
-    /// Each reading, with the microseconds by which it follows the first.
+    /// Each reading, with its offset from the first in microseconds.
     readings: Box<[(Reported, i64)]>,
 }
 
 impl FrameTemplate {
-    /// `frame` holds the readings of `polls`, in their order.
+    /// Creates a template from `frame`, which holds the readings of `polls` in order.
     pub(super) fn new(frame: Datagram, polls: &[Batch]) -> Self {
         let samples = polls
             .iter()
@@ -45,7 +45,7 @@ impl FrameTemplate {
         }
     }
 
-    /// The frame of polls that begin `now`, and its first sequence number.
+    /// Returns the frame for polls that start at `now`, and its first sequence number.
     pub(super) fn next(
         &self,
         emitter: &Emitter,

@@ -5,23 +5,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::history;
-use super::manifest::{Manifest, difference, shown};
-use crate::commands::ask;
+use super::manifest::{Manifest, difference, stored};
+use crate::commands::with_database;
 use crate::config::Settings;
 use crate::program::{DaemonError, output};
 use crate::storage::Database;
 
-/// How often, a second apart, the database is looked at again that doesn't show everything.
-const LOOKS_AGAIN: usize = 2;
+/// Number of retries, one second apart, while the database differs from the manifest.
+const RETRIES: usize = 2;
 
-/// Says of how many hosts the database shows what they said.
+/// Compares the database with the manifest and prints up to 20 differences.
 pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), DaemonError> {
     let failed = |error| DaemonError::failed(format!("reading {}", file.display()), error);
     let text = fs::read_to_string(file).map_err(failed)?;
     let manifest: Manifest = serde_json::from_str(&text).map_err(|error| failed(error.into()))?;
     let mut wrong = differences(settings, &manifest).await?;
-    // What was sent just now may be on its way.
-    for _ in 0..LOOKS_AGAIN {
+    // The last readings may still be in transit.
+    for _ in 0..RETRIES {
         if wrong.is_empty() {
             break;
         }
@@ -44,22 +44,22 @@ pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), Daemo
     }
 }
 
-/// What the database shows otherwise than hosts said it, by name. It is asked host by host: all of a large fleet at once takes
-/// gigabytes.
+/// Lists the hosts whose stored state differs from the manifest, sorted by name. Hosts are queried one at a time,
+/// because a large fleet's state takes gigabytes.
 async fn differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<String>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
-    ask("reading the database", database, async |database| {
+    with_database("reading the database", database, async |database| {
         let mut wrong = Vec::new();
         let mut samples = history::read(database, manifest).await?;
         let interval = settings
             .database
             .history()
             .interval(database.is_taken_over().await?);
-        for (host, told) in manifest {
-            let shown = shown(&database.states_of(host).await?);
-            let difference = difference(*told, shown.as_ref()).or_else(|| {
+        for (host, reported) in manifest {
+            let stored = stored(&database.states_of(host).await?);
+            let difference = difference(*reported, stored.as_ref()).or_else(|| {
                 let mut samples = samples.remove(host).unwrap_or_default();
-                history::difference(told, &mut samples, interval, manifest.len())
+                history::difference(reported, &mut samples, interval, manifest.len())
             });
             wrong.extend(difference.map(|difference| format!("{host}: {difference}")));
         }

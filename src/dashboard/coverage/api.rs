@@ -14,15 +14,15 @@ use crate::dashboard::failover::api::Time;
 use crate::dashboard::snapshot::SnapshotCache;
 use crate::decider::coverage::{Counts, Finding, InstanceRow, Summary, UNCHECKED};
 
-/// What would become of each instance if its host failed.
+/// Whether each instance would be recovered if its host failed.
 #[derive(Debug, Serialize, ToSchema)]
 struct CoverageReport<'a> {
     /// When the leader last tried to make a report; null if it never has.
     attempted_at: Option<Time>,
-    /// Why that failed. The summary and the hosts are then those of an earlier attempt.
+    /// The error of that attempt, if it failed. The summary and the hosts then come from an earlier attempt.
     error: Option<&'a str>,
     summary: Option<CoverageSummary<'a>>,
-    /// What could prevent a recovery but is not checked.
+    /// Conditions that could prevent a recovery but are not checked.
     unchecked: Vec<String>,
     /// The matching hosts, sorted by name.
     hosts: Vec<HostCoverage<'a>>,
@@ -31,7 +31,7 @@ struct CoverageReport<'a> {
 /// The totals of a report, regardless of filters.
 #[derive(Debug, Serialize, ToSchema)]
 struct CoverageSummary<'a> {
-    /// The time of its evidence.
+    /// When the report's input was collected.
     at: Time,
     hosts: ProtectionCounts,
     instances: ProtectionCounts,
@@ -41,7 +41,7 @@ struct CoverageSummary<'a> {
     findings: Vec<CoverageFinding<'a>>,
 }
 
-/// How many hosts or instances have each protection.
+/// The number of hosts or instances at each protection level.
 #[derive(Debug, Serialize, ToSchema)]
 struct ProtectionCounts {
     protected: usize,
@@ -60,7 +60,7 @@ struct HostCoverage<'a> {
     mode: &'a str,
     /// For an instance without findings of its own: `protected`, `unverified`, `needs_approval` or `unprotected`.
     protection: &'a str,
-    /// They apply to all its instances.
+    /// The host's findings, which apply to all its instances.
     findings: Vec<CoverageFinding<'a>>,
     /// Its matching instances, the least protected first.
     instances: Vec<InstanceCoverage<'a>>,
@@ -82,10 +82,10 @@ struct InstanceCoverage<'a> {
 struct CoverageFinding<'a> {
     /// A stable code, such as `local_disk`.
     reason: &'a str,
-    /// The best protection that it leaves; `protected` marks a warning.
+    /// The best protection level possible with this finding; `protected` marks a warning.
     effect: &'a str,
     message: &'a str,
-    /// What to do.
+    /// How to fix it.
     remedy: &'a str,
 }
 

@@ -1,4 +1,5 @@
-//! Caches the published coverage report. Its rows take megabytes in a large cloud, so they are read only when it or an incident changes.
+//! Caches the published coverage report. Its rows take megabytes in a large cloud, so they are read only when the
+//! report or an incident changes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,21 +13,21 @@ use crate::decider::coverage::{
 };
 use crate::storage::journal::Journal;
 
-/// How often the database is asked for a newer report while there are clients.
+/// Interval for checking the database for a newer report while there are clients.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The published report.
 #[derive(Debug, Default)]
 pub(super) struct Report {
-    /// None if no leader has attempted one.
+    /// The latest attempt to produce a report, or `None` if no leader has made one.
     pub(super) latest: Option<Latest>,
     /// Sorted by name.
     pub(super) hosts: Vec<HostRow>,
-    /// What was published, and the open incidents with their states.
+    /// The cache key: the published attempt, and the IDs and states of the open incidents.
     basis: (Option<Latest>, Vec<(u64, &'static str)>),
 }
 
-/// The latest report, and when to look for a newer one.
+/// The latest report, and when to check for a newer one.
 #[derive(Debug, Default)]
 pub(in crate::dashboard) struct CoverageCache(Mutex<(Arc<Report>, Option<Instant>)>);
 

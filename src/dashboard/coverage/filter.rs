@@ -19,11 +19,11 @@ pub(in crate::dashboard) struct CoverageFilter {
     pub(super) reason: String,
 }
 
-/// A host that matches or has instances that do, with those instances.
+/// A host that matches or has matching instances, together with those instances.
 pub(super) type Match<'r> = (&'r HostRow, Vec<&'r InstanceRow>);
 
 impl CoverageFilter {
-    /// The matches in the order of `hosts`, or which parameter is invalid.
+    /// Returns the matches in the order of `hosts`, or an error that names the invalid parameter.
     pub(super) fn apply<'r>(&self, hosts: &'r [HostRow]) -> Result<Vec<Match<'r>>, String> {
         let expected = "protected, unverified, needs_approval or unprotected";
         let protections = Protection::ALL.map(|it| (it.as_str(), it));

@@ -12,12 +12,12 @@ use super::filter::{CoverageFilter, Match};
 use crate::dashboard::context::Context;
 use crate::dashboard::failover::{Failover, decider_status};
 use crate::dashboard::fleet::choice;
-use crate::dashboard::layout::{self, escaped, lasting, natural_key, table};
+use crate::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
 use crate::decider::coverage::{Counts, Finding, HostRow, Protection, Reason, Summary, UNCHECKED};
 use crate::status::i18n::tr;
 use crate::status::text::{harmless, printable};
 
-/// The most hosts, and the most instances, in their tables; filters lead to the others.
+/// Maximum number of rows in the host table and in the instance table. Filters give access to the rest.
 const LISTED_MAX: usize = 200;
 
 pub(super) fn page(
@@ -31,7 +31,7 @@ pub(super) fn page(
         (decider_status(cx, failover))
         (notices(cx, report))
         @if let Some(summary) = report.summary() {
-            p { (cx.text("coverage-age")) " " (lasting(failover.now, Some(failover.now.seconds_since(summary.at)))) }
+            p { (cx.text("coverage-age")) " " (live_duration(failover.now, Some(failover.now.seconds_since(summary.at)))) }
             (counts(cx, summary.instances))
             (gaps(cx, &report.hosts))
             (form(cx, filter))
@@ -63,7 +63,7 @@ fn share(cx: Context, key: &str, counts: Counts) -> String {
     tr!(cx.language, key, count = counts.protected, total = total)
 }
 
-/// What concerns the whole report.
+/// Renders the errors and findings that apply to the whole report.
 fn notices(cx: Context, report: &Report) -> Markup {
     let findings = report.summary().map_or(&[][..], |it| &it.findings);
     html! {
@@ -90,7 +90,7 @@ fn counts(cx: Context, counts: Counts) -> Markup {
     }
 }
 
-/// One row for each reason that occurs, however large the cloud is.
+/// Renders one row per reason, so that the table's size does not grow with the cloud.
 fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
     let mut totals: BTreeMap<Reason, (usize, usize)> = BTreeMap::new();
     let mut examples: BTreeMap<Reason, &Finding> = BTreeMap::new();
@@ -177,7 +177,7 @@ fn hosts(cx: Context, matches: &[Match<'_>]) -> Markup {
     table(cx, &caption, &columns, &rows)
 }
 
-/// The matching instances; without a filter, only those whose host's row does not explain them.
+/// Renders the matching instances. Without a filter, lists only instances that have findings of their own.
 fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Markup {
     let is_filtered = *filter != CoverageFilter::default();
     let mut instances = Vec::new();
@@ -228,7 +228,7 @@ fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Mar
 
 /// A link to this page for one host. A host without an agent has no page of its own.
 fn host_filter(host: &str) -> Markup {
-    html! { a href=(format!("?name={}", escaped(host))) translate="no" { (printable(host)) } }
+    html! { a href=(format!("?name={}", url_encode(host))) translate="no" { (printable(host)) } }
 }
 
 fn findings(findings: &[Finding]) -> Markup {

@@ -37,7 +37,7 @@ struct DeciderList<'a> {
     now: Time,
     /// Whether a decider has ever used this database.
     has_run: bool,
-    /// The leader comes first.
+    /// The deciders, with the leader first.
     deciders: Vec<DeciderView<'a>>,
 }
 
@@ -60,11 +60,12 @@ struct DeciderStatusView<'a> {
     cluster_modes: BTreeMap<String, String>,
     /// Whether its stop file exists.
     is_stopped: bool,
-    /// The facts that it has no source for.
+    /// Inputs for which the decider has no data source.
     missing: Vec<String>,
     /// How many hosts the leader does not fence because no witness reaches their storage either.
     hosts_in_shared_outage: usize,
-    /// What would stop a failover now, with a description for each code. Only the leader knows.
+    /// Conditions that would currently block a failover, with a description for each code. Only the leader reports
+    /// them.
     blockers: BTreeMap<&'a str, &'a str>,
 }
 
@@ -102,12 +103,12 @@ struct IncidentSummary<'a> {
     /// When the host was healthy again without a fence.
     returned_at: Option<Time>,
     closed_at: Option<Time>,
-    /// How it ended; null while it is open.
+    /// How the incident ended; null while it is open.
     outcome: Option<&'a str>,
     approval: Option<ApprovalView<'a>>,
-    /// What only an operator can resolve; empty once it is closed.
+    /// Issues that only an operator can resolve; empty once the incident is closed.
     needs: Vec<NeedView<'a>>,
-    /// The alternatives that an operator has now.
+    /// The commands that an operator can currently choose between.
     commands: Vec<OperatorCommand>,
     /// The number of instances in each state, once the evacuation is planned.
     instance_counts: BTreeMap<&'static str, usize>,
@@ -122,7 +123,7 @@ struct ApprovalView<'a> {
     until: Time,
 }
 
-/// Something that only an operator can resolve.
+/// An issue that only an operator can resolve.
 #[derive(Debug, Serialize, ToSchema)]
 struct NeedView<'a> {
     /// The name of its runbook, such as `approval` or `fence_failed`.
@@ -138,7 +139,7 @@ struct IncidentDetails<'a> {
     assessment: Option<AssessmentView<'a>>,
     /// Sorted by name.
     instances: &'a [AffectedInstance],
-    /// The number of further instances, which a mass outage leaves out until the evacuation is planned.
+    /// The number of instances left out of the list. A mass outage omits them until the evacuation is planned.
     instances_omitted: usize,
     /// The journal's entries, oldest first.
     timeline: Vec<TimelineEntry<'a>>,
@@ -157,7 +158,7 @@ struct AssessmentView<'a> {
     /// Null unless the verdict is a failure.
     grace: Option<GraceView<'a>>,
     gates: Vec<GateView<'a>>,
-    /// The facts that the decider has no source for.
+    /// Inputs for which the decider has no data source.
     missing: Vec<String>,
 }
 
@@ -165,23 +166,23 @@ struct AssessmentView<'a> {
 #[derive(Debug, Serialize, ToSchema)]
 struct GraceView<'a> {
     seconds: u64,
-    /// At the time of the assessment, rounded up.
+    /// The time left at the moment of the assessment, rounded up.
     remaining_seconds: u64,
-    /// Why it differs from the configured period; empty if it does not.
+    /// Why the grace period differs from the configured one; empty if it does not.
     detail: &'a str,
 }
 
 /// One condition for fencing.
 #[derive(Debug, Serialize, ToSchema)]
 struct GateView<'a> {
-    /// Its name, such as `mass_failure`.
+    /// The gate's name, such as `mass_failure`.
     gate: &'a str,
     is_open: bool,
-    /// Its numbers.
+    /// The measured values and thresholds behind the gate's state.
     detail: &'a str,
     /// For a closed gate: `waiting`, `approval`, `operator` or `configuration`.
     opened_by: Option<&'a str>,
-    /// What would open it; empty if it is open.
+    /// How to open the gate; empty if it is open.
     remedy: &'a str,
 }
 
@@ -189,7 +190,7 @@ struct GateView<'a> {
 #[derive(Debug, Serialize, ToSchema)]
 struct TimelineEntry<'a> {
     at: Time,
-    /// Such as `opened`, `action`, `phase` or `instance`.
+    /// The entry's type, such as `opened`, `action`, `phase` or `instance`.
     kind: &'a str,
     message: &'a str,
 }

@@ -18,15 +18,15 @@ use crate::storage::journal::{
     DeciderStatus, Journal, JournalError, LEASE_DURATION, RunningDecider,
 };
 
-/// The pause between two reads.
+/// Minimum pause between two reads.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The pause is at least this many times as long as the read, so that a mass outage does not keep the database busy.
-const PAUSE_SHARE: u32 = 4;
-/// The pause while no decider has ever run, or after a failure, which costs a new connection.
+const PAUSE_FACTOR: u32 = 4;
+/// The pause while no decider has ever run, or after a failed read, since a retry needs a new connection.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// How long the fleet and host pages wait for the journal.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// For how long they then show the previous result.
+/// How long those pages may show an overdue result after that wait times out.
 const OVERDUE_MAX: Duration = Duration::from_secs(10);
 
 /// The decider's state at one moment.
@@ -35,11 +35,11 @@ pub(in crate::dashboard) struct Failover {
     pub(in crate::dashboard) now: UtcTime,
     /// Whether any decider has ever held the lease.
     pub(super) has_run: bool,
-    /// The leader comes first.
+    /// The running deciders, with the leader first.
     pub(super) deciders: Vec<RunningDecider>,
-    /// Those that need an operator come first, then the newest.
+    /// The open incidents: those that need an operator first, then newest first.
     pub(in crate::dashboard) open: Vec<Incident>,
-    /// Only those of a leader that is still publishing.
+    /// Live previews, only from a leader that is still publishing.
     previews: Vec<LivePreview>,
     last_entry: u64,
 }
@@ -51,15 +51,15 @@ pub(in crate::dashboard) type FailoverResult = Result<Arc<Failover>, Arc<str>>;
 #[derive(Debug, Clone)]
 pub(in crate::dashboard) struct Poll {
     result: FailoverResult,
-    /// Changes when open pages should be refreshed.
-    pub(in crate::dashboard) mark: u64,
+    /// A hash of the state. It changes when open pages should be refreshed.
+    pub(in crate::dashboard) fingerprint: u64,
     /// When the next read begins, if there are clients.
     next_at: Instant,
 }
 
 /// The latest [`Failover`].
 pub(in crate::dashboard) struct FailoverCache {
-    /// An error if the database's URL is invalid.
+    /// The journal, or an error if the database URL is invalid.
     journal: Result<Journal, Arc<str>>,
     newest: watch::Sender<Option<Poll>>,
     wanted: Notify,
@@ -86,9 +86,9 @@ impl FailoverCache {
                 Ok(failover) if failover.has_run => PAUSE_MIN,
                 _ => IDLE_PAUSE,
             };
-            let next_at = clock::now() + pause.max((clock::now() - began) * PAUSE_SHARE);
+            let next_at = clock::now() + pause.max((clock::now() - began) * PAUSE_FACTOR);
             self.newest.send_replace(Some(Poll {
-                mark: result.as_ref().map_or(0, |failover| failover.mark()),
+                fingerprint: result.as_ref().map_or(0, |failover| failover.fingerprint()),
                 result,
                 next_at,
             }));
@@ -96,7 +96,7 @@ impl FailoverCache {
         }
     }
 
-    /// The latest state if it is recent, or else the next one.
+    /// Returns the latest state if it is recent, or else waits for the next poll.
     pub(in crate::dashboard) async fn latest(&self) -> FailoverResult {
         let mut newest = self.newest.subscribe();
         let known = newest.borrow_and_update().clone();
@@ -110,8 +110,8 @@ impl FailoverCache {
         poll.map_or_else(|| Err("the server is shutting down".into()), |it| it.result)
     }
 
-    /// The same for a page that is useful without it.
-    pub(in crate::dashboard) async fn soon(&self) -> FailoverResult {
+    /// Like [`Self::latest`], but waits at most `WAIT_MAX`. For pages that are useful without the decider's state.
+    pub(in crate::dashboard) async fn latest_or_fallback(&self) -> FailoverResult {
         if let Ok(latest) = tokio::time::timeout(WAIT_MAX, self.latest()).await {
             return latest;
         }
@@ -123,7 +123,7 @@ impl FailoverCache {
         )
     }
 
-    /// Every poll from now on, for as long as the receiver is kept.
+    /// Subscribes to all further polls. Polling continues as long as the receiver exists.
     pub(in crate::dashboard) fn follow(&self) -> watch::Receiver<Option<Poll>> {
         self.wanted.notify_one();
         self.newest.subscribe()
@@ -182,7 +182,7 @@ impl Failover {
         previews.find(|it| is_pending && it.preview.incident == incident.id)
     }
 
-    fn mark(&self) -> u64 {
+    fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         let previews = live::outline(self.previews.iter().map(|it| &it.preview));
         (self.has_run, self.last_entry, &self.open, previews).hash(&mut hasher);
@@ -196,7 +196,7 @@ impl Failover {
     }
 }
 
-/// A journal's answer. A database without the decider's tables counts as one with empty tables.
+/// Converts a journal result, treating a database without the decider's tables as one with empty tables.
 pub(in crate::dashboard) fn or_empty<T: Default>(
     result: Result<T, JournalError>,
 ) -> Result<T, Arc<str>> {

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::decider::{Cause, Incident, InstanceState, NeedCode, Phase};
 use crate::status::text::is_unprintable;
 
-/// The most instances that get a command of their own.
+/// Maximum number of instances that get their own inspection command.
 const INSPECTED_MAX: usize = 5;
 
 /// A command that an operator may run.
@@ -18,7 +18,7 @@ pub(super) struct OperatorCommand {
     pub(super) purpose: &'static str,
     /// The command line, quoted for a shell.
     pub(super) command: String,
-    /// The message that explains it.
+    /// The translation key of the command's explanation.
     #[serde(skip)]
     pub(super) key: &'static str,
 }
@@ -77,13 +77,13 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
     commands
 }
 
-/// A last positional argument, which must not be taken for an option.
+/// Quotes a final positional argument, with `--` before it if it looks like an option.
 fn operand(text: &str) -> String {
     let separator = if text.starts_with('-') { "-- " } else { "" };
     format!("{separator}{}", quote(text))
 }
 
-/// One shell word. Characters that a page or terminal would not show as they are become `$'\xNN'` escapes.
+/// Quotes text as one shell word. Unprintable characters become `$'\xNN'` escapes.
 fn quote(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-:@/".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {

@@ -14,10 +14,10 @@ use crate::model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, pars
 use crate::status::identity::ambiguous_words;
 use crate::storage::journal::{Entry, IncidentFilter};
 
-/// The most closed incidents in a list; the newest are kept.
+/// Maximum number of closed incidents in a list. The newest are kept.
 const CLOSED_MAX: u16 = 200;
 
-/// How long an incident waits for the fleet's snapshot, from which it may take its instances.
+/// How long an incident request waits for the fleet snapshot, its fallback source of instances.
 const FLEET_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The states of an instance before its evacuation is planned.
@@ -44,12 +44,13 @@ pub(super) struct Listing {
     pub(super) is_truncated: bool,
 }
 
-/// Everything about one incident.
+/// All the data shown for one incident.
 #[derive(Debug)]
 pub(super) struct Details {
     pub(super) failover: Arc<Failover>,
     pub(super) incident: Incident,
-    /// The current assessment while a fence is pending, or else the journalled one that decided it.
+    /// The current assessment while a fence is pending, or else the journalled assessment behind the latest fence
+    /// decision.
     pub(super) assessment: Option<(UtcTime, Assessment)>,
     pub(super) instances: Vec<AffectedInstance>,
     pub(super) instances_omitted: usize,
@@ -66,18 +67,18 @@ pub(super) struct AffectedInstance {
     /// `planned`, `requested`, `moving`, `moved`, `recovered`, `no_capacity`, `refused`, `unanswered`, `failed`,
     /// `ineligible`, `disk_replaced`, `opted_out` or `deleted`.
     pub(super) state: &'static str,
-    /// When it entered that state; null before the evacuation.
+    /// When the instance entered its state; null before the evacuation.
     #[serde(serialize_with = "as_text")]
     #[schema(value_type = Option<String>)]
     pub(super) since: Option<UtcTime>,
-    /// Its new host's name in Nova.
+    /// The name of the destination host in Nova.
     pub(super) destination: Option<String>,
-    /// Why it is in that state; may be empty.
+    /// The reason for the instance's state; may be empty.
     pub(super) detail: String,
 }
 
 impl IncidentQuery {
-    /// The selected incidents. The inner error describes an invalid parameter.
+    /// Reads the selected incidents. The inner error describes an invalid parameter.
     pub(super) async fn read(
         &self,
         cache: &SnapshotCache,
@@ -114,7 +115,7 @@ impl IncidentQuery {
     }
 }
 
-/// The agent's name for any spelling of a host's name.
+/// Resolves any spelling of a host name to the name that its agent reports.
 fn resolve<'h>(hosts: &'h [String], name: &'h str) -> Result<&'h str, String> {
     match HostNames::from_iter(hosts.iter().map(String::as_str)).resolve(name) {
         Resolved::Host(host) => Ok(host),
@@ -124,7 +125,7 @@ fn resolve<'h>(hosts: &'h [String], name: &'h str) -> Result<&'h str, String> {
 }
 
 impl Details {
-    /// None if there is no such incident.
+    /// Reads an incident's details. Returns `None` if the incident does not exist.
     pub(super) async fn read(
         cache: &SnapshotCache,
         failover: Arc<Failover>,
@@ -176,7 +177,8 @@ fn decided_at(timeline: &[Entry]) -> Option<UtcTime> {
     at
 }
 
-/// The evacuation's instances, or else the preview's, or else those that the host's agent last reported.
+/// Returns the evacuation's instances, falling back to the preview's and then to those that the host's agent last
+/// reported.
 async fn instances(
     cache: &SnapshotCache,
     incident: &Incident,
@@ -236,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gates_shown_are_those_that_decided_the_latest_fence() {
+    fn shown_gates_come_from_the_latest_fence_decision() {
         let steps = [
             ("opened", "failed_dead: silent", 0),
             ("action", "disabling the Nova service", 0),

@@ -11,17 +11,18 @@ use super::commands;
 use super::details::{AffectedInstance, Details, EVACUABLE, EXCLUDED, REPORTED};
 use super::summary::{badge, decider_status, elapsed, label, situation, title, tone};
 use crate::dashboard::context::Context;
-use crate::dashboard::layout::{self, host_link, moment, table, time_of_day};
+use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp};
 use crate::decider::{Assessment, EventKind, Incident, InstanceState, Phase};
 use crate::model::UtcTime;
 use crate::status::i18n::tr;
 use crate::status::text::{harmless, printable};
 use crate::storage::journal::Entry;
 
-/// The most instances in the table; the API has all.
+/// Maximum number of instances in the table. The API returns all of them.
 const INSTANCES_MAX: usize = 500;
 
-/// The most entries from each end of a timeline, which grows for as long as a fence is retried; the API has all.
+/// Maximum number of entries shown from each end of a timeline, which grows as long as a fence is retried. The API
+/// returns all of them.
 const ENTRIES_MAX: usize = 500;
 
 /// The lengths of a UUID, and of the part of it that the timeline shows.
@@ -53,7 +54,7 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
     layout::page_at(cx, failover.now, None, &title, &main)
 }
 
-/// The page for an ID that no incident has.
+/// Renders the page for an unknown incident ID.
 pub(super) fn unknown(cx: Context, failover: &Failover, id: &str) -> Markup {
     let title = tr!(cx.language, "incident-not-found", id = printable(id));
     let main = html! {
@@ -75,7 +76,7 @@ fn facts(cx: Context, details: &Details) -> Markup {
         ul .facts {
             li { (cx.text("incident-host")) " " (host_link(cx, &printable(&incident.host))) }
             @if !incident.cluster.is_empty() { li { (tr!(cx.language, "host-cluster", cluster = printable(&incident.cluster))) } }
-            li { (cx.text(of_start(incident, "incident-failed-at", "incident-started-at"))) " " (moment(incident.failed_at)) }
+            li { (cx.text(start_key(incident, "incident-failed-at", "incident-started-at"))) " " (timestamp(incident.failed_at)) }
             @if let Some(grace) = grace {
                 li {
                     (tr!(cx.language, "incident-grace", seconds = grace.seconds))
@@ -83,14 +84,14 @@ fn facts(cx: Context, details: &Details) -> Markup {
                 }
             }
             @if let Some(approval) = &incident.approval {
-                li { (tr!(cx.language, "incident-approved", user = printable(&approval.by))) " " (moment(approval.until)) }
+                li { (tr!(cx.language, "incident-approved", user = printable(&approval.by))) " " (timestamp(approval.until)) }
             }
         }
     }
 }
 
-/// Chooses the message about an incident's beginning. A drill begins without a failure.
-fn of_start(incident: &Incident, failure: &'static str, drill: &'static str) -> &'static str {
+/// Selects the message key for an incident's start. A drill starts without a failure.
+fn start_key(incident: &Incident, failure: &'static str, drill: &'static str) -> &'static str {
     if incident.drill.is_some() {
         drill
     } else {
@@ -98,7 +99,7 @@ fn of_start(incident: &Incident, failure: &'static str, drill: &'static str) -> 
     }
 }
 
-/// The steps from the failure to the end, each with its time once it is reached.
+/// Renders the steps from the failure to the closure, with the time of each completed step.
 fn milestones(cx: Context, incident: &Incident) -> Markup {
     let closed_at = incident.closed.as_ref().map(|closure| closure.at);
     let detected = ("step-detected", Some(incident.opened_at));
@@ -120,7 +121,7 @@ fn milestones(cx: Context, incident: &Incident) -> Markup {
     steps.retain(|(_, at)| at.is_some() || closed_at.is_none());
     html! {
         ol .steps aria-label=(cx.text("column-progress")) {
-            li .done { strong { (cx.text(of_start(incident, "step-failed", "step-drill"))) } (time_of_day(incident.failed_at)) }
+            li .done { strong { (cx.text(start_key(incident, "step-failed", "step-drill"))) } (time_of_day(incident.failed_at)) }
             @for (key, at) in steps {
                 li .done[at.is_some()] {
                     strong { (cx.text(key)) }
@@ -134,7 +135,7 @@ fn milestones(cx: Context, incident: &Incident) -> Markup {
     }
 }
 
-/// When the last instance was recovered, if all are that can be.
+/// Returns when the last instance was recovered, or `None` unless all evacuable instances are recovered.
 fn recovered_at(incident: &Incident) -> Option<UtcTime> {
     use InstanceState::{Deleted, Ineligible, OptedOut, Recovered};
     let instances = incident.instances.values();
@@ -143,7 +144,7 @@ fn recovered_at(incident: &Incident) -> Option<UtcTime> {
     times.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
-/// What the incident needs from an operator, and the commands for it.
+/// Renders the pending operator decisions and their commands.
 fn decisions(cx: Context, incident: &Incident) -> Markup {
     let commands = commands::pending(incident);
     html! {
@@ -254,7 +255,7 @@ fn timeline(cx: Context, details: &Details) -> Markup {
     };
     let entry_row = |entry: &Entry| row(entry.at, entry_class(entry), &message(incident, entry));
     let rows = html! {
-        (row(incident.failed_at, "major", &cx.text(of_start(incident, "incident-first-evidence", "incident-drill-ordered"))))
+        (row(incident.failed_at, "major", &cx.text(start_key(incident, "incident-first-evidence", "incident-drill-ordered"))))
         @for entry in first { (entry_row(entry)) }
         @if !omitted.is_empty() { tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } } }
         @for entry in last { (entry_row(entry)) }

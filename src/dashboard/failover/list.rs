@@ -8,12 +8,12 @@ use super::cache::Failover;
 use super::details::{IncidentQuery, Listing};
 use super::summary::{badge, cause, decider_status, elapsed, link, situation};
 use crate::dashboard::context::Context;
-use crate::dashboard::layout::{self, host_link, moment, table};
+use crate::dashboard::layout::{self, host_link, table, timestamp};
 use crate::decider::Incident;
 use crate::status::i18n::tr;
 use crate::status::text::{harmless, printable};
 
-/// The most open incidents in the table; the API has all.
+/// Maximum number of open incidents in the table. The API returns all of them.
 const OPEN_MAX: usize = 200;
 
 pub(super) fn page(
@@ -98,11 +98,11 @@ fn cells(cx: Context, incident: &Incident) -> Markup {
         td { (host_link(cx, &printable(&incident.host))) }
         td { (badge(cx, incident)) }
         td { (cause(cx, incident)) }
-        td { (moment(incident.failed_at)) }
+        td { (timestamp(incident.failed_at)) }
     }
 }
 
-/// Whether the host was fenced or would have been, and whether it came back by itself.
+/// Describes when the host was fenced or would have been, when it returned by itself, and when the incident was closed.
 fn outcome(cx: Context, incident: &Incident) -> String {
     let facts = [
         ("outcome-would-fence", incident.would_fence_at),

@@ -15,7 +15,7 @@ use crate::status::text::{age, harmless, printable};
 use crate::status::{HostView, Problem, stories};
 use crate::storage::journal::DeciderStatus;
 
-/// The most incidents on the fleet page; a link leads to the others.
+/// Maximum number of incidents on the fleet page. A link leads to the full list.
 const CARDS_MAX: usize = 5;
 
 /// The decider's status and the open incidents, of one host or of all, each with its symptoms among `problems`.
@@ -46,7 +46,7 @@ pub(in crate::dashboard) fn overview(
     }
 }
 
-/// The open incidents; none if they are unknown.
+/// Returns the open incidents, or none if the journal could not be read.
 pub(in crate::dashboard) fn open_incidents(failover: &FailoverResult) -> &[Incident] {
     failover.as_ref().map_or(&[], |failover| &failover.open)
 }
@@ -61,7 +61,7 @@ pub(in crate::dashboard) fn hosts_with_cards(
         .map(|it| it.host.as_str())
 }
 
-/// Whether something would stop a failover.
+/// Whether the leader reports a condition that would block a failover.
 pub(in crate::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
     let status = failover.as_ref().ok().and_then(|it| it.leader_status());
     status.is_some_and(|it| !it.blockers.is_empty())
@@ -75,7 +75,7 @@ pub(in crate::dashboard) fn incident_of<'a>(
     open_incidents(failover).iter().find(|it| it.host == host)
 }
 
-/// A host's state, and that of its open incident as a link.
+/// Renders badges for a host's state and, as a link, for its open incident.
 pub(in crate::dashboard) fn host_badges(
     cx: Context,
     failover: &FailoverResult,
@@ -92,7 +92,7 @@ pub(in crate::dashboard) fn host_badges(
     }
 }
 
-/// One line with the mode and the leader, or with why there is none.
+/// Renders the decider's mode and leader, or the reason why there is no leader.
 pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
     let Some(leader) = failover.leader() else {
         return match (failover.has_run, failover.deciders.is_empty()) {
@@ -116,7 +116,7 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
     }
 }
 
-/// The stop file is shown with the modes.
+/// Renders the conditions that block a failover, except the stop file, which is shown with the modes.
 fn blockers(cx: Context, status: &DeciderStatus) -> Markup {
     let blockers = status
         .blockers
@@ -178,7 +178,7 @@ pub(super) fn label(cx: Context, group: &str, code: &str) -> String {
     cx.language.code(group, code, code)
 }
 
-/// The class that colours an incident.
+/// Returns the CSS class that colours an incident.
 pub(super) fn tone(incident: &Incident) -> &'static str {
     match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
         (Some(Ending::Recovered), _) => "good",
@@ -210,7 +210,7 @@ pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
     }
 }
 
-/// When the grace period ends, while it runs.
+/// Returns the end of the grace period, or `None` if it is not running.
 pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
     let remaining = preview.assessment.grace.as_ref()?.remaining_seconds;
     let micros = i64::try_from(remaining).ok()?.checked_mul(1_000_000)?;
@@ -218,7 +218,7 @@ pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
     (remaining > 0).then(|| UtcTime::from_unix_micros(end))
 }
 
-/// One sentence on where the incident stands, with a bar while the grace period runs.
+/// Renders one sentence on the incident's progress, with a progress bar during the grace period.
 pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
     match incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
         true => before_fence(cx, failover, incident),
@@ -259,7 +259,7 @@ fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup
     }
 }
 
-/// Promises a fence only if nothing but time stands in its way.
+/// Selects the countdown's message key. It announces a fence only if every closed gate opens by waiting.
 fn countdown_key(assessment: &Assessment) -> &'static str {
     let mut openers = assessment.closed_gates().map(|gate| gate.opened_by);
     match assessment.mode {

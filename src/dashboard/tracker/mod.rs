@@ -20,11 +20,12 @@ use crate::storage::{ChangeFeed, Database, Roster, SIGN_MICROS_MAX, StoreError};
 /// Hosts per read transaction, which then takes about 50 ms and does not hold up SQLite's checkpoints.
 pub(super) const CHUNK_HOSTS: usize = 64;
 
-/// The pause between rosters grows with the fleet, which keeps their cost at about 2% of a core.
+/// The pause between reads of the roster (the list of agents) grows with the fleet, which keeps their cost at about 2%
+/// of a core.
 const ROSTER_PAUSE_PER_HOST: Duration = Duration::from_millis(5);
-/// The pause for up to 200 hosts: the shortest interval at which agents usually report.
+/// The roster pause for up to 200 hosts: the shortest interval at which agents usually report.
 const ROSTER_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause from 2,000 hosts on, which limits how old the times last seen on a page can be.
+/// The roster pause for 2,000 hosts or more. It bounds the staleness of the last-seen times on a page.
 const ROSTER_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long changes that are not urgent are collected before the status is rebuilt, which takes 20 µs per host.
@@ -38,7 +39,7 @@ pub(super) struct Overview {
     pub(super) contested: Contested,
 }
 
-/// What is known of the fleet. After an error it must be replaced by a new one.
+/// The incrementally updated state of the fleet. It must be recreated after an error.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
     feed: ChangeFeed,
@@ -47,7 +48,7 @@ pub(super) struct Tracker {
     silent_collectors: BTreeSet<String>,
     /// Whether changed hosts were read since the last overview.
     has_changes: bool,
-    /// None before the first step.
+    /// The times of the last step, roster read and rebuild. `None` before the first step.
     times: Option<Times>,
 }
 
@@ -59,7 +60,8 @@ struct Times {
 }
 
 impl Tracker {
-    /// Reads what has changed or is due at `now`. Returns a new overview unless the previous one is still good.
+    /// Reads the hosts that have changed or are due at `now`. Returns a new overview, or `None` if the previous one is
+    /// still valid.
     pub(super) async fn step(
         &mut self,
         database: &Database,
@@ -137,7 +139,7 @@ impl Tracker {
         Ok(is_urgent || is_roster_due || self.has_changes && has_waited)
     }
 
-    /// Requests the hosts that the roster shows to have changed.
+    /// Schedules a read of each host that has changed according to the roster.
     fn apply(&mut self, roster: Roster) {
         let mut changed = roster.expired;
         let mut unlisted: BTreeSet<&str> = self.schedule.hosts().collect();

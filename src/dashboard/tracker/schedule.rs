@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Every host is read again within this time, which catches whatever nothing else reveals, such as a renamed instance.
+/// Maximum time between two reads of a host. This catches changes that nothing else reveals, such as a renamed
+/// instance.
 pub(super) const REFRESH_PERIOD_MAX: Duration = Duration::from_secs(300);
 
 /// The rolling refresh reads at least this many rows per second, so a small fleet is read in full every second.
@@ -19,23 +20,23 @@ const UNSETTLED_ROWS_PER_SECOND: f64 = 500.0;
 /// The budget for urgent changes per second of pause between polls: at most 70% of a core.
 const URGENT_ROWS_PER_SECOND: f64 = 120_000.0;
 
-/// The same for each other priority: at most 30% of a core, so that a starting fleet leaves the CPU to the collector
-/// and an urgent change waits for little other work.
+/// The budget for each other priority: at most 30% of a core, so that a starting fleet leaves the CPU to the collector
+/// and urgent changes are delayed little.
 const OTHER_ROWS_PER_SECOND: f64 = 20_000.0;
 
-/// The size assumed for a host that was never read.
+/// The row count assumed for a host that was never read.
 const NEW_HOST_ROWS: usize = 60;
 
 /// Why a host must be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
-    /// No change is known.
+    /// A periodic refresh without a known change.
     Refresh,
     Changed,
     Urgent,
 }
 
-/// When each host was read, and which are waiting.
+/// Tracks when each host was last read and which hosts are waiting to be read.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     hosts: BTreeMap<String, LastRead>,
@@ -44,14 +45,14 @@ pub(super) struct Schedule {
     urgent: Budget,
     changed: Budget,
     refresh: Budget,
-    /// These two limit how many hosts become due for a refresh.
+    /// `rolling` and `unsettled` limit how many hosts become due for a refresh.
     rolling: Budget,
     unsettled: Budget,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct LastRead {
-    /// Its position in the order of all reads.
+    /// The sequence number of this read among all reads.
     number: u64,
     rows: usize,
 }
@@ -64,7 +65,7 @@ impl Schedule {
         }
     }
 
-    /// Records that a host was read. One without rows is forgotten.
+    /// Records that a host was read. A host without rows is removed.
     pub(super) fn record(&mut self, host: &str, rows: usize) {
         self.waiting.remove(host);
         self.reads += 1;
@@ -75,24 +76,27 @@ impl Schedule {
         };
     }
 
-    /// The hosts that were read, in order.
+    /// Returns the known hosts, sorted by name.
     pub(super) fn hosts(&self) -> impl ExactSizeIterator<Item = &str> {
         self.hosts.keys().map(String::as_str)
     }
 
-    /// The waiting hosts of this priority to read after a pause.
+    /// Returns the waiting hosts of this priority that fit the budget accrued during `pause`.
     pub(super) fn waiting(&mut self, priority: Priority, pause: Duration) -> BTreeSet<String> {
         let (budget, rate) = match priority {
             Priority::Urgent => (&mut self.urgent, URGENT_ROWS_PER_SECOND),
             Priority::Changed => (&mut self.changed, OTHER_ROWS_PER_SECOND),
             Priority::Refresh => (&mut self.refresh, OTHER_ROWS_PER_SECOND),
         };
-        let waiting = self.waiting.iter().filter(|(_, its)| **its == priority);
+        let waiting = self
+            .waiting
+            .iter()
+            .filter(|(_, requested)| **requested == priority);
         let waiting = waiting.map(|(host, _)| host.as_str());
         budget.spend(rate * pause.as_secs_f64(), waiting, &self.hosts)
     }
 
-    /// The hosts to read although no change is known, given the time since the previous call.
+    /// Returns the hosts that are due for a periodic refresh, given the time since the previous call.
     pub(super) fn due<'a>(
         &mut self,
         unsettled: impl Iterator<Item = &'a str>,
@@ -109,7 +113,7 @@ impl Schedule {
     }
 }
 
-/// The rows by which the previous choice exceeded its allowance. Unused allowance is not carried over.
+/// A row budget. An overrun is charged to the next call; unused allowance is not carried over.
 #[derive(Debug, Default)]
 struct Budget {
     debt: f64,
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_fleet_is_refreshed_every_second_and_a_large_one_within_the_period() {
+    fn refresh_covers_small_fleets_each_second_and_large_ones_each_period() {
         assert_eq!(fleet(50, 20).due(iter::empty(), SECOND).len(), 50);
         let (mut schedule, mut read) = (fleet(10_000, 60), BTreeSet::new());
         for _ in 0..REFRESH_PERIOD_MAX.as_secs() / 5 {

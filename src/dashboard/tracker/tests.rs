@@ -10,40 +10,42 @@ use crate::status::ProblemKind;
 
 const START: i64 = 1_800_000_000;
 
-struct Trial {
+struct Fixture {
     database: Database,
     sql: SqliteConnection,
     tracker: Tracker,
     status: Option<FleetStatus>,
     second: i64,
     seqs: BTreeMap<String, u64>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
-impl Trial {
-    /// Hosts `a`, `b` and `c`, each with one instance, which the tracker has loaded.
+impl Fixture {
+    /// Creates hosts `a`, `b` and `c` with one instance each, and lets the tracker load them.
     async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("fleet.sqlite").display().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("fleet.sqlite").display().to_string();
         let url = Secret::new(format!("sqlite:///{file}"));
         Database::dbsync(&url).await.unwrap();
-        let mut trial = Trial {
+        let mut fixture = Fixture {
             database: Database::open(&url).await.unwrap(),
             sql: SqliteConnection::connect(&file).await.unwrap(),
             tracker: Tracker::default(),
             status: None,
             second: 0,
             seqs: BTreeMap::new(),
-            _folder: folder,
+            _directory: directory,
         };
-        trial.wait(0).await;
+        fixture.wait(0).await;
         for host in ["a", "b", "c"] {
-            trial.report(host, "compute.heartbeat", host, 1.0).await;
-            trial.report(host, "storage_connectivity", host, 1.0).await;
-            (trial.report(host, "instance.state", &format!("on-{host}"), 1.0)).await;
+            fixture.report(host, "compute.heartbeat", host, 1.0).await;
+            fixture
+                .report(host, "storage_connectivity", host, 1.0)
+                .await;
+            (fixture.report(host, "instance.state", &format!("on-{host}"), 1.0)).await;
         }
-        assert_eq!(trial.step().await, []);
-        trial
+        assert_eq!(fixture.step().await, []);
+        fixture
     }
 
     async fn run(&mut self, text: &str) {
@@ -125,55 +127,65 @@ const STEP: Duration = Duration::from_millis(250);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_changed_hosts_are_read_and_the_status_equals_a_full_read() {
-    let mut trial = Trial::start().await;
-    trial.wait(1).await;
-    trial.report("b", "storage_connectivity", "b", 0.0).await;
-    trial.report("d", "storage_connectivity", "d", 1.0).await;
-    trial
+    let mut fixture = Fixture::start().await;
+    fixture.wait(1).await;
+    fixture.report("b", "storage_connectivity", "b", 0.0).await;
+    fixture.report("d", "storage_connectivity", "d", 1.0).await;
+    fixture
         .report("probe", "host.connectivity", "C.cloud", 1.0)
         .await;
-    assert_eq!(trial.step().await, [(ProblemKind::StorageLost, "b".into())]);
+    assert_eq!(
+        fixture.step().await,
+        [(ProblemKind::StorageLost, "b".into())]
+    );
 
     // Reading this row would fail.
     let damage = "UPDATE ha_state SET metadata = '?' WHERE observer = 'a'";
-    trial.run(damage).await;
-    trial.report("b", "storage_connectivity", "b", 1.0).await;
-    let later = trial.tracker.times.unwrap().stepped_at + STEP;
-    trial.tracker.times.as_mut().unwrap().listed_at = later;
-    let overview = trial.tracker.step(&trial.database, later).await.unwrap();
+    fixture.run(damage).await;
+    fixture.report("b", "storage_connectivity", "b", 1.0).await;
+    let later = fixture.tracker.times.unwrap().stepped_at + STEP;
+    fixture.tracker.times.as_mut().unwrap().listed_at = later;
+    let overview = fixture
+        .tracker
+        .step(&fixture.database, later)
+        .await
+        .unwrap();
     assert_eq!(overview.unwrap().status.problems, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_instance_on_two_hosts_is_found_although_only_one_of_them_changed() {
-    let mut trial = Trial::start().await;
-    trial.report("b", "instance.state", "on-a", 1.0).await;
-    trial.wait(5).await;
-    trial.report("a", "instance.state", "on-a", 1.0).await;
-    trial.report("a", "instance.state", "new-on-a", 1.0).await;
-    assert_eq!(trial.step().await, []);
-    assert!(trial.tracker.summary.unsettled().eq(["a", "b"]));
+async fn duplicate_instance_is_found_when_only_one_host_changed() {
+    let mut fixture = Fixture::start().await;
+    fixture.report("b", "instance.state", "on-a", 1.0).await;
+    fixture.wait(5).await;
+    fixture.report("a", "instance.state", "on-a", 1.0).await;
+    fixture.report("a", "instance.state", "new-on-a", 1.0).await;
+    assert_eq!(fixture.step().await, []);
+    assert!(fixture.tracker.summary.unsettled().eq(["a", "b"]));
 
-    trial.report("b", "instance.state", "on-a", 1.0).await;
-    trial.report("b", "instance.state", "new-on-b", 1.0).await;
+    fixture.report("b", "instance.state", "on-a", 1.0).await;
+    fixture.report("b", "instance.state", "new-on-b", 1.0).await;
     let twice = ["a", "b"].map(|host| (ProblemKind::InstanceTwice, host.to_owned()));
-    assert_eq!(trial.step().await, twice);
+    assert_eq!(fixture.step().await, twice);
 
-    trial.report("b", "instance.state", "on-a", 5.0).await;
-    assert_eq!(trial.step().await, []);
+    fixture.report("b", "instance.state", "on-a", 5.0).await;
+    assert_eq!(fixture.step().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silence_is_found_by_the_poll() {
-    let mut trial = Trial::start().await;
-    let (since, until) = (trial.now() - 40_000_000, trial.now() + 5_000_000);
+async fn silent_host_is_detected_by_the_change_poll() {
+    let mut fixture = Fixture::start().await;
+    let (since, until) = (fixture.now() - 40_000_000, fixture.now() + 5_000_000);
     let silence = format!(
         "UPDATE ha_observer SET received_at = {since} WHERE observer = 'c'; \
          INSERT INTO ha_liveness (observer, silent_since, silent_until) VALUES ('c', {since}, {until})"
     );
-    trial.run(&silence).await;
-    assert_eq!(trial.step().await, [(ProblemKind::HostSilent, "c".into())]);
-    let status = trial.status.unwrap();
+    fixture.run(&silence).await;
+    assert_eq!(
+        fixture.step().await,
+        [(ProblemKind::HostSilent, "c".into())]
+    );
+    let status = fixture.status.unwrap();
     assert_eq!(
         status.hosts[0].state(),
         Some(crate::status::HostState::Silent)
@@ -182,28 +194,33 @@ async fn silence_is_found_by_the_poll() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_readings_and_removed_hosts_are_found_by_the_roster() {
-    let mut trial = Trial::start().await;
+    let mut fixture = Fixture::start().await;
     for table in ["ha_state", "ha_path", "ha_round", "ha_observer"] {
-        (trial.run(&format!("DELETE FROM {table} WHERE observer = 'c'"))).await;
+        (fixture.run(&format!("DELETE FROM {table} WHERE observer = 'c'"))).await;
     }
-    assert_eq!(trial.step_with_roster().await, []);
-    trial.wait(31).await;
-    assert_eq!(trial.step_with_roster().await.len(), 2);
+    assert_eq!(fixture.step_with_roster().await, []);
+    fixture.wait(31).await;
+    assert_eq!(fixture.step_with_roster().await.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_last_seen_follows_the_roster() {
-    let mut trial = Trial::start().await;
-    trial.wait(7).await;
-    trial.report("a", "storage_connectivity", "a", 1.0).await;
-    let roster = trial.tracker.feed.roster(&trial.database).await.unwrap();
-    trial.tracker.apply(roster);
-    let status = trial
+async fn roster_updates_last_seen_times() {
+    let mut fixture = Fixture::start().await;
+    fixture.wait(7).await;
+    fixture.report("a", "storage_connectivity", "a", 1.0).await;
+    let roster = fixture
         .tracker
-        .overview(&trial.database)
+        .feed
+        .roster(&fixture.database)
+        .await
+        .unwrap();
+    fixture.tracker.apply(roster);
+    let status = fixture
+        .tracker
+        .overview(&fixture.database)
         .await
         .unwrap()
         .status;
-    let heard = Vec::from_iter(status.hosts.iter().map(|host| host.heard_seconds));
-    assert_eq!(heard, [Some(0.0), Some(7.0), Some(7.0)]);
+    let last_seen = Vec::from_iter(status.hosts.iter().map(|host| host.heard_seconds));
+    assert_eq!(last_seen, [Some(0.0), Some(7.0), Some(7.0)]);
 }

@@ -5,7 +5,7 @@ use crate::broker::Link;
 use crate::doctor::{Check, Finding, broker};
 use crate::status::text::counted;
 
-/// Looks at it.
+/// Runs the broker checks, if the collector consumes from RabbitMQ.
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let settings = &controller.settings;
     let topics = &settings.collector.topics;
@@ -18,7 +18,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         if let Some(link) = link {
             for topic in topics {
                 findings.push(broker::check_queue(&link, topic).await);
-                findings.push(put_aside(&link, topic).await);
+                findings.push(check_quarantine(&link, topic).await);
             }
             link.close().await;
         }
@@ -26,8 +26,8 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     })
 }
 
-/// Bodies that could not be read or verified.
-async fn put_aside(link: &Link, topic: &str) -> Finding {
+/// Checks a topic's quarantine queue, which holds messages that could not be decoded or verified.
+async fn check_quarantine(link: &Link, topic: &str) -> Finding {
     let name = format!("{topic}.quarantine");
     let about = Check::Queue.about(&name);
     match broker::queue(link, &name).await {

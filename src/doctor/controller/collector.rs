@@ -4,10 +4,10 @@ use super::Controller;
 use crate::config::RECEIVE_BUFFER;
 use crate::doctor::{Check, Finding, ready};
 
-/// The metric with what the kernel granted.
+/// The metric for the receive buffer size that the kernel granted.
 const BUFFER: &str = "ceilometer_ha_receive_buffer_bytes";
 
-/// Looks at it.
+/// Runs the collector checks.
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let about = Check::Collector.itself();
     let settings = &controller.settings.collector;
@@ -15,7 +15,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         let advice = "set `[collector] http_listen` to a loopback address to enable this check";
         return vec![about.unseen("the collector's /readyz endpoint is disabled", advice)];
     };
-    let mut findings = match ready::ask(address) {
+    let mut findings = match ready::readiness_problems(address) {
         Ok(lines) if lines.is_empty() => vec![about.pass("the collector is ready")],
         Ok(lines) => {
             let advice = "look up this /readyz message in docs/guide/troubleshooting.md";
@@ -37,9 +37,9 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
 
 fn buffer(granted: Option<f64>) -> Finding {
     let about = Check::Buffer.itself();
-    let asked = RECEIVE_BUFFER;
+    let requested = RECEIVE_BUFFER;
     let advice = format!(
-        "run `sysctl -w net.core.rmem_max={asked}` or grant CAP_NET_ADMIN, then restart the \
+        "run `sysctl -w net.core.rmem_max={requested}` or grant CAP_NET_ADMIN, then restart the \
          collector"
     );
     let Some(granted) = granted else {
@@ -48,10 +48,10 @@ fn buffer(granted: Option<f64>) -> Finding {
             advice,
         );
     };
-    // The kernel counts twice what was asked for.
-    let share = granted / 2.0 / asked as f64;
+    // Linux reports twice the requested size.
+    let share = granted / 2.0 / requested as f64;
     let found = format!(
-        "the kernel granted {:.0} % of the requested {asked}-byte UDP receive buffer",
+        "the kernel granted {:.0} % of the requested {requested}-byte UDP receive buffer",
         share * 100.0
     );
     match share < 1.0 {

@@ -1,4 +1,5 @@
-//! Shows what the leader's latest coverage report found about rights and gaps. Only the leader has credentials.
+//! Reports the permission problems and gaps in the leader's latest coverage report. Only the leader has credentials to
+//! test them.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,7 +20,7 @@ const EXPECTED: [Reason; 4] = [
 
 const RERUN: &str = "`compute-ha coverage` checks again, and shows what to do";
 
-/// Problems fail the check only if the decider is meant to act.
+/// Derives findings from the coverage report. Problems fail the check only if the decider may act.
 pub(super) fn findings(
     latest: Option<&Latest>,
     hosts: &[HostRow],
@@ -35,7 +36,7 @@ pub(super) fn findings(
         (None, Some(summary)) => {
             let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
             let mut findings = vec![rights(summary, &age, may_act), gaps(summary, hosts, &age)];
-            // The rights have a finding of their own.
+            // Cloud-wide blockers are permission problems, which have their own finding.
             let of_hosts = blockers(hosts).into_iter().filter(|it| !it.is_of_cloud);
             findings.extend(
                 of_hosts.map(|it| Check::Host.about("failover").fail(it.message, it.remedy)),
@@ -92,7 +93,7 @@ fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Finding {
         .warn_if(!gaps.is_empty(), found, RERUN)
 }
 
-/// The warnings about the whole cloud that no other finding shows.
+/// Returns the cloud-wide warnings that no other finding reports.
 fn notes(summary: &Summary) -> impl Iterator<Item = Finding> {
     let findings = summary.findings.iter();
     let findings =

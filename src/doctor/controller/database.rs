@@ -12,46 +12,46 @@ use crate::status::FleetStatus;
 use crate::status::text::{age, counted};
 use crate::storage::{Database, StoreError};
 
-/// A database that takes longer for five short questions makes every batch late.
+/// Warning threshold for the five short status queries. A slower database delays every batch.
 const SLOW: Duration = Duration::from_millis(250);
-/// The shares of free numbers for samples below which somebody should widen them, and has to. The first is that
-/// of the alert in docs/alerts.yml.
-const IDS_CALM: f64 = 0.2;
-const IDS_LEAST: f64 = 0.01;
+/// Fractions of free sample IDs below which the check warns and fails. The warning threshold matches the alert in
+/// docs/alerts.yml.
+const FREE_IDS_WARN: f64 = 0.2;
+const FREE_IDS_FAIL: f64 = 0.01;
 
-/// Looks at it.
+/// Runs the database and fleet checks.
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let asking = ask(controller, &mut findings);
-    if let Err(error) = controller.runtime.block_on(asking) {
-        findings.push(refused(&controller.settings.database.shown(), &error));
+    let checks = run_checks(controller, &mut findings);
+    if let Err(error) = controller.runtime.block_on(checks) {
+        findings.push(error_finding(&controller.settings.database.shown(), &error));
     }
     findings
 }
 
-async fn ask(controller: &Controller, findings: &mut Vec<Finding>) -> Result<(), StoreError> {
+async fn run_checks(
+    controller: &Controller,
+    findings: &mut Vec<Finding>,
+) -> Result<(), StoreError> {
     let settings = &controller.settings;
     let database = Database::open_read_only(&settings.database.connection).await?;
-    let begun = clock::now();
-    let answers = database.info().await;
-    let took = clock::now() - begun;
-    if let Ok(answers) = &answers {
-        let (engine, took_ms) = (&answers.engine, took.as_secs_f64() * 1000.0);
+    let started = clock::now();
+    let info = database.info().await;
+    let took = clock::now() - started;
+    if let Ok(info) = &info {
+        let (engine, took_ms) = (&info.engine, took.as_secs_f64() * 1000.0);
         let found = format!("{engine} answered the status queries in {took_ms:.0} ms");
         let name = settings.database.shown();
         let about = Check::Database.about(&name);
         let advice = "check the database's load and disk latency; each collector batch needs more queries \
              than this check";
         findings.push(about.warn_if(took >= SLOW, found, advice));
-        let version = answers.schema;
+        let version = info.schema;
         let found = format!("the schema is up to date (version {version})");
         findings.push(Check::Schema.itself().pass(found));
-        findings.push(ids(answers.sample_ids_free, answers.has_wide_sample_ids));
-        findings.push(retention(
-            settings.database.history(),
-            answers.is_taken_over,
-        ));
-        let behind = answers.now.seconds_since(clock::utc());
+        findings.push(ids(info.sample_ids_free, info.has_wide_sample_ids));
+        findings.push(retention(settings.database.history(), info.is_taken_over));
+        let behind = info.now.seconds_since(clock::utc());
         let tolerance = settings.collector.trust.clock_tolerance;
         let about = Check::Clock.about("this machine");
         findings.push(about.clock(behind, "the database's clock", "an SQL query", tolerance));
@@ -59,11 +59,11 @@ async fn ask(controller: &Controller, findings: &mut Vec<Finding>) -> Result<(),
         findings.push(quarantine(&database).await);
     }
     database.close().await;
-    answers.map(drop)
+    info.map(drop)
 }
 
-/// Why it can't be read. That its tables are of another version is no fault of its own.
-fn refused(name: &str, error: &StoreError) -> Finding {
+/// Converts a database error into a finding. A schema version mismatch is reported under the schema check.
+fn error_finding(name: &str, error: &StoreError) -> Finding {
     let (about, advice) = match error {
         StoreError::NoSchema(_) | StoreError::OlderSchema { .. } | StoreError::NoDatabase(_) => (
             Check::Schema.itself(),
@@ -93,9 +93,9 @@ fn ids(free: f64, are_wide: bool) -> Finding {
     );
     let advice = "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts \
         fail; it copies the table and may take hours";
-    match free < IDS_LEAST {
+    match free < FREE_IDS_FAIL {
         true => about.fail(found, advice),
-        false => about.warn_if(free < IDS_CALM, found, advice),
+        false => about.warn_if(free < FREE_IDS_WARN, found, advice),
     }
 }
 
@@ -128,7 +128,7 @@ fn retention(history: HistorySettings, is_taken_over: bool) -> Finding {
     }
 }
 
-/// What it knows of the fleet.
+/// Runs the fleet checks on the status in the database.
 async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
     let read = async {
         Ok((
@@ -160,7 +160,7 @@ async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
     findings
 }
 
-/// The hosts in maintenance, whose alerts are muted.
+/// Warns about hosts in maintenance, whose alerts are muted.
 fn maintenance(status: &FleetStatus) -> Option<Finding> {
     let hosts = status.host_details.iter();
     let hosts = hosts.filter(|(_, details)| details.maintenance.is_some());
@@ -173,8 +173,8 @@ fn maintenance(status: &FleetStatus) -> Option<Finding> {
 
 async fn quarantine(database: &Database) -> Finding {
     let about = Check::Quarantine.itself();
-    let put_aside = match database.quarantined().await {
-        Ok(put_aside) => put_aside,
+    let quarantined = match database.quarantined().await {
+        Ok(quarantined) => quarantined,
         Err(error) => {
             return about.unseen(
                 Chain(&error).to_string(),
@@ -182,10 +182,10 @@ async fn quarantine(database: &Database) -> Finding {
             );
         }
     };
-    let Some(newest) = put_aside.first() else {
+    let Some(newest) = quarantined.first() else {
         return about.pass("no quarantined messages");
     };
-    let messages = counted(put_aside.len(), "message");
+    let messages = counted(quarantined.len(), "message");
     let (ago, reason) = (age(newest.age_seconds), &newest.reason);
     about.warn(
         format!("{messages} could not be stored, the newest {ago} ago: {reason}"),

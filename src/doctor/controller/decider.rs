@@ -18,14 +18,14 @@ use crate::status::text::counted;
 use crate::storage::Database;
 use crate::storage::journal::{Journal, JournalError, RunningDecider, Ticket};
 
-/// How many hosts or incidents a line names.
+/// Maximum number of hosts or incidents named in one finding.
 const NAMED: usize = 5;
 
-/// How long the check waits for a new coverage report, and how often it looks for it.
+/// Timeout and polling interval for a new coverage report.
 const REFRESH_WAIT: Duration = Duration::from_secs(30);
 const REFRESH_POLL: Duration = Duration::from_millis(100);
 
-/// What the deciders have stored.
+/// The state that the deciders have stored in the database.
 struct Stored {
     deciders: Vec<RunningDecider>,
     incidents: Vec<Incident>,
@@ -33,7 +33,7 @@ struct Stored {
     guests: Vec<Guest>,
     report: Option<Latest>,
     coverage: Vec<HostRow>,
-    /// Whether the report was made for this check.
+    /// Whether the coverage report was refreshed for this check.
     is_refreshed: bool,
 }
 
@@ -119,7 +119,8 @@ async fn read(controller: &Controller, may_act: bool) -> Result<Stored, JournalE
     stored
 }
 
-/// Has the leader test the cloud and its rights now, and returns whether it has. The database may be read-only.
+/// Asks the leader to test the cloud and its permissions now. Returns whether it did; the request fails on a read-only
+/// database.
 async fn refresh(journal: &Journal) -> Result<bool, JournalError> {
     let has_leader = journal.deciders().await?.iter().any(|it| it.is_leader);
     if !has_leader {
@@ -141,7 +142,7 @@ async fn refresh(journal: &Journal) -> Result<bool, JournalError> {
     Ok(false)
 }
 
-/// The leader's own blockers, which a report that could not be renewed does not show.
+/// Reports the leader's cloud-wide blockers, which a stale coverage report does not show.
 fn blockers(deciders: &[RunningDecider]) -> impl Iterator<Item = Finding> {
     let leader = deciders.iter().filter(|it| it.is_leader);
     let blockers = leader.flat_map(|it| &it.status).flat_map(|it| &it.blockers);
@@ -177,7 +178,7 @@ fn lease(deciders: &[RunningDecider], may_act: bool) -> Finding {
     }
 }
 
-/// Each decider has its own stop file, and publishes whether it exists.
+/// Reports stop files. Each decider has its own and publishes whether it exists.
 fn stop_file(deciders: &[RunningDecider], local: &Path, may_act: bool) -> Option<Finding> {
     let stopped = deciders.iter().filter(|decider| {
         decider
@@ -243,7 +244,7 @@ fn incidents(open: &[Incident], is_running: bool) -> Finding {
     let advice = "run `compute-ha incidents`, which shows what to do";
     let finding = match is_running {
         true => about.fail(found, advice),
-        // They may be left from a decider that was removed.
+        // The incidents may be left over from a decider that was removed.
         false => about.warn(found, advice),
     };
     finding.of_hosts(&hosts)

@@ -9,7 +9,7 @@ use crate::doctor::{Check, Finding, some_of};
 use crate::model::UtcTime;
 use crate::status::text::counted;
 
-/// How many hosts a line names.
+/// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
 /// Checks run hourly, so a result of this age means that two were missed.
@@ -51,7 +51,8 @@ pub(super) fn findings(
     findings
 }
 
-/// A failure if the host cannot be fenced, or a device controls another machine; otherwise a warning.
+/// Reports a host's device problems: as a failure if the host cannot be fenced or a device controls another machine,
+/// otherwise as a warning.
 fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
     let has_fallback = record
         .verified
@@ -76,7 +77,7 @@ fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
 fn verification(checked: &[(&String, &HostRecord)]) -> Option<Finding> {
     let about = Check::Identity.about(SUBJECT);
     let unverified = checked.iter().filter(|(_, record)| {
-        // The list ends with the host's system UUID; only level IDs have a hash mark.
+        // The list ends with the host's system UUID; only level IDs contain `#`.
         let mut levels = record.checked.iter().filter(|entry| entry.contains('#'));
         levels.any(|level| !record.verified.contains_key(level))
     });

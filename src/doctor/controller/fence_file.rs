@@ -15,7 +15,7 @@ use crate::status::FleetStatus;
 use crate::status::text::counted;
 use crate::storage::Database;
 
-/// How many hosts a line names.
+/// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
 const SUBJECT: &str = "fence devices file";
@@ -46,7 +46,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
                     .map(|it| about.warn(it, advice)),
             );
             findings.extend(controller.runtime.block_on(agents(&file)));
-            // The database check reports why it cannot be read.
+            // If the database cannot be read, the database check reports why.
             let fleet = controller.runtime.block_on(fleet(controller));
             findings.extend(fleet.iter().flat_map(|fleet| coverage(&file, fleet)));
             findings
@@ -128,12 +128,12 @@ fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Finding> {
         .chain(nodes.iter().copied());
     let fencer = Fencer::new(file, agents, Duration::ZERO);
     let devices = fencer.devices();
-    let bare = nodes
+    let without_devices = nodes
         .into_iter()
         .filter(|node| !devices.contains_key(*node));
     let findings = [
         (
-            bare.collect(),
+            without_devices.collect(),
             "no entry for",
             "add the hosts; without devices, each fence needs `compute-ha confirm-off`",
         ),

@@ -9,10 +9,10 @@ use crate::program::keys;
 use crate::status::text::counted;
 use crate::storage::{Database, key_users};
 
-/// How many hosts a line names.
+/// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
-/// Looks at them.
+/// Runs the secret and host key checks.
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let mut findings = vec![secret(controller)];
     findings.extend(secrets::check_files(&controller.options));
@@ -38,7 +38,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         "contains {count} and is readable only by its owner"
     )));
     if let Some((newest, older @ [_, ..])) = masters.split_last() {
-        // A database that can't be read is told by itself.
+        // The database check reports an unreadable database.
         if let Some(users) = controller.runtime.block_on(users(controller)) {
             let older = older.iter();
             let older =
@@ -82,7 +82,7 @@ fn without_keys(controller: &Controller) -> Finding {
     }
 }
 
-/// A number that another one has followed: who still needs it?
+/// Reports a superseded key and the hosts that still use it.
 fn old_key(number: u32, newest: u32, users: &[String]) -> Finding {
     let name = format!("key {number}");
     let about = Check::Key.about(&name);

@@ -20,7 +20,7 @@ use crate::clock;
 use crate::config::{Draft, Purpose, SetOption, Settings};
 use crate::program::{ConfigArgs, DaemonError, Format, check_config, signals};
 
-/// All that is looked at, side by side. What a group finds is shown in the order of the checks.
+/// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
 const GROUPS: &[Group<Controller>] = &[
     (Check::Database, database::check),
     (Check::Collector, collector::check),
@@ -31,7 +31,7 @@ const GROUPS: &[Group<Controller>] = &[
     (Check::Clock, |_| vec![check_ntp()]),
 ];
 
-/// What a controller is looked at with.
+/// The context shared by the controller checks.
 struct Controller {
     settings: Settings,
     options: Vec<SetOption>,
@@ -39,12 +39,12 @@ struct Controller {
     runtime: Handle,
 }
 
-/// Looks at this controller.
+/// Runs all controller checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let Some(loaded) = check_config::load(args, Purpose::Collector)? else {
         return Ok(());
     };
-    let begun = clock::now();
+    let started = clock::now();
     let runtime = signals::runtime()?;
     let host = loaded.settings.host.clone();
     let controller = Controller {
@@ -54,7 +54,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         runtime: runtime.handle().clone(),
     };
     let subject = (Subject::Controller, host.as_str());
-    let outcome = examine(subject, GROUPS, controller, begun, format);
+    let outcome = examine(subject, GROUPS, controller, started, format);
     runtime.shutdown_background();
     outcome
 }

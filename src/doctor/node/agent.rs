@@ -17,10 +17,10 @@ use crate::pollsters::ping::icmp::{Family, SocketKind};
 use crate::pollsters::ping::socket::RECEIVE_BUFFER;
 use crate::pollsters::storage::VERDICT;
 
-/// What a small packet takes of a receive buffer, as the kernel counts it.
+/// Receive buffer space that the kernel charges for one small packet.
 const REPLY_BYTES: usize = 768;
 
-/// Looks at it.
+/// Runs the agent checks.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let mut findings = readiness(node);
     let addresses = pinged(node);
@@ -38,14 +38,14 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     findings
 }
 
-/// What it says is wrong, a finding each; or whether it runs at all.
+/// Returns one finding per problem in the agent's `/readyz`, or else one on whether the agent is running.
 fn readiness(node: &Node) -> Vec<Finding> {
     let about = Check::Agent.itself();
     let listens = node.settings().agent.http_listen;
-    let answer = listens.map(|address| (address, ready::ask(address)));
+    let answer = listens.map(|address| (address, ready::readiness_problems(address)));
     vec![match (answer, node.user(about)) {
         (Some((_, Ok(lines))), _) if !lines.is_empty() => {
-            let line = |line: &String| about.fail(line, about_line(line));
+            let line = |line: &String| about.fail(line, advice_for_line(line));
             return lines.iter().map(line).collect();
         }
         (Some((address, Ok(_))), Ok(user)) if user.pid.is_none() => about.warn(
@@ -67,8 +67,8 @@ fn readiness(node: &Node) -> Vec<Finding> {
     }]
 }
 
-/// What to do about a line of `/readyz`.
-fn about_line(line: &str) -> &'static str {
+/// Returns the advice for a line of `/readyz`.
+fn advice_for_line(line: &str) -> &'static str {
     let mut reasons = FailReason::ALL.iter();
     let reason = reasons.find(|reason| line.contains(&format!(": {reason} for ")));
     reason.map_or(
@@ -113,7 +113,7 @@ fn permission(node: &Node, family: Family) -> Finding {
     }
 }
 
-/// The socket that the kernel would grant to the agent; the same for both families.
+/// Returns the kind of ICMP socket that the agent may open. The rules are the same for IPv4 and IPv6.
 fn kind_for(user: &AgentUser) -> Option<SocketKind> {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ping_group_range").unwrap_or_default();
     let mut ends = range.split_whitespace().filter_map(|end| end.parse().ok());
@@ -124,7 +124,7 @@ fn kind_for(user: &AgentUser) -> Option<SocketKind> {
     user.has(NET_RAW).then_some(SocketKind::Raw)
 }
 
-/// Whether all replies of a round find room, should none be read meanwhile.
+/// Checks that the receive buffer can hold all replies of one poll, even if none is read meanwhile.
 fn buffer(node: &Node, addresses: usize) -> Option<Finding> {
     let replies = addresses * usize::from(node.settings().compute.ping_count);
     let about = Check::Buffer.itself();
@@ -142,17 +142,21 @@ fn buffer(node: &Node, addresses: usize) -> Option<Finding> {
     Some(match granted {
         Err(error) => about.unseen(error.to_string(), FailReason::NoBuffers.advice()),
         Ok(bytes) => {
-            let room = bytes / REPLY_BYTES;
+            let capacity = bytes / REPLY_BYTES;
             let found = format!(
-                "the ICMP receive buffer of {user} is {bytes} bytes: room for {room} replies, one poll needs {replies}"
+                "the ICMP receive buffer of {user} is {bytes} bytes: room for {capacity} replies, one poll needs {replies}"
             );
-            about.warn_if(replies > room, found, FailReason::ReceiveOverflow.advice())
+            about.warn_if(
+                replies > capacity,
+                found,
+                FailReason::ReceiveOverflow.advice(),
+            )
         }
     })
 }
 
-/// Bytes of the receive buffer that a round's socket gets without CAP_NET_ADMIN, as the kernel counts them, which is
-/// twice: what `net.core.rmem_max` leaves of those that are asked for.
+/// Returns the receive buffer size that an ICMP socket gets without `CAP_NET_ADMIN`: the requested size, capped by
+/// `net.core.rmem_max` and doubled by the kernel.
 fn granted() -> io::Result<usize> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;

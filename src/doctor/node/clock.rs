@@ -13,23 +13,23 @@ use crate::doctor::{Check, Finding};
 use crate::pipeline::Publisher;
 use crate::pollsters::ping::remote_clock;
 
-/// How long a collector's host may take to tell its time.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// How many hosts are asked; a fleet has two or three collectors.
+/// Timeout for an ICMP timestamp reply from a collector's host.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of collector hosts queried. A fleet usually has two or three.
 const HOSTS_MAX: usize = 8;
 
-/// Looks at it.
+/// Runs the clock checks.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let mut findings = vec![check_ntp()];
     let about = Check::Clock.about("this machine");
     let tolerance = node.settings().collector.trust.clock_tolerance;
     let hosts = collectors(node);
     for host in &hosts {
-        if let Ok(Some(behind_ms)) = remote_clock::behind_ms(*host, ANSWER_LIMIT) {
-            // Half a day has 43 million of them.
+        if let Ok(Some(behind_ms)) = remote_clock::behind_ms(*host, RESPONSE_TIMEOUT) {
+            // The offset is at most half a day, 43 million milliseconds, so it fits an `i32`.
             let behind = f64::from(i32::try_from(behind_ms).unwrap_or(i32::MAX)) / 1000.0;
-            let whose = format!("the collector's at {host}");
-            findings.push(about.clock(behind, &whose, "ICMP timestamps", tolerance));
+            let reference = format!("the collector's at {host}");
+            findings.push(about.clock(behind, &reference, "ICMP timestamps", tolerance));
         }
     }
     if findings.len() == 1 && !hosts.is_empty() {
@@ -41,7 +41,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     findings
 }
 
-/// The hosts that take datagrams, but for this one. IPv6 has no such question.
+/// Returns the IPv4 addresses of the UDP destinations, except loopback. ICMPv6 has no timestamp request.
 fn collectors(node: &Node) -> BTreeSet<Ipv4Addr> {
     let addresses = node.publishers().into_iter().filter_map(|publisher| {
         let Publisher::Udp(target) = publisher else {

@@ -14,11 +14,11 @@ use crate::pollsters::storage::memory::Compared;
 use crate::pollsters::storage::probes::verdict::{Storage, combine};
 use crate::pollsters::storage::{self, StoragePollster, VERDICT};
 
-/// How many rounds are tried where this very process was too late to judge one: it is one of many on a busy
-/// machine, and an agent would have the next round a second later.
+/// Maximum number of polls attempted while this process's timers fire too late for a verdict. That can happen on a busy
+/// machine, where an agent would just poll again a second later.
 const ROUNDS_MAX: usize = 3;
 
-/// Looks at all of them.
+/// Runs the gateway, route and storage checks.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let Some(source) = node.source_of(&[VERDICT]) else {
         return Vec::new();
@@ -30,28 +30,28 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     let round = rounds.find(|round| *round != late).unwrap_or(late);
     let about = Check::Storage.itself();
     let ping_verdict = round.as_ref().map_err(|reason| *reason);
-    let ping_verdict = ping_verdict.and_then(|judged| pollster.ping_verdict(judged));
-    let judged = round.unwrap_or_default();
+    let ping_verdict = ping_verdict.and_then(|verdicts| pollster.ping_verdict(verdicts));
+    let verdicts = round.unwrap_or_default();
     let reports = probes::run(node, &context);
-    let gateways = || pollster.gateways().iter().zip(&judged);
-    let paths = gateways().filter_map(|(name, judged)| path(node, name, judged.address?));
+    let gateways = || pollster.gateways().iter().zip(&verdicts);
+    let paths = gateways().filter_map(|(name, it)| path(node, name, it.address?));
     let mut findings: Vec<Finding> = paths.collect();
-    findings.extend(gateways().map(|(name, judged)| gateway(node, name, judged)));
+    findings.extend(gateways().map(|(name, it)| gateway(node, name, it)));
     findings.extend(reports.iter().map(probes::finding));
     let quorum = node.settings().compute.storage_quorum;
     let verdict = combine(ping_verdict, &reports, quorum);
     let rule = match reports.is_empty() {
-        true => quorum_rule(&judged, quorum),
+        true => quorum_rule(&verdicts, quorum),
         false => format!("by pings, services and paths (storage_quorum = {quorum})"),
     };
     findings.push(storage(about, &verdict, &rule));
     findings
 }
 
-/// What came of one gateway.
-fn gateway(node: &Node, name: &str, judged: &GatewayVerdict) -> Finding {
+/// Returns the finding for one gateway's ping result.
+fn gateway(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Finding {
     let about = Check::Gateway.about(name);
-    let result = match judged.verdict {
+    let result = match gateway_verdict.verdict {
         Ok(result) => result,
         Err(reason) => {
             let advice = pings::advice(reason).replace("GATEWAY", name);
@@ -66,7 +66,7 @@ fn gateway(node: &Node, name: &str, judged: &GatewayVerdict) -> Finding {
             };
         }
     };
-    let mut found = match judged.address {
+    let mut found = match gateway_verdict.address {
         Some(address) if address.to_string() != name => format!("at {address}, "),
         _ => String::new(),
     };
@@ -83,7 +83,9 @@ fn gateway(node: &Node, name: &str, judged: &GatewayVerdict) -> Finding {
             "check the interface (`ip -s link`) and its switch port for errors and drops",
         ),
         other => {
-            let path = judged.address.and_then(|address| path_to(node, address));
+            let path = gateway_verdict
+                .address
+                .and_then(|address| path_to(node, address));
             let interface = path.and_then(interface_name);
             let interface = interface.unwrap_or("INTERFACE".to_owned());
             let advice = other.advice().replace("INTERFACE", &interface);
@@ -112,7 +114,7 @@ fn storage(about: About<'_>, verdict: &Result<Storage, FailReason>, rule: &str) 
     }
 }
 
-/// The route to a gateway, beside the best one there was.
+/// Compares the route to a gateway with the best route seen so far.
 fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
     let about = Check::Path.about(name);
     let found = storage::check_route(gateway, &node.settings().compute, &node.memory);
@@ -132,7 +134,7 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
     let compared = best
         .zip(path.route)
         .map(|(best, route)| best.compare(&route));
-    let wrong = match (path.state, compared) {
+    let problem = match (path.state, compared) {
         (PathState::Usable, None | Some(Compared::Better | Compared::Same)) => {
             return Some(about.pass(format!("via {now}, {how}")));
         }
@@ -151,10 +153,10 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
         _ => GatewayStatus::LocalPathLost.advice(),
     };
     let advice = advice.replace("GATEWAY", &gateway.to_string());
-    Some(about.fail(format!("{wrong}; {before}"), advice))
+    Some(about.fail(format!("{problem}; {before}"), advice))
 }
 
-/// How one is reached.
+/// Looks up the route to a gateway.
 pub(super) fn path_to(node: &Node, gateway: IpAddr) -> Option<LocalPath> {
     let found = storage::check_route(gateway, &node.settings().compute, &node.memory);
     found.ok().map(|(path, ..)| path)

@@ -28,7 +28,7 @@ use crate::pollsters::storage::SharedMemory;
 use crate::program::reload::Reader;
 use crate::program::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
 
-/// All that is looked at, side by side. What a group finds is shown in the order of the checks.
+/// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
 const GROUPS: &[Group<Node>] = &[
     (Check::Agent, agent::check),
     (Check::Gateway, gateways::check),
@@ -40,25 +40,25 @@ const GROUPS: &[Group<Node>] = &[
     (Check::State, state::check),
 ];
 
-/// What a node is looked at with.
+/// The context shared by the node checks.
 struct Node {
     configuration: Configuration,
-    /// What the agent remembers of gateways, libvirt and names; a copy, which is thrown away.
+    /// A copy of the agent's saved state for gateways, libvirt and DNS names. Changes are discarded.
     memory: SharedMemory,
     stop: Stop,
-    /// Whose permissions count, or why nobody can tell.
+    /// The user whose permissions are checked, or the reason why it could not be determined.
     user: Result<AgentUser, String>,
     runtime: Handle,
 }
 
-/// Looks at this node.
+/// Runs all node checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let configuration = Reader::new(args, Purpose::Agent).read()?;
     let settings = configuration.settings.clone();
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
     }
-    let begun = crate::clock::now();
+    let started = crate::clock::now();
     let runtime = signals::runtime()?;
     let memory = crate::agent::state::peek(&settings.state_path);
     once::resolve(&settings, &memory);
@@ -70,7 +70,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         runtime: runtime.handle().clone(),
     };
     let subject = (Subject::Node, settings.host.as_str());
-    let outcome = examine(subject, GROUPS, node, begun, format);
+    let outcome = examine(subject, GROUPS, node, started, format);
     runtime.shutdown_background();
     outcome
 }
@@ -80,13 +80,13 @@ impl Node {
         &self.configuration.settings
     }
 
-    /// Whose permissions count; or else what is to be said of a check that depends on them.
+    /// Returns the agent's user or, if it is unknown, the finding for a check that depends on it.
     fn user(&self, about: About<'_>) -> Result<&AgentUser, Finding> {
         let user = self.user.as_ref();
         user.map_err(|why| about.unseen(why, "run the check as root"))
     }
 
-    /// The source that runs one of these pollsters most often; None if none does.
+    /// Returns the pipeline source with the shortest interval that runs one of these pollsters.
     fn source_of(&self, pollsters: &[&str]) -> Option<&Source> {
         wanted(&self.configuration)
             .filter(|(_, pollster)| pollsters.contains(&pollster.name()))
@@ -94,7 +94,7 @@ impl Node {
             .min_by_key(|source| source.interval)
     }
 
-    /// Every publisher, each path once.
+    /// Returns the pipeline's publishers, deduplicated by path.
     fn publishers(&self) -> Vec<&Publisher> {
         let sinks = self.configuration.pipeline.sinks.iter();
         let mut publishers: Vec<&Publisher> = sinks.flat_map(|sink| &sink.publishers).collect();

@@ -15,23 +15,22 @@ use crate::pollsters::ping::path::LocalPath;
 use crate::pollsters::ping::round::ProbeTarget;
 use crate::pollsters::ping::routes::{LOOPBACK, interface_name};
 
-/// Sizes that are tried where the largest doesn't get through: what networks have, with and without the
-/// headers of a tunnel.
-const USUAL: [u32; 8] = [9000, 8950, 4000, 1500, 1450, 1400, 1280, 576];
+/// Packet sizes to try if the full MTU does not get through: common MTUs, with and without tunnel overhead.
+const COMMON_MTUS: [u32; 8] = [9000, 8950, 4000, 1500, 1450, 1400, 1280, 576];
 
-/// Whom it is tried with.
+/// A host to which the MTU is tested.
 struct Target {
     name: String,
     address: IpAddr,
-    /// The index and the name of the interface that leads there.
+    /// The index and name of the outgoing interface.
     interface: (u32, String),
     mtu: u32,
 }
 
-/// Looks at the routes to all gateways and receivers that aren't on this machine.
+/// Checks the MTU of the routes to all remote gateways, collectors and brokers.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let targets = targets(node);
-    let answering = match pings::answering(aims(&targets)) {
+    let answering = match pings::answering(probe_targets(&targets)) {
         Ok(answering) => answering,
         Err(reason) => {
             let about = Check::Mtu.itself();
@@ -59,19 +58,19 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     findings
 }
 
-/// The largest packets that get through to each: of this size, or of a usual one below it.
+/// Returns the largest packet size that reaches each target: `mtu`, or a common size below it.
 fn largest(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
     let passed = passing(targets, mtu);
-    let is_worth_it = passed.len() < targets.len();
-    let sizes = USUAL.iter().copied();
-    let sizes = sizes.filter(|size| is_worth_it && *size < mtu);
+    let has_failures = passed.len() < targets.len();
+    let sizes = COMMON_MTUS.iter().copied();
+    let sizes = sizes.filter(|size| has_failures && *size < mtu);
     std::thread::scope(|scope| {
-        let trying: Vec<_> = sizes
+        let threads: Vec<_> = sizes
             .map(|size| scope.spawn(move || (size, passing(targets, size))))
             .collect();
         let mut largest = BTreeMap::new();
-        // The largest size comes last, and stays.
-        for (size, passed) in trying.into_iter().rev().filter_map(|one| one.join().ok()) {
+        // Insert in ascending order of size, so that the largest one wins.
+        for (size, passed) in threads.into_iter().rev().filter_map(|one| one.join().ok()) {
             largest.extend(passed.into_iter().map(|address| (address, size)));
         }
         largest.extend(passed.into_iter().map(|address| (address, mtu)));
@@ -93,7 +92,7 @@ fn finding(target: &Target, largest: Option<u32>) -> Finding {
             "packets of {mtu} bytes get through via {interface}"
         ));
     }
-    // A router that says that a packet is too large mends the fault: from now on the kernel sends smaller ones.
+    // If a router reported "packet too big", the kernel has lowered the path MTU and large packets are no longer lost.
     let learnt = path_to(address).and_then(|path| path.mtu);
     match learnt.filter(|learnt| *learnt < mtu && *learnt <= largest) {
         Some(learnt) => about.pass(format!(
@@ -113,25 +112,26 @@ fn finding(target: &Target, largest: Option<u32>) -> Finding {
     }
 }
 
-/// Those that answer packets of so many bytes. What this process couldn't send counts as no answer: that it
-/// may ping is known by now.
+/// Returns the targets that answer pings of `packet_bytes`. A send failure counts as no answer, since permission to
+/// ping is already confirmed.
 fn passing(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
-    let answers = answers(Some(packet_bytes), pings::PLAN, aims(targets), &[]);
+    let answers = answers(Some(packet_bytes), pings::PLAN, probe_targets(targets), &[]);
     let results = targets.iter().zip(answers);
     let passed = results.filter(|(_, answer)| *answer == Some(true));
     passed.map(|(target, _)| target.address).collect()
 }
 
-fn aims(targets: &[Target]) -> Vec<ProbeTarget> {
-    let aim = |target: &Target| ProbeTarget {
+fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
+    let probe_target = |target: &Target| ProbeTarget {
         address: target.address,
         interface: target.interface.0,
         is_well: true,
     };
-    targets.iter().map(aim).collect()
+    targets.iter().map(probe_target).collect()
 }
 
-/// Gateways, collectors and brokers, each address once. What is on this machine has no network between.
+/// Returns the gateways, collectors and brokers, deduplicated by address. Local addresses are skipped, since no network
+/// is involved.
 fn targets(node: &Node) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     let mut add = |name: &str, address: IpAddr, path: Option<LocalPath>| {

@@ -8,8 +8,8 @@ use crate::model::FailReason;
 use crate::pollsters::ping::prober::{self, ProbeResults};
 use crate::pollsters::ping::round::{Plan, ProbeTally, ProbeTarget};
 
-/// So many that somebody who answers every other one is seldom taken for silent. Most are answered at once, and
-/// then nothing is waited for.
+/// Five pings, so that a host with 50% loss is rarely taken for unreachable. Probing ends at the first reply, which is
+/// usually immediate.
 pub(super) const PLAN: Plan = Plan {
     count: 5,
     spacing: Duration::from_millis(20),
@@ -17,10 +17,13 @@ pub(super) const PLAN: Plan = Plan {
     enough: 1,
 };
 
-/// Who answers, by whichever way; or why nobody could be asked.
-pub(super) fn answering(aims: Vec<ProbeTarget>) -> Result<BTreeSet<IpAddr>, FailReason> {
-    let addresses: Vec<IpAddr> = aims.iter().map(|aim| aim.address).collect();
-    let findings = prober::probe(PLAN, aims, &[]);
+/// Returns the addresses that answer pings over any route, or the reason why no ping could be sent.
+pub(super) fn answering(probe_targets: Vec<ProbeTarget>) -> Result<BTreeSet<IpAddr>, FailReason> {
+    let addresses: Vec<IpAddr> = probe_targets
+        .iter()
+        .map(|probe_target| probe_target.address)
+        .collect();
+    let findings = prober::probe(PLAN, probe_targets, &[]);
     let mut faults = findings.tallies.iter().map(|tally| tally.fault);
     match faults.next().flatten() {
         Some(reason) if faults.all(|fault| fault.is_some()) => Err(reason),
@@ -28,7 +31,7 @@ pub(super) fn answering(aims: Vec<ProbeTarget>) -> Result<BTreeSet<IpAddr>, Fail
     }
 }
 
-/// Whose probes were answered, in the order of the aims. One that is late is an answer here.
+/// Returns the addresses that answered, counting late replies. `addresses` must be in the order of the probe targets.
 pub(super) fn answered(
     addresses: impl Iterator<Item = IpAddr>,
     findings: &ProbeResults,
@@ -39,7 +42,7 @@ pub(super) fn answered(
     answered.map(|(address, _)| address).collect()
 }
 
-/// What to do where this process couldn't ask; the agent may do what whoever checks may not.
+/// Returns the advice for a probe that could not be sent. The agent may have permissions that the current user lacks.
 pub(super) fn advice(reason: FailReason) -> &'static str {
     match reason {
         FailReason::NoPermission => "run the check as root, or as the agent's user",

@@ -9,14 +9,14 @@ use crate::pollsters::storage::io_probe::{self, ReadResult};
 use crate::pollsters::storage::probes::Probes;
 use crate::pollsters::storage::probes::verdict::ProbeReport;
 
-/// Probes them all once, as the agent's user if possible: root can read files that the agent cannot.
+/// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
 pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
     let once = || Probes::new(context, &node.configuration.storage_probes).once();
     let as_agent = node.user.as_ref().ok().map(|user| user.run_as(once));
     as_agent.and_then(Result::ok).unwrap_or_else(once)
 }
 
-/// What the entries of `storage_paths` are stored on. Those that the agent has never read are probed first.
+/// Returns the storage that backs the entries of `storage_paths`. Paths that the agent has never read are probed first.
 pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
     let settings = &node.configuration.storage_probes;
     let storage = |path: &String| {

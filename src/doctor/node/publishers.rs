@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::routes::{PublisherRoute, one_cut};
+use super::routes::{PublisherRoute, check_redundancy};
 use super::{Node, gateways, pings};
 use crate::broker::Link as BrokerLink;
 use crate::clock;
@@ -21,33 +21,33 @@ use crate::pollsters::ping::routes::{Routes, interface_name};
 use crate::publisher::udp::connected;
 use crate::wire::msgpack;
 
-/// How long it is waited for somebody to say that a datagram can't be delivered, where the receiver answers
-/// no ping: the kernel asks three times for a neighbour, a second each.
-const REFUSAL_LIMIT: Duration = Duration::from_millis(3500);
-/// The same once the receiver has answered a ping that was sent after the datagram.
-const REFUSAL_AFTER_PING: Duration = Duration::from_millis(200);
-/// How far down is looked for what an interface is made of: a VLAN on a bridge on a VLAN on a bond.
-const DEVICES_DEEP: usize = 8;
-/// Looks at all of them.
+/// How long to wait for an ICMP error if the destination does not answer pings. The kernel sends three neighbour
+/// requests, one second apart.
+const ICMP_ERROR_TIMEOUT: Duration = Duration::from_millis(3500);
+/// How long to wait for an ICMP error once the destination has answered a ping sent after the datagram.
+const ICMP_ERROR_TIMEOUT_AFTER_PING: Duration = Duration::from_millis(200);
+/// Maximum depth when resolving an interface to its lower devices, as for a VLAN on a bridge on a VLAN on a bond.
+const DEVICE_DEPTH_MAX: usize = 8;
+/// Runs the publisher, broker and path redundancy checks.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let publishers = node.publishers();
     let (mut findings, mut link) = (Vec::new(), None);
     let is_notifier = |publisher: &&Publisher| matches!(publisher, Publisher::Notifier(_));
     if publishers.iter().any(is_notifier) {
         let name = format!("{} --check", node.settings().host);
-        let asking = broker::check_members(&node.settings().broker, &name);
-        (findings, link) = node.runtime.block_on(asking);
+        let pending = broker::check_members(&node.settings().broker, &name);
+        (findings, link) = node.runtime.block_on(pending);
     }
     let routes: Vec<PublisherRoute> = std::thread::scope(|scope| {
-        let asking = publishers.iter().map(|publisher| {
+        let pending = publishers.iter().map(|publisher| {
             let link = link.as_ref();
             scope.spawn(move || match publisher {
                 Publisher::Udp(target) => udp(target),
                 Publisher::Notifier(target) => notifier(node, target, link),
             })
         });
-        let asking: Vec<_> = asking.collect();
-        let answers = asking.into_iter().zip(&publishers);
+        let pending: Vec<_> = pending.collect();
+        let answers = pending.into_iter().zip(&publishers);
         let routes = answers.filter_map(|(answer, publisher)| {
             let (interfaces, found) = answer.join().ok()?;
             findings.extend(found);
@@ -60,15 +60,19 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
         node.runtime.block_on(link.close());
     }
     let storage = storage_interfaces(node);
-    findings.extend(one_cut(&routes, &storage, &cables(&routes)));
+    findings.extend(check_redundancy(
+        &routes,
+        &storage,
+        &physical_devices(&routes),
+    ));
     findings
 }
 
-/// The interfaces by which a receiver is reached, and what was found.
-type Reached = (BTreeSet<String>, Vec<Finding>);
+/// The outgoing interfaces for a destination, and the findings about it.
+type DestinationResult = (BTreeSet<String>, Vec<Finding>);
 
-/// Asks a receiver of datagrams.
-fn udp(target: &UdpTarget) -> Reached {
+/// Checks a UDP destination.
+fn udp(target: &UdpTarget) -> DestinationResult {
     let about = Check::Publisher.about(target.without_options());
     let unreached =
         |found: String, advice: String| (BTreeSet::new(), vec![about.fail(found, advice)]);
@@ -93,7 +97,7 @@ fn udp(target: &UdpTarget) -> Reached {
         );
         return unreached("no route to the destination".to_owned(), advice);
     };
-    let finding = match ask(to, path) {
+    let finding = match send_test_datagram(to, path) {
         Ok(Ok(true)) => about.pass(format!(
             "via {by}; the host answers pings and did not reject a test datagram"
         )),
@@ -135,40 +139,40 @@ fn refused(about: About<'_>, to: SocketAddr, by: &str, error: &io::Error) -> Fin
     }
 }
 
-/// Sends a datagram that holds nothing, and waits for somebody to refuse it. Whether the host answers a ping as
-/// well, or why it couldn't be asked.
-fn ask(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool, FailReason>> {
+/// Sends an empty test datagram and waits for an ICMP error. The inner result is whether the host answers pings, or why
+/// it could not be pinged.
+fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool, FailReason>> {
     let socket = connected(to)?;
     let sent = clock::now();
-    // A list of no messages: every collector takes it, and nothing comes of it.
+    // An empty message list, which every collector accepts and ignores.
     socket.send(&msgpack::list_head(0))?;
-    let aim = ProbeTarget {
+    let probe_target = ProbeTarget {
         address: to.ip(),
         interface: path.interface.unwrap_or_default(),
         is_well: true,
     };
-    let answers = pings::answering(vec![aim]).map(|answering| !answering.is_empty());
+    let answers = pings::answering(vec![probe_target]).map(|answering| !answering.is_empty());
     let until = match answers {
-        Ok(true) => clock::now() + REFUSAL_AFTER_PING,
-        _ => sent + REFUSAL_LIMIT,
+        Ok(true) => clock::now() + ICMP_ERROR_TIMEOUT_AFTER_PING,
+        _ => sent + ICMP_ERROR_TIMEOUT,
     };
-    hear_refusal(&socket, until)?;
+    await_icmp_error(&socket, until)?;
     Ok(answers)
 }
 
-/// A collector says nothing, and whoever answers was reached.
-fn hear_refusal(socket: &UdpSocket, until: Instant) -> io::Result<()> {
+/// Waits for an ICMP error. A collector never replies, so a timeout is a success, as is any reply.
+fn await_icmp_error(socket: &UdpSocket, until: Instant) -> io::Result<()> {
     let left = until.saturating_duration_since(clock::now());
     socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
-    let is_silence = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::Interrupted);
+    let is_timeout = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::Interrupted);
     match socket.recv(&mut [0]) {
-        Err(error) if !is_silence(error.kind()) => Err(error),
+        Err(error) if !is_timeout(error.kind()) => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Looks at exchange and queue of a topic.
-fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> Reached {
+/// Checks a RabbitMQ publisher and its topic's queue.
+fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> DestinationResult {
     let members = node.settings().broker.members.iter();
     let addresses = members.filter_map(|member| {
         let addresses = resolve(&member.host, member.port).ok()?;
@@ -185,30 +189,30 @@ fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> 
     };
     let names = Vec::from_iter(interfaces.iter().cloned()).join(", ");
     let by = format!("via {names} to {}", link.member());
-    let asking = broker::check_queue(link, &target.topic);
-    let mut queue = node.runtime.block_on(asking);
-    // Whatever is wrong with it, it is no fault of this node.
+    let pending = broker::check_queue(link, &target.topic);
+    let mut queue = node.runtime.block_on(pending);
+    // A queue problem is not this node's fault, so it is at most a warning.
     queue.verdict = queue.verdict.min(Verdict::Warn);
     (interfaces, vec![about.pass(by), queue])
 }
 
-/// How this address is reached.
+/// Looks up the route to an address.
 pub(super) fn path_to(address: IpAddr) -> Option<LocalPath> {
     Routes::open().ok()?.path(address, None, None).ok()
 }
 
-/// The devices below each interface that others are made of, as a VLAN is.
-fn cables(routes: &[PublisherRoute]) -> BTreeMap<String, BTreeSet<String>> {
+/// Maps each outgoing interface to its physical devices, such as the NIC below a VLAN.
+fn physical_devices(routes: &[PublisherRoute]) -> BTreeMap<String, BTreeSet<String>> {
     let interfaces = routes.iter().flat_map(|route| &route.interfaces);
     let below = |name: &String| {
         let mut devices = BTreeSet::new();
-        devices_below(name, DEVICES_DEEP, &mut devices);
+        devices_below(name, DEVICE_DEPTH_MAX, &mut devices);
         (name.clone(), devices)
     };
     interfaces.map(below).collect()
 }
 
-fn devices_below(name: &str, deep: usize, devices: &mut BTreeSet<String>) {
+fn devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
     let entries = fs::read_dir(Path::new("/sys/class/net").join(name));
     let lower: Vec<String> = entries
         .into_iter()
@@ -216,16 +220,16 @@ fn devices_below(name: &str, deep: usize, devices: &mut BTreeSet<String>) {
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .filter_map(|entry| Some(entry.strip_prefix("lower_")?.to_owned()))
         .collect();
-    if lower.is_empty() || deep == 0 {
+    if lower.is_empty() || depth == 0 {
         devices.insert(name.to_owned());
         return;
     }
     for device in lower {
-        devices_below(&device, deep - 1, devices);
+        devices_below(&device, depth - 1, devices);
     }
 }
 
-/// The interfaces by which the storage gateways are reached.
+/// Returns the interfaces of the routes to the storage gateways.
 fn storage_interfaces(node: &Node) -> BTreeSet<String> {
     let gateways = node.settings().compute.storage_server_address.iter();
     let addresses = gateways.flat_map(|gateway| node.memory.addresses_of(gateway));

@@ -6,31 +6,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::doctor::{Check, Finding, some_of};
 
-/// The interface of what doesn't leave this machine.
+/// The loopback interface, whose traffic never leaves this machine.
 const LOOPBACK: &str = "lo";
-/// How many publishers are named; `--check` has a line for each anyhow.
+/// Maximum number of publishers named in the finding. `--check` lists each one separately anyway.
 const NAMED: usize = 4;
 
-/// How a publisher leaves this node.
+/// The outgoing interfaces of one publisher.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PublisherRoute {
-    /// The publisher, as readings call it.
+    /// The publisher's path, as recorded in its readings.
     pub(super) path: String,
-    /// The interfaces by which it may leave: several for a broker with several members. None if there is no
-    /// route.
+    /// The possible outgoing interfaces; a broker cluster may need several. Empty if there is no route.
     pub(super) interfaces: BTreeSet<String>,
 }
 
-/// What the routes come to, beside the interfaces of the storage gateways. `cables` has the devices below an
-/// interface, such as that of a VLAN. None if there is no route at all, which is told already.
-pub(super) fn one_cut(
+/// Checks whether one link failure would stop all publishers. `storage` holds the interfaces to the storage gateways,
+/// and `physical_devices` the devices below each interface, such as a VLAN. Returns `None` if no publisher has a route,
+/// which the publisher check reports.
+pub(super) fn check_redundancy(
     routes: &[PublisherRoute],
     storage: &BTreeSet<String>,
-    cables: &BTreeMap<String, BTreeSet<String>>,
+    physical_devices: &BTreeMap<String, BTreeSet<String>>,
 ) -> Option<Finding> {
     let about = Check::Ways.itself();
-    let leaving = routes.iter().filter(|route| !route.interfaces.is_empty());
-    let paths: Vec<String> = leaving.map(|route| route.path.clone()).collect();
+    let routable = routes.iter().filter(|route| !route.interfaces.is_empty());
+    let paths: Vec<String> = routable.map(|route| route.path.clone()).collect();
     if paths.is_empty() {
         return None;
     }
@@ -43,7 +43,10 @@ pub(super) fn one_cut(
         .collect();
     let interfaces: Vec<&str> = interfaces.into_iter().collect();
     let names = interfaces.join(", ");
-    let found = match (interfaces.as_slice(), one_cable(&interfaces, cables)) {
+    let found = match (
+        interfaces.as_slice(),
+        shared_device(&interfaces, physical_devices),
+    ) {
         ([], _) => {
             let found = format!(
                 "readings are only sent to the local host ({paths}), so they are unavailable if it fails"
@@ -60,8 +63,10 @@ pub(super) fn one_cut(
                 "all readings are sent via {only}{too}: if that link fails, this node cannot report ({paths})"
             )
         }
-        (_, Some(cable)) => {
-            format!("{names} share the physical link {cable}: if it fails, this node cannot report")
+        (_, Some(device)) => {
+            format!(
+                "{names} share the physical link {device}: if it fails, this node cannot report"
+            )
         }
         (_, None) => return Some(about.pass(format!("readings are sent via {names}"))),
     };
@@ -70,12 +75,15 @@ pub(super) fn one_cut(
     Some(about.warn(found, advice))
 }
 
-/// The one device that all of them are on, if it is one.
-fn one_cable<'c>(
+/// Returns the physical device, if all these interfaces depend on a single one.
+fn shared_device<'c>(
     interfaces: &[&str],
-    cables: &'c BTreeMap<String, BTreeSet<String>>,
+    physical_devices: &'c BTreeMap<String, BTreeSet<String>>,
 ) -> Option<&'c str> {
-    let below: Option<Vec<_>> = interfaces.iter().map(|name| cables.get(*name)).collect();
+    let below: Option<Vec<_>> = interfaces
+        .iter()
+        .map(|name| physical_devices.get(*name))
+        .collect();
     let devices: BTreeSet<&String> = below?.into_iter().flatten().collect();
     let mut devices = devices.into_iter();
     let first = devices.next()?;
@@ -91,8 +99,11 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    fn found(ways: &[&[&str]], cables: &[(&str, &[&str])]) -> Option<(Verdict, String)> {
-        let ways: Vec<PublisherRoute> = ways
+    fn found(
+        routes: &[&[&str]],
+        physical_devices: &[(&str, &[&str])],
+    ) -> Option<(Verdict, String)> {
+        let routes: Vec<PublisherRoute> = routes
             .iter()
             .enumerate()
             .map(|(number, interfaces)| PublisherRoute {
@@ -100,19 +111,19 @@ mod tests {
                 interfaces: set(interfaces),
             })
             .collect();
-        let cables = cables
+        let physical_devices = physical_devices
             .iter()
             .map(|(name, below)| ((*name).to_owned(), set(below)));
-        let finding = one_cut(&ways, &set(&["st0"]), &cables.collect())?;
+        let finding = check_redundancy(&routes, &set(&["st0"]), &physical_devices.collect())?;
         Some((finding.verdict, finding.found))
     }
 
     #[test]
-    fn one_cut_that_would_silence_the_node_is_told() {
+    fn single_point_of_failure_in_publisher_routes_is_reported() {
         use Verdict::{Pass, Warn};
         let vlans: &[(&str, &[&str])] = &[("v1", &["eth0"]), ("v2", &["eth0"])];
         let on_a_bond: &[(&str, &[&str])] = &[("v1", &["eth0", "eth1"]), ("v2", &["eth0", "eth1"])];
-        for (ways, cables, verdict, words) in [
+        for (routes, physical_devices, verdict, expected) in [
             (
                 &[&["mg0"][..], &["st0"]][..],
                 &[][..],
@@ -143,10 +154,14 @@ mod tests {
             (&[&["v1"], &["mg0"]], vlans, Pass, "sent via mg0, v1"),
             (&[&["v1"], &["v2"]], on_a_bond, Pass, "sent via v1, v2"),
         ] {
-            let (is, text) = found(ways, cables).unwrap();
-            assert_eq!(is, verdict, "{ways:?}: {text}");
-            assert!(text.contains(words), "{ways:?}: {text}");
+            let (actual, text) = found(routes, physical_devices).unwrap();
+            assert_eq!(actual, verdict, "{routes:?}: {text}");
+            assert!(text.contains(expected), "{routes:?}: {text}");
         }
-        assert_eq!(found(&[&[], &[]], &[]), None, "told already");
+        assert_eq!(
+            found(&[&[], &[]], &[]),
+            None,
+            "reported by the publisher check"
+        );
     }
 }

@@ -11,7 +11,7 @@ use crate::doctor::{Check, Finding, secrets};
 use crate::pipeline::Publisher;
 use crate::pollsters::ping::routes::LOOPBACK;
 
-/// Looks at them.
+/// Runs the secret and host key checks.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let mut findings = vec![secret(node)];
     findings.extend(secrets::check_files(&node.configuration.options));
@@ -19,17 +19,17 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     findings
 }
 
-/// Whose secret signs.
+/// Checks that the collectors can verify the secret that this node signs with.
 fn secret(node: &Node) -> Finding {
     let about = Check::Secret.itself();
     if node.settings().publisher.telemetry_secret.is_some() {
         return about.pass("[publisher] telemetry_secret is set");
     }
     let mut publishers = node.publishers().into_iter();
-    let elsewhere = publishers.find(|publisher| !is_here(publisher));
+    let remote = publishers.find(|publisher| !is_local(publisher));
     let own =
         "[publisher] telemetry_secret is not set: this host signs with a locally generated secret";
-    match elsewhere {
+    match remote {
         None => about.pass(format!("{own} and publishes only to itself")),
         Some(publisher) => about.fail(
             format!("{own}, which {} cannot verify", publisher.path()),
@@ -38,8 +38,8 @@ fn secret(node: &Node) -> Finding {
     }
 }
 
-/// Whether a receiver is on this machine, as far as its address tells.
-fn is_here(publisher: &Publisher) -> bool {
+/// Whether a publisher's destination is on this machine, judging by its route.
+fn is_local(publisher: &Publisher) -> bool {
     let Publisher::Udp(target) = publisher else {
         return false;
     };
@@ -48,7 +48,8 @@ fn is_here(publisher: &Publisher) -> bool {
     path.is_some_and(|path| path.interface == Some(LOOPBACK))
 }
 
-/// This host's own key. That it can be read and is this host's was a condition to come so far.
+/// Checks that the agent's user can read the host key. Loading the configuration has already verified that the key is
+/// this host's.
 fn key(node: &Node) -> Finding {
     let about = Check::Key.itself();
     let (Some(path), Some(key)) = (

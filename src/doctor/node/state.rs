@@ -16,44 +16,44 @@ use crate::pollsters::mounts::Mount;
 use crate::program::workers::within;
 use crate::publisher::spool::disk::{Used, folder_of, used};
 
-/// How long the disk may take to answer all questions.
-const DISK_LIMIT: Duration = Duration::from_secs(4);
-/// With less room a write may fail at any moment.
-const ROOM_LEAST: u64 = 1 << 20;
-/// With less room somebody should make some.
-const ROOM_CALM: u64 = 64 << 20;
+/// Timeout for the file system operations of one check.
+const DISK_TIMEOUT: Duration = Duration::from_secs(4);
+/// Free space below which the check fails, since a write may fail at any moment.
+const FREE_BYTES_FAIL: u64 = 1 << 20;
+/// Free space below which the check warns.
+const FREE_BYTES_WARN: u64 = 64 << 20;
 
 const MIB: u64 = 1 << 20;
 
-/// What to do about a disk that hangs.
-const HANGS: &str =
+/// The advice for a hung disk.
+const HUNG_DISK_ADVICE: &str =
     "check the disk and the kernel log (`dmesg`); polling continues, but state is not saved";
 
-/// Looks at it.
+/// Runs the state directory and spool checks.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
-    let folder = node.settings().state_path.clone();
-    let name = folder.display().to_string();
+    let directory = node.settings().state_path.clone();
+    let name = directory.display().to_string();
     let user = node.user.as_ref().ok().cloned();
-    // A disk that hangs keeps its thread, and nobody else.
-    let looked = within("state", DISK_LIMIT, move || {
-        check_folder(&folder, user.as_ref())
+    // Use a separate thread, so that a hung disk blocks nothing else.
+    let checked = within("state", DISK_TIMEOUT, move || {
+        check_directory(&directory, user.as_ref())
     });
-    let Ok(mut findings) = looked else {
-        let seconds = DISK_LIMIT.as_secs();
+    let Ok(mut findings) = checked else {
+        let seconds = DISK_TIMEOUT.as_secs();
         let about = Check::State.about(&name);
         return vec![about.fail(
             format!("the disk did not respond within {seconds} s"),
-            HANGS,
+            HUNG_DISK_ADVICE,
         )];
     };
     findings.extend(spools(node));
     findings
 }
 
-fn check_folder(folder: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
-    let name = folder.display().to_string();
+fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
+    let name = directory.display().to_string();
     let about = Check::State.about(&name);
-    let found = match fs::metadata(folder) {
+    let found = match fs::metadata(directory) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let make = "create it for the agent's user: `install -d -m 750 -o USER DIRECTORY`";
@@ -62,7 +62,7 @@ fn check_folder(folder: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
         Err(error) => return vec![about.unseen(error.to_string(), "run the check as root")],
     };
     let mut findings = Vec::new();
-    let system = statvfs(folder);
+    let system = statvfs(directory);
     let is_read_only = system.is_ok_and(|system| system.flags().contains(FsFlags::ST_RDONLY));
     if let Some(user) = user {
         findings.push(match user.may(MAKE_FILES, &found) && !is_read_only {
@@ -74,15 +74,15 @@ fn check_folder(folder: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
             ),
         });
     }
-    findings.extend(system.ok().map(|system| room(about, &system)));
-    findings.extend(network(about, folder));
-    findings.push(file(about, folder, user));
+    findings.extend(system.ok().map(|system| free_space(about, &system)));
+    findings.extend(network(about, directory));
+    findings.push(file(about, directory, user));
     findings
 }
 
-/// What the agent remembers, and whether it can read it again.
-fn file(about: About<'_>, folder: &Path, user: Option<&AgentUser>) -> Finding {
-    let (path, saved) = state::check(folder);
+/// Checks that the agent can read and parse its state file.
+fn file(about: About<'_>, directory: &Path, user: Option<&AgentUser>) -> Finding {
+    let (path, saved) = state::check(directory);
     let found = fs::metadata(&path);
     if let (Ok(found), Some(user)) = (&found, user)
         && !user.may(READ, found)
@@ -109,24 +109,24 @@ fn file(about: About<'_>, folder: &Path, user: Option<&AgentUser>) -> Finding {
     }
 }
 
-fn room(about: About<'_>, system: &Statvfs) -> Finding {
+fn free_space(about: About<'_>, system: &Statvfs) -> Finding {
     let free = system.blocks_available() * system.fragment_size();
     let found = match free {
         ..MIB => "less than 1 MiB is free".to_owned(),
         _ => format!("{} MiB are free", free / MIB),
     };
     let advice = "free up space on that file system so that the agent can save its state";
-    match free < ROOM_LEAST {
+    match free < FREE_BYTES_FAIL {
         true => about.fail(found, advice),
-        false => about.warn_if(free < ROOM_CALM, found, advice),
+        false => about.warn_if(free < FREE_BYTES_WARN, found, advice),
     }
 }
 
-/// Warns where the directory is itself on a network's storage.
-fn network(about: About<'_>, folder: &Path) -> Option<Finding> {
+/// Warns if the state directory is on a network file system.
+fn network(about: About<'_>, directory: &Path) -> Option<Finding> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let folder = fs::canonicalize(folder).ok()?;
-    let mount = Mount::of(&folder, &mounts).filter(Mount::is_over_a_network)?;
+    let directory = fs::canonicalize(directory).ok()?;
+    let mount = Mount::of(&directory, &mounts).filter(Mount::is_over_a_network)?;
     Some(about.warn(
         format!(
             "is on the network file system {} from {}, which a storage outage may make unavailable",
@@ -136,10 +136,10 @@ fn network(about: About<'_>, folder: &Path) -> Option<Finding> {
     ))
 }
 
-/// What waits on the disk for the message broker.
+/// Checks the disk spool of each queueing RabbitMQ publisher.
 fn spools(node: &Node) -> Vec<Finding> {
-    let most = node.settings().publisher_notifier.spool_bytes();
-    let publishers = node.publishers().into_iter().filter(|_| most > 0);
+    let capacity = node.settings().publisher_notifier.spool_bytes();
+    let publishers = node.publishers().into_iter().filter(|_| capacity > 0);
     let spooled = publishers.filter_map(|publisher| match publisher {
         Publisher::Notifier(target) if matches!(target.policy, Policy::Queue(_)) => {
             Some(publisher.path())
@@ -148,23 +148,24 @@ fn spools(node: &Node) -> Vec<Finding> {
     });
     let state_path = &node.settings().state_path;
     spooled
-        .map(|path| spool(path, folder_of(state_path, path), most))
+        .map(|path| spool(path, folder_of(state_path, path), capacity))
         .collect()
 }
 
-fn spool(path: &str, folder: PathBuf, most: u64) -> Finding {
+fn spool(path: &str, directory: PathBuf, capacity: u64) -> Finding {
     let about = Check::Spool.about(path);
-    let Used { bytes, damaged } = match within("spool", DISK_LIMIT, move || used(&folder)) {
+    let Used { bytes, damaged } = match within("spool", DISK_TIMEOUT, move || used(&directory)) {
         Ok(Ok(used)) => used,
         Ok(Err(error)) if error.kind() == io::ErrorKind::Unsupported => {
             let advice = "install the release that wrote the spool; until then, undelivered readings are kept in memory only";
             return about.fail(error.to_string(), advice);
         }
         Ok(Err(error)) => return about.unseen(error.to_string(), "run the check as root"),
-        Err(_) => return about.fail("the disk is not responding", HANGS),
+        Err(_) => return about.fail("the disk is not responding", HUNG_DISK_ADVICE),
     };
-    let (waiting, room) = (bytes.div_ceil(MIB), most / MIB);
-    let found = format!("{waiting} of {room} MiB used by readings waiting for the message broker");
+    let (waiting, capacity_mib) = (bytes.div_ceil(MIB), capacity / MIB);
+    let found =
+        format!("{waiting} of {capacity_mib} MiB used by readings waiting for the message broker");
     if damaged > 0 {
         return about.warn(
             format!("{found}; {damaged} corrupt segments were quarantined"),
@@ -172,5 +173,5 @@ fn spool(path: &str, folder: PathBuf, most: u64) -> Finding {
         );
     }
     let advice = "restore the connection to the broker; when the spool is full, the oldest readings are dropped";
-    about.warn_if(bytes > most / 2, found, advice)
+    about.warn_if(bytes > capacity / 2, found, advice)
 }

@@ -10,8 +10,9 @@ use crate::model::storage_probe::{ProbeKind, UNKNOWN_DISK, address, server};
 /// Disks that were not traced to any storage, so that nothing can be suggested.
 const UNTRACED: [&str; 3] = ["unknown:file", "unknown:block", "unknown:truncated"];
 
-/// `disks` has the entries of all instances' `disks`, each with the `HOST[:PORT]` of the servers that libvirt names
-/// for it. `on_paths` has the entries for what `storage_paths` are stored on.
+/// Returns a warning for each shared storage without a probe. `disks` maps each entry of the instances' `disks` to the
+/// `HOST[:PORT]` of its servers according to libvirt. `on_paths` holds the entries for the storage behind
+/// `storage_paths`.
 pub(super) fn suggest(
     disks: &BTreeMap<String, BTreeSet<String>>,
     configured: &[String],

@@ -15,25 +15,25 @@ use crate::program::instance_lock::{self, Role};
 use crate::program::process;
 use crate::program::workers::within;
 
-/// How long the disk and the list of users may take.
-const USER_LIMIT: Duration = Duration::from_secs(2);
+/// Timeout for reading the lock file and the user database.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// CAP_DAC_OVERRIDE in a set of capabilities.
+/// The bit of `CAP_DAC_OVERRIDE` in a capability set.
 const DAC_OVERRIDE: u64 = 1 << 1;
-/// CAP_NET_ADMIN, by which sockets get the buffers that they ask for.
+/// The bit of `CAP_NET_ADMIN`, which lets socket buffers exceed the system limit.
 pub(super) const NET_ADMIN: u64 = 1 << 12;
-/// CAP_NET_RAW, by which raw sockets may be opened.
+/// The bit of `CAP_NET_RAW`, which permits raw sockets.
 pub(super) const NET_RAW: u64 = 1 << 13;
 
-/// The mode's bits that let somebody read a file.
+/// The permission bit for reading a file.
 pub(super) const READ: u32 = 0o4;
-/// Those that let somebody make files in a directory.
+/// The permission bits for creating files in a directory: write and search.
 pub(super) const MAKE_FILES: u32 = 0o3;
 
-/// The agent that runs, or where none does whoever checks.
+/// The credentials of the running agent or, if none is running, of the current process.
 #[derive(Debug, Clone)]
 pub(super) struct AgentUser {
-    /// The agent's process.
+    /// The agent's process ID, if it is running.
     pub(super) pid: Option<u32>,
     uid: u32,
     gid: u32,
@@ -43,15 +43,17 @@ pub(super) struct AgentUser {
 }
 
 impl AgentUser {
-    /// Finds the agent by its lock; or says why nobody can tell whether there is one.
+    /// Finds the agent's user through its lock file. The error explains why that failed.
     pub(super) fn find(settings: &Settings) -> Result<Self, String> {
         let state_path = settings.state_path.clone();
-        let found = within("user", USER_LIMIT, move || AgentUser::holding(&state_path));
+        let found = within("user", LOOKUP_TIMEOUT, move || {
+            AgentUser::of_lock_holder(&state_path)
+        });
         let found = found.flatten();
         found.map_err(|error| format!("failed to determine the agent's user: {error}"))
     }
 
-    fn holding(state_path: &Path) -> io::Result<Self> {
+    fn of_lock_holder(state_path: &Path) -> io::Result<Self> {
         let pid = instance_lock::holder(state_path, Role::Agent)?;
         let process = pid.map_or("self".to_owned(), |pid| pid.to_string());
         let status = fs::read_to_string(format!("/proc/{process}/status"))?;
@@ -60,7 +62,7 @@ impl AgentUser {
             let words = line.unwrap_or_default().split_whitespace();
             words.filter_map(|word| word.parse().ok()).collect()
         };
-        // Real, effective, saved, of files.
+        // The fields are the real, effective, saved and file system IDs.
         let effective = |name| numbers(name).get(1).copied().ok_or(ErrorKind::InvalidData);
         let uid = effective("Uid:")?;
         let mut groups = numbers("Groups:");
@@ -97,8 +99,8 @@ impl AgentUser {
         joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Whether it may do this with a file or a directory, as the kernel goes by owner, group and mode; lists of
-    /// further rights aren't looked at.
+    /// Whether the user has the `wanted` permission bits on a file or directory, by owner, group and mode. ACLs are
+    /// ignored.
     pub(super) fn may(&self, wanted: u32, file: &Metadata) -> bool {
         let mode = match file.uid() {
             uid if uid == self.uid => file.mode() >> 6,
@@ -108,19 +110,19 @@ impl AgentUser {
         self.has(DAC_OVERRIDE) || mode & wanted == wanted
     }
 
-    /// Whether it is in one of these groups.
+    /// Whether the user belongs to a group in this range of IDs.
     pub(super) fn is_in_group(&self, range: RangeInclusive<u32>) -> bool {
         self.groups.iter().any(|group| range.contains(group))
     }
 
-    /// Whether it has one of the capabilities named here.
+    /// Whether the user has this effective capability.
     pub(super) fn has(&self, capability: u64) -> bool {
         self.capabilities & capability != 0
     }
 }
 
 impl fmt::Display for AgentUser {
-    /// `the agent (process 812, user ceilometer)`, or who else it was looked at for.
+    /// Describes the user, such as `the agent (process 812, user ceilometer)`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.pid {
             Some(pid) => write!(f, "the agent (process {pid}, user {})", self.name),

@@ -54,7 +54,7 @@ fn set_guest(fleet: &mut Fleet, (name, disk): (&str, &str), state: f64, reason: 
 
 async fn start(scratch: Scratch) -> Fleet {
     let mut fleet = Fleet::new(scratch, "").await;
-    // It precedes the states, so an instance is gone once it is no longer reported.
+    // The poll reading precedes the instance states, so an instance counts as gone once it is no longer reported.
     fleet.node("n1").set("instance.round", "n1", 0.0, json!({}));
     for name in [NFS, CEPH, PATH] {
         set_probe(&mut fleet, "n1", name, 0.0);
@@ -112,7 +112,7 @@ fn problems(fleet: &Fleet) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn status_names_the_instances_on_whatever_is_lost() {
+async fn status_names_the_instances_on_the_lost_storage() {
     let mut fleet = start(Scratch::sqlite()).await;
     assert_affected(&fleet, &[]);
     hang_nfs(&mut fleet).await;
@@ -131,7 +131,7 @@ async fn status_names_the_instances_on_whatever_is_lost() {
     assert_affected(&fleet, &["on-local", "on-nfs"]);
     assert!(problems(&fleet)[0].ends_with("on-local, on-nfs (1 with I/O errors)"));
 
-    // A full disk alone is no loss of storage.
+    // An I/O error alone, as from a full disk, is not a storage loss.
     set_probe(&mut fleet, "n1", NFS, 0.0);
     set_verdict(&mut fleet, 1.0, json!({}));
     fleet.run(1).await;
@@ -162,7 +162,7 @@ async fn an_nfs_server_within_the_quorum_still_affects_its_own_instances() {
 }
 
 #[tokio::test]
-async fn probes_are_described_by_the_agents_error_instead_of_the_words_for_pings() {
+async fn failed_probes_show_the_agents_error_instead_of_ping_texts() {
     let mut fleet = start(Scratch::sqlite()).await;
     let agent = fleet.agent("n1");
     agent.unset("storage_gateway.status");
@@ -197,7 +197,7 @@ async fn probes_are_described_by_the_agents_error_instead_of_the_words_for_pings
 }
 
 #[tokio::test]
-async fn pings_that_every_host_loses_are_not_urgent_while_a_service_responds() {
+async fn fleet_wide_ping_loss_is_not_urgent_while_a_service_responds() {
     let mut fleet = start(Scratch::sqlite()).await;
     for host in ["n1", "steady-1", "steady-2"] {
         set_probe(&mut fleet, host, NFS, 0.0);
@@ -211,13 +211,13 @@ async fn pings_that_every_host_loses_are_not_urgent_while_a_service_responds() {
         problems.len() == 3 && problems.iter().all(is_vetoed),
         "{problems:#?}"
     );
-    // It exits with 0.
+    // Without urgent problems, the exit code is 0.
     compute_ha(&fleet, "status --problems");
     Served::start(&fleet.scratch.url).shows("/", &["allow ICMP echo requests"]);
 }
 
 on_each_engine! {
-    async fn a_past_event_names_the_instances_that_were_there(scratch: Scratch) {
+    async fn past_event_names_the_instances_present_at_the_time(scratch: Scratch) {
         let mut fleet = start(scratch).await;
         let left = ("left-before", GUESTS[2].1);
         set_guest(&mut fleet, left, 5.0, "migrated");
@@ -230,7 +230,7 @@ on_each_engine! {
         set_probe(&mut fleet, "n1", PATH, 1.0);
         fleet.run(1).await;
         set_probe(&mut fleet, "n1", PATH, 0.0);
-        // Below the quorum, this is not part of the loss.
+        // This Ceph probe failure stays within the quorum, so its instance is not affected.
         set_probe(&mut fleet, "n1", CEPH, 1.0);
         hang_nfs(&mut fleet).await;
         let loss = |fleet: &Fleet| {

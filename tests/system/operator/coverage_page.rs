@@ -72,7 +72,7 @@ async fn publish(journal: &Journal, hosts: &[HostRow], changed: usize, error: Op
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_report_yields_a_short_page_that_leads_to_every_gap() {
+async fn large_report_gives_a_short_page_with_filters_for_every_gap() {
     let scratch = Scratch::sqlite();
     scratch.open().await;
     let mut hosts = Vec::from_iter((0..1000).map(host));

@@ -1,4 +1,4 @@
-//! `compute-ha serve`: its pages in a real browser, and what it answers to programs.
+//! Tests `compute-ha serve`: its pages in a real browser, and its API.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 
 pub(super) const PORT: u16 = 8780;
 
-/// Serves the database of a collector's configuration.
+/// Starts the dashboard on the database that a collector's configuration names.
 pub(super) fn serve(mut command: Command, config: &Path, address: &str, log: &Path) -> Process {
     command
         .args(["serve", "--config-file"])
@@ -26,9 +26,10 @@ pub(super) fn serve(mut command: Command, config: &Path, address: &str, log: &Pa
     process
 }
 
-/// A gateway is cut, and the open page says so by itself; no page breaks the policy or is hard to use.
+/// An open page shows a gateway outage without a reload. No page violates the Content Security Policy or the usability
+/// checks.
 #[test]
-fn a_browser_sees_a_loss_without_loading_the_page_again() {
+fn a_browser_shows_a_storage_loss_without_a_reload() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let gateways = Family::V4.gateways();
@@ -57,9 +58,9 @@ fn a_browser_sees_a_loss_without_loading_the_page_again() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut told = BufReader::new(browser.stdout.take().unwrap());
+    let mut output = BufReader::new(browser.stdout.take().unwrap());
     let mut line = String::new();
-    told.read_line(&mut line).unwrap();
+    output.read_line(&mut line).unwrap();
     if line.trim() == "ready" {
         lab.silence("gw1", true);
         lab.silence("gw2", true);
@@ -69,9 +70,9 @@ fn a_browser_sees_a_loss_without_loading_the_page_again() {
     assert!(ended.status.success() && line.trim() == "ready", "{errors}");
 }
 
-/// History is thinned as it is by default, so the outage is usually shorter than the time between two samples.
+/// History is downsampled as by default, so the outage is usually shorter than the time between two samples.
 #[test]
-fn a_browser_charts_a_gateway_cut_below_a_proxy_sub_path() {
+fn a_browser_charts_a_gateway_outage_behind_a_proxy_sub_path() {
     let lab = Lab::new();
     let config = lab.collector_config();
     let mut collector = lab.command("ctl", &program("ceilometer-collector-ha"));
@@ -158,7 +159,7 @@ fn instances_are_sorted_by_name_and_all_pages_have_relative_links_in_both_langua
 }
 
 #[test]
-fn a_certificate_makes_it_speak_tls_alone_and_followers_hear_what_happens() {
+fn certificate_enforces_tls_and_the_event_stream_reports_a_loss() {
     let site = Site::new();
     let _collector = site.collector();
     site.send(&signed(&reading("node-1", 1)));
@@ -200,24 +201,24 @@ fn a_certificate_makes_it_speak_tls_alone_and_followers_hear_what_happens() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut told = BufReader::new(follow.stdout.take().unwrap()).lines();
+    let mut output = BufReader::new(follow.stdout.take().unwrap()).lines();
     let mut next = |beginning: &str| {
-        let line = told.find(|line| line.as_ref().unwrap().starts_with(beginning));
+        let line = output.find(|line| line.as_ref().unwrap().starts_with(beginning));
         line.unwrap().unwrap()
     };
     next("HTTP/1.1 200");
     let mut lost = reading("node-1", 2);
     lost.sample.volume = ceilometer_ha::model::Volume::Int(0);
-    // Just when it happens, events can't be read.
+    // Make the event query fail while the loss occurs. The stream must deliver the event afterwards.
     let change = |sql: &str| run(sqlite3(&site.database()).arg(sql));
-    let ask = |path: &str| get(&format!("https://{ip}:{PORT}{path}"), &trust);
+    let request = |path: &str| get(&format!("https://{ip}:{PORT}{path}"), &trust);
     change("ALTER TABLE ha_notification RENAME TO away");
     site.send(&signed(&lost));
     wait_until("the loss to be seen", || {
-        let (_, hosts) = ask("/v1/hosts?state=lost");
+        let (_, hosts) = request("/v1/hosts?state=lost");
         hosts.contains("node-1").then_some(()).ok_or(hosts)
     });
-    assert_eq!(ask("/v1/events").0, 503);
+    assert_eq!(request("/v1/events").0, 503);
     change("ALTER TABLE away RENAME TO ha_notification");
     let line = next("data:");
     follow.kill().unwrap();
@@ -229,7 +230,7 @@ fn a_certificate_makes_it_speak_tls_alone_and_followers_hear_what_happens() {
     );
 }
 
-/// What an address answers: its status, and the body.
+/// Requests a URL with curl, and returns the HTTP status and the body.
 pub(super) fn get(url: &str, arguments: &[&str]) -> (u16, String) {
     let mut curl = Command::new("curl");
     let curl = curl.args([
@@ -247,13 +248,13 @@ pub(super) fn get(url: &str, arguments: &[&str]) -> (u16, String) {
 }
 
 #[test]
-fn programs_get_what_status_shows_and_names_are_no_markup() {
+fn api_matches_status_and_names_are_html_escaped() {
     let site = Site::new();
     let _collector = site.collector();
     let doctored = "<img src=x onerror=alert(1)>\"&'\u{202e}";
-    let mut told = reading("node-1", 1);
-    told.sample.resource_id = doctored.to_owned();
-    site.send(&signed(&told));
+    let mut hostile = reading("node-1", 1);
+    hostile.sample.resource_id = doctored.to_owned();
+    site.send(&signed(&hostile));
     site.send(&signed(&reading("node-1", 2)));
     wait_until("both to be stored", || {
         let stored = site.number("SELECT count(*) FROM ha_state");
@@ -277,11 +278,11 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
         "{page}"
     );
     let wanted = ["-H", "Accept-Language: zh-CN,zh;q=0.9,en;q=0.5"];
-    // On a busy machine the first page begins in brief.
+    // On a busy machine, the first response may be based on a partial snapshot.
     wait_until("the first page in Chinese", || {
         let page = get(&at("/"), &wanted).1;
-        let is_there = page.contains("<html lang=\"zh\">") && page.contains("1 台主机一切正常");
-        is_there.then_some(()).ok_or(page)
+        let is_complete = page.contains("<html lang=\"zh\">") && page.contains("1 台主机一切正常");
+        is_complete.then_some(()).ok_or(page)
     });
     let json = |path: &str| -> Json { serde_json::from_str(&get(&at(path), &[]).1).unwrap() };
     let shown = crate::support::status(&config).unwrap();
@@ -293,7 +294,7 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
     assert_eq!(names(&json("/v1/fleet")), names(&shown));
     assert_eq!(json("/v1/hosts/node-1")["host"], "node-1");
     site.send(b"nonsense");
-    wait_until("the refusal to be told", || {
+    wait_until("the rejection in the API", || {
         let collector = &json("/v1/fleet")["collectors"][0];
         let count = collector["refused"].as_object().unwrap().len();
         (count > 0).then_some(()).ok_or(collector.to_string())
@@ -319,8 +320,8 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
     let agents = json("/v1/agents?port=9999");
     assert_eq!(agents[0]["targets"][0], "node-1:9999");
     let head = get(&at("/v1/fleet"), &["-o", "/dev/null", "-D", "-"]).1;
-    let mark = head.lines().find_map(|line| line.strip_prefix("etag: "));
-    let known = format!("If-None-Match: {}", mark.unwrap().trim());
+    let etag = head.lines().find_map(|line| line.strip_prefix("etag: "));
+    let known = format!("If-None-Match: {}", etag.unwrap().trim());
     let again = get(&at("/v1/fleet"), &["-H", &known]);
     assert_eq!(again, (304, String::new()));
     for (path, expected) in [
@@ -339,11 +340,11 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
         assert_eq!(get(&at(path), &[]).0, expected, "{path}");
     }
     assert_eq!(get(&at("/"), &["-H", "Host: attacker.example"]).0, 421);
-    // Who follows the fleet keeps nobody else out.
+    // Open event streams must not use up the connections for other requests.
     let follow = |_| {
         let mut stream = TcpStream::connect((ip, PORT)).unwrap();
         write!(stream, "GET /live HTTP/1.1\r\nHost: {ip}\r\n\r\n").unwrap();
-        // Each has its answer before the next one asks: else any of them might be served last.
+        // Wait for each response before opening the next stream, so that they are served in order.
         let mut status = String::new();
         BufReader::new(&stream).read_line(&mut status).unwrap();
         (stream, status)
@@ -361,9 +362,10 @@ fn programs_get_what_status_shows_and_names_are_no_markup() {
     assert_eq!(reversed.status.code(), Some(1));
 }
 
-/// Prometheus finds the agent by the API, reads it, the collector and the decider, and then each panel of docs/grafana.json has something to show.
+/// Prometheus discovers the agent through the API and scrapes it, the collector and the decider. Every panel of
+/// docs/grafana.json then has data.
 #[test]
-fn prometheus_finds_agents_by_the_api_and_fills_every_panel() {
+fn prometheus_discovers_agents_and_fills_every_grafana_panel() {
     let site = Site::new();
     let _collector = site.collector();
     let _agent = site.agent();
@@ -381,10 +383,10 @@ fn prometheus_finds_agents_by_the_api_and_fills_every_panel() {
     site.send(&signed(&lost));
     let beats = "    - name: beats\n      interval: 0.5\n      meters: [compute.heartbeat]\n      sinks: [ha_sink]";
     let silent = site.agent_of("node-3", beats, "");
-    site.wait_for_host("node-3", "a sign of life", |_| true);
+    site.wait_for_host("node-3", "a heartbeat", |_| true);
     drop(silent);
 
-    // No resolver knows the test's node.
+    // The test node's name does not resolve, so its address is relabelled.
     let collector = site.http_address(Daemon::Collector);
     let decider = site.http_address(Daemon::Decider);
     let port = site.http_address(Daemon::Agent).port();
@@ -418,11 +420,11 @@ scrape_configs:
     for panel in board["panels"].as_array().unwrap() {
         let query = panel["targets"][0]["expr"].as_str().unwrap();
         wait_until(query, || {
-            // As a panel asks: for a stretch of time, in which a host may have been lost and then silent.
+            // Use a range query, as a panel does. Within the range, a host may have been lost and then silent.
             let now = ceilometer_ha::clock::wall().as_secs();
-            let stretch = [("start", now - 60), ("end", now), ("step", 1)];
-            let stretch = stretch.map(|(name, value)| format!("{name}={value}"));
-            let url = format!("http://{ip}:9090/api/v1/query_range?{}", stretch.join("&"));
+            let range = [("start", now - 60), ("end", now), ("step", 1)];
+            let range = range.map(|(name, value)| format!("{name}={value}"));
+            let url = format!("http://{ip}:9090/api/v1/query_range?{}", range.join("&"));
             let query = format!("query={query}");
             let (status, answer) = get(&url, &["-G", "--data-urlencode", &query]);
             let found: Json = serde_json::from_str(&answer).unwrap_or_default();

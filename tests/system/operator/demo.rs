@@ -13,7 +13,7 @@ use crate::support::process::Process;
 use crate::support::site::Site;
 use crate::support::{program, run, run_unchecked, wait_within};
 
-/// The longest wait for a step of a failover.
+/// Timeout for one step of a failover.
 const STEP_LIMIT: Duration = Duration::from_secs(90);
 
 pub(super) struct Demo {
@@ -73,12 +73,12 @@ impl Demo {
     pub(super) fn wait_for_verdict(&self, host: &str, verdict: &str) {
         wait_within(STEP_LIMIT, &format!("{host} to be {verdict}"), || {
             let report = self.compute_ha(&format!("explain {host}"));
-            let is_it = report["assessment"]["verdict"] == verdict;
-            is_it.then_some(()).ok_or(report.to_string())
+            let is_match = report["assessment"]["verdict"] == verdict;
+            is_match.then_some(()).ok_or(report.to_string())
         });
     }
 
-    /// The hosts of the incidents in which the power was switched off.
+    /// Returns the hosts of the incidents that reached a fence.
     pub(super) fn fenced_hosts(&self) -> Json {
         let list = get(&format!("{}/v1/incidents", self.url), &[]).1;
         let list: Json = serde_json::from_str(&list).unwrap();
@@ -97,7 +97,7 @@ fn a_browser_follows_an_incident_from_failure_to_recovery_without_a_reload() {
 }
 
 #[test]
-fn a_fenced_host_is_one_incident_with_its_symptoms() {
+fn fenced_host_is_shown_as_one_incident_with_its_symptoms() {
     let demo = Demo::start(&[]);
     demo.wait_for_text("/coverage", "ci-runner");
     demo.press("action=cut-power&host=compute-1", "same-origin");
@@ -123,7 +123,7 @@ fn a_fenced_host_is_one_incident_with_its_symptoms() {
 }
 
 #[test]
-fn a_stopped_agent_and_a_shared_outage_fence_nothing_but_a_power_cut_does() {
+fn power_cut_is_fenced_but_a_stopped_agent_or_shared_outage_is_not() {
     let demo = Demo::start(&[]);
     let press = |form: &str| assert_eq!(demo.press(form, "same-origin"), 303);
     press("action=cut-all-storage");
@@ -150,16 +150,16 @@ fn a_stopped_agent_and_a_shared_outage_fence_nothing_but_a_power_cut_does() {
 }
 
 #[test]
-fn it_loads_no_configuration_or_credentials_and_leaves_no_files() {
+fn demo_loads_no_configuration_or_credentials_and_leaves_no_files() {
     let cloud = TcpListener::bind("127.0.0.1:0").unwrap();
     cloud.set_nonblocking(true).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let clouds_file = folder.path().join("clouds.yaml");
+    let directory = tempfile::tempdir().unwrap();
+    let clouds_file = directory.path().join("clouds.yaml");
     let url = format!("http://{}", cloud.local_addr().unwrap());
     let text = crate::support::openstack::clouds_yaml(&url, "admin", "");
     crate::support::write_private(&clouds_file, text);
     let clouds_file = clouds_file.to_str().unwrap();
-    let credentials = folder.path().join("credentials");
+    let credentials = directory.path().join("credentials");
     std::fs::create_dir(&credentials).unwrap();
     std::fs::write(credentials.join("decider.clouds_file"), clouds_file).unwrap();
 

@@ -38,8 +38,8 @@ fn await_log(demo: &Demo, words: &str, times: usize) {
 fn await_state(demo: &Demo, state: &str) -> Json {
     wait_within(LIMIT, state, || {
         let report = demo.compute_ha("incidents 1");
-        let is_it = report["incident"]["state"] == state;
-        is_it.then_some(report).ok_or(demo.process.log())
+        let is_match = report["incident"]["state"] == state;
+        is_match.then_some(report).ok_or(demo.process.log())
     })
 }
 
@@ -72,9 +72,9 @@ fn is_off(demo: &Demo) -> bool {
 }
 
 #[test]
-fn a_failed_commit_does_not_make_the_decider_wait_for_itself() {
+fn decider_regains_its_own_lease_without_waiting_after_a_failed_commit() {
     let demo = failing_demo();
-    // The reply to this request is the next thing to commit, and it waits for the lock to be taken.
+    // The power-off reply is the next thing to commit. Delay it until the test holds the database lock.
     let gate = demo.path("locked");
     let wait = format!("until [ -e '{}' ]; do sleep 0.1; done", gate.display());
     disturb_bmc(&demo, &format!("if [ $action = off ]; then {wait}; fi"));

@@ -1,5 +1,5 @@
-//! `compute-ha doctor` beside a real collector, a real message broker and real databases: nothing fails where all
-//! is well, and each thing that is broken is named with what to do.
+//! Tests `compute-ha doctor` with a real collector, broker and databases: a healthy setup has no failures, and each
+//! injected fault is reported with advice.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use crate::support::told::Told;
 use crate::support::{mariadb, program, run, sqlite3, wait_for};
 use ceilometer_ha::model::{UtcTime, Volume};
 
-/// What a doctor says who has this configuration and these variables.
+/// Runs `compute-ha doctor` with this configuration and environment.
 fn doctor(config: &Path, environment: &[(&str, &str)]) -> Told {
     let mut command = Command::new(program("compute-ha"));
     command.envs(environment.iter().copied());
@@ -27,7 +27,7 @@ fn change(database: &Path, sql: &str) {
     run(sqlite3(database).arg(sql));
 }
 
-/// A collector that consumes from a broker, and that may not force its receive buffer.
+/// Starts a collector without `CAP_NET_ADMIN`, so that it cannot exceed the receive buffer limit.
 fn collector(site: &Site, config: &Path) -> Process {
     let mut command = Command::new("setpriv");
     command
@@ -41,7 +41,7 @@ fn collector(site: &Site, config: &Path) -> Process {
     process
 }
 
-/// The check of a node that publishes to the broker as well.
+/// Runs `--check` for a node that also publishes to the broker.
 fn node(site: &Site, transport: &str) -> Told {
     let pipeline = site.path("pipeline_ha.yaml");
     let text = fs::read_to_string(&pipeline).unwrap();
@@ -62,7 +62,7 @@ fn node(site: &Site, transport: &str) -> Told {
 }
 
 #[test]
-fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
+fn doctor_passes_a_healthy_controller_and_reports_each_fault() {
     let server = Server::start();
     let site = Site::new();
     let (transport, keys) = (server.url(), site.path("keys"));
@@ -90,64 +90,64 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
         (site.metric(Daemon::Collector, &consumed) == 1).then_some(())
     });
 
-    let told = doctor(&config, &[]);
-    assert_eq!(told.with("fail"), [""; 0], "{:#}", told.json);
-    told.expect(("database", ""), "pass", "SQLite", "");
-    told.expect(("schema", ""), "pass", "version", "");
-    told.expect(("ids", ""), "pass", "64 bits", "");
-    told.expect(("collector", ""), "pass", "ready", "");
-    told.expect(("host", ""), "pass", "1 host reporting", "");
-    told.expect(("ways", &site.url()), "pass", "1 host", "");
-    told.expect(("clock", "the hosts"), "pass", "no clock", "");
-    told.expect(("clock", "this machine"), "pass", "the database's", "");
-    told.expect(
+    let report = doctor(&config, &[]);
+    assert_eq!(report.with("fail"), [""; 0], "{:#}", report.json);
+    report.expect(("database", ""), "pass", "SQLite", "");
+    report.expect(("schema", ""), "pass", "version", "");
+    report.expect(("ids", ""), "pass", "64 bits", "");
+    report.expect(("collector", ""), "pass", "ready", "");
+    report.expect(("host", ""), "pass", "1 host reporting", "");
+    report.expect(("ways", &site.url()), "pass", "1 host", "");
+    report.expect(("clock", "the hosts"), "pass", "no clock", "");
+    report.expect(("clock", "this machine"), "pass", "the database's", "");
+    report.expect(
         ("queue", &queue),
         "pass",
         "0 messages waiting, 1 consumer",
         "",
     );
-    told.expect(("quarantine", ""), "pass", "no quarantined messages", "");
-    let unproven = told.expect(
+    report.expect(("quarantine", ""), "pass", "no quarantined messages", "");
+    let without_key = report.expect(
         ("key", "the hosts"),
         "warn",
         "1 of 1 hosts use no host key",
         "key issue",
     );
-    assert_eq!(unproven["hosts"]["named"][0], HOST);
-    let most = fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap();
-    if most.trim().parse::<u32>().unwrap() < 26_214_400 {
-        told.expect(
+    assert_eq!(without_key["hosts"]["named"][0], HOST);
+    let rmem_max = fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap();
+    if rmem_max.trim().parse::<u32>().unwrap() < 26_214_400 {
+        report.expect(
             ("buffer", ""),
             "warn",
             "of the requested 26214400-byte",
             "net.core.rmem_max",
         );
     }
-    let told = node(&site, &transport);
-    told.expect(("broker", ""), "pass", "accepts messages", "");
-    told.expect(("queue", &queue), "pass", "waiting, 1 consumer", "");
+    let report = node(&site, &transport);
+    report.expect(("broker", ""), "pass", "accepts messages", "");
+    report.expect(("queue", &queue), "pass", "waiting, 1 consumer", "");
 
-    // A broker that is short of memory says so only to who publishes.
+    // RabbitMQ reports a memory alarm only to connections that publish.
     server.memory_alarm(true);
-    for told in [doctor(&config, &[]), node(&site, &transport)] {
-        told.expect(("broker", ""), "fail", "blocking publishers: ", "alarm");
+    for report in [doctor(&config, &[]), node(&site, &transport)] {
+        report.expect(("broker", ""), "fail", "blocking publishers: ", "alarm");
     }
     server.memory_alarm(false);
     let wrong = transport.replace("p%40ss", "other");
-    let told = doctor(&config, &[("OS_DEFAULT__TRANSPORT_URL", &wrong)]);
-    told.expect(
+    let report = doctor(&config, &[("OS_DEFAULT__TRANSPORT_URL", &wrong)]);
+    report.expect(
         ("broker", ""),
         "fail",
         "wrong password or unknown user",
         "correct the user and password",
     );
 
-    // What could not be read, and what could not be stored.
+    // One message that cannot be decoded, and one that cannot be stored.
     Client::of(&server).publish(&[b"{}".to_vec()]);
-    let mut endless = reading("sender", 1);
-    endless.sample.volume = Volume::Float(f64::INFINITY);
-    site.send(&signed(&endless));
-    // A host whose clock is behind by more than is believed.
+    let mut infinite = reading("sender", 1);
+    infinite.sample.volume = Volume::Float(f64::INFINITY);
+    site.send(&signed(&infinite));
+    // A host whose clock is behind by more than the tolerance.
     let mut late = reading("late", 1);
     late.sample.timestamp =
         UtcTime::from_unix_micros(late.sample.timestamp.unix_micros() - 9_000_000_000);
@@ -155,15 +155,15 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
     for observer in ["quiet", "silent", "twin"] {
         site.store_one(&reading(observer, 1));
     }
-    wait_for("both to be put aside", || {
-        let put_aside = server.queue_length(&format!("{TOPIC}.quarantine"));
-        (put_aside == Some(1) && site.number("SELECT count(*) FROM ha_quarantine") == 1)
+    wait_for("both to be quarantined", || {
+        let quarantined = server.queue_length(&format!("{TOPIC}.quarantine"));
+        (quarantined == Some(1) && site.number("SELECT count(*) FROM ha_quarantine") == 1)
             .then_some(())
     });
     let lock = Lock::hold(&site.database());
     site.wait_for_unready(Daemon::Collector, "writes failing");
-    let told = doctor(&config, &[]);
-    told.expect(
+    let report = doctor(&config, &[]);
+    report.expect(
         ("collector", ""),
         "fail",
         "database writes failing",
@@ -182,74 +182,74 @@ fn a_controller_and_its_broker_are_well_or_named_with_what_ails_them() {
          UPDATE ha_observer SET rival_epoch = epoch - 1, rival_at = received_at WHERE observer = 'twin';",
     );
     key(&["rotate"]);
-    let told = doctor(&config, &[]);
-    told.expect(
+    let report = doctor(&config, &[]);
+    report.expect(
         ("collector", ""),
         "warn",
         "failed to query the collector",
         "start ceilometer-collector-ha",
     );
-    told.expect(
+    report.expect(
         ("queue", &queue),
         "fail",
         "0 consumers",
         "start the collector",
     );
-    told.expect(
+    report.expect(
         ("queue", &format!("{TOPIC}.quarantine")),
         "warn",
         "1 message could",
         "rabbitmqadmin",
     );
-    told.expect(
+    report.expect(
         ("quarantine", ""),
         "warn",
         "1 message could not be stored",
         "quarantine list",
     );
-    told.expect(("host", ""), "fail", "silent", "--check");
-    told.expect(
+    report.expect(("host", ""), "fail", "silent", "--check");
+    report.expect(
         ("ways", "udp://dead"),
         "warn",
         "although another path does: quiet",
         "firewall",
     );
-    told.expect(("identity", ""), "fail", "twin", "a unique");
-    told.expect(("clock", "the hosts"), "fail", "late 3 h behind", "NTP");
-    told.expect(
+    report.expect(("identity", ""), "fail", "twin", "a unique");
+    report.expect(("clock", "the hosts"), "fail", "late 3 h behind", "NTP");
+    report.expect(
         ("key", "key 1"),
         "warn",
         "unused, but still accepted",
         "key retire 1",
     );
     fs::set_permissions(&keys, Permissions::from_mode(0o644)).unwrap();
-    let told = doctor(&config, &[("OS_DATABASE__METERING_TIME_TO_LIVE", "60")]);
-    told.expect(
+    let report = doctor(&config, &[("OS_DATABASE__METERING_TIME_TO_LIVE", "60")]);
+    report.expect(
         ("key", ""),
         "fail",
         "mode 644",
         "this collector cannot start",
     );
-    told.expect(("retention", ""), "warn", "60 s", "480 or more");
+    report.expect(("retention", ""), "warn", "60 s", "480 or more");
 
     server.stop_app();
     change(
         &site.database(),
         "INSERT INTO ha_schema VALUES (99, 'the future', 0)",
     );
-    let told = doctor(&config, &[]);
-    told.expect(("broker", ""), "fail", "refused", "transport_url");
-    told.expect(("schema", ""), "fail", "version 99", "upgrade the package");
+    let report = doctor(&config, &[]);
+    report.expect(("broker", ""), "fail", "refused", "transport_url");
+    report.expect(("schema", ""), "fail", "version 99", "upgrade the package");
     let older = "DELETE FROM ha_schema WHERE version > 1; UPDATE ha_schema SET version = 0";
     change(&site.database(), older);
     doctor(&config, &[]).expect(("schema", ""), "fail", "version 0", "dbsync");
 }
 
 #[test]
-fn a_database_that_runs_out_of_numbers_or_is_gone_is_named() {
+fn doctor_reports_sample_id_exhaustion_and_an_unreachable_database() {
     let mut server = mariadb::Server::start();
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("ha.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("ha.conf");
     let text = format!(
         "[DEFAULT]\nstate_path = state\n[database]\nconnection = {}\n[collector]\nhttp_listen =\n",
         server.url()
@@ -262,29 +262,29 @@ fn a_database_that_runs_out_of_numbers_or_is_gone_is_named() {
         "ALTER TABLE sample MODIFY id INT NOT NULL AUTO_INCREMENT; \
          INSERT INTO sample (id) VALUES (2147480000)",
     );
-    let told = doctor(&config, &[]);
-    told.expect(
+    let report = doctor(&config, &[]);
+    report.expect(
         ("ids", ""),
         "fail",
         "0.0 % of its IDs left",
         "dbsync --widen",
     );
-    told.expect(
+    report.expect(
         ("host", ""),
         "warn",
         "no host has reported",
         "ceilometer-polling-ha",
     );
-    told.expect(
+    report.expect(
         ("secret", config.to_str().unwrap()),
         "warn",
         "[database] connection",
         "chmod",
     );
-    assert!(!told.json.to_string().contains("p%40ss"));
+    assert!(!report.json.to_string().contains("p%40ss"));
     server.stop();
-    let told = doctor(&config, &[]);
-    told.expect(
+    let report = doctor(&config, &[]);
+    report.expect(
         ("database", ""),
         "fail",
         "failed to connect to the database",

@@ -20,7 +20,8 @@ const NOBODY: u32 = 65534;
 struct User {
     site: Site,
     home: PathBuf,
-    /// Whether the test is root and can switch users, which root in a user namespace usually can't.
+    /// Whether the commands run as the user `nobody`. This needs real root; root in a user namespace usually cannot
+    /// switch users.
     is_nobody: bool,
 }
 
@@ -55,7 +56,8 @@ impl User {
         command
     }
 
-    /// Takes no arguments, unless this machine has a real configuration that the test must not run.
+    /// Returns the standalone command without arguments, or with `--defaults` if this machine has a real configuration
+    /// that the test must not use.
     fn standalone(&self) -> Command {
         let mut command = self.command(STANDALONE);
         if Path::new(SYSTEM_CONFIG).parent().unwrap().exists() {
@@ -131,7 +133,7 @@ fn defaults_use_loopback_and_the_xdg_state_directory() {
 }
 
 #[test]
-fn defaults_never_replace_a_named_file() {
+fn defaults_never_replace_an_explicit_config_file() {
     let user = User::new();
     for file in ["missing.conf", SYSTEM_CONFIG] {
         if !Path::new(file).exists() {

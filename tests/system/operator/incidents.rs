@@ -1,4 +1,4 @@
-//! Incidents on the dashboard and in the API, from reports of the real core.
+//! Tests incidents on the dashboard and in the API, using reports from the real decider logic.
 
 use std::process::Command;
 use std::time::Duration;
@@ -34,7 +34,7 @@ fn serve_read_only(scratch: &mut Scratch) -> Served {
 
 /// Waits until an incident offers a command, and runs it until the decider accepts it.
 #[track_caller]
-fn obey(scratch: &Scratch, served: &Served, id: u64, purpose: &str) {
+fn run_offered_command(scratch: &Scratch, served: &Served, id: u64, purpose: &str) {
     served.wait_for(&format!("/v1/incidents/{id}"), "/incident/id", id);
     wait_until(&format!("{purpose} in incident {id}"), || {
         let incident = &served.json(&format!("/v1/incidents/{id}"))["incident"];
@@ -53,8 +53,8 @@ fn obey(scratch: &Scratch, served: &Served, id: u64, purpose: &str) {
 
 /// Runs a command line through a shell, against the test's database.
 fn compute_ha(scratch: &Scratch, command: &str) -> Result<(), String> {
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("ha.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("ha.conf");
     let text = format!("[database]\nconnection = {}\n", scratch.url.expose());
     std::fs::write(&config, text).unwrap();
     let line = format!(r#"compute-ha() {{ "$PROGRAM" --config-file "$CONFIG" "$@"; }}; {command}"#);
@@ -71,14 +71,14 @@ fn compute_ha(scratch: &Scratch, command: &str) -> Result<(), String> {
 }
 
 on_each_engine! {
-    async fn the_commands_on_the_page_take_incidents_to_their_end(scratch: Scratch) {
+    async fn commands_offered_on_the_page_resolve_incidents(scratch: Scratch) {
         let mut scratch = scratch;
         let mut cloud = Cloud::start(&scratch, Mode::Approve).await;
         let served = serve_read_only(&mut scratch);
         served.shows("/", &["<strong>approve</strong>", "Leader: ctl-1"]);
 
         cloud.lose_storage(1);
-        obey(&scratch, &served, 1, "confirm_identity");
+        run_offered_command(&scratch, &served, 1, "confirm_identity");
         served.wait_for("/v1/incidents/1", "/assessment/gates/2/is_open", true);
         let held = served.wait_for("/v1/incidents/1", "/instances/0/state", "evacuable");
         assert_eq!(held["assessment"]["is_live"], true);
@@ -89,10 +89,10 @@ on_each_engine! {
         served.shows("/incidents/1", &["1 of 5 hosts failed", "can be evacuated", "web\u{fffd}[2J\u{fffd}🔥"]);
         served.validate(&["200:/v1/incidents/1", "200:/v1/deciders"]);
 
-        obey(&scratch, &served, 1, "approve");
+        run_offered_command(&scratch, &served, 1, "approve");
         served.wait_for("/v1/incidents/1", "/incident/phase", "fencing");
         cloud.power_off(1);
-        obey(&scratch, &served, 1, "confirm_off");
+        run_offered_command(&scratch, &served, 1, "confirm_off");
         let fenced = served.wait_for("/v1/incidents/1", "/incident/phase", "evacuating");
         let gates = fenced["assessment"]["gates"].as_array().unwrap();
         assert!(gates.len() == 9 && gates.iter().all(|gate| gate["is_open"] == true), "{fenced:#}");
@@ -101,7 +101,7 @@ on_each_engine! {
         served.shows("/incidents/1", &["0 of 1 recovered", "Gates, as recorded", "first evidence", "powered off by hand"]);
 
         cloud.lose_storage(2);
-        obey(&scratch, &served, 2, "abandon");
+        run_offered_command(&scratch, &served, 2, "abandon");
         served.shows("/incidents", &["1 open incident<", "Incident 1<", "Closed incidents", "abandoned"]);
         served.wait_for("/v1/incidents?host=NODE-2", "/incidents/0/id", 2);
         assert_eq!(served.json("/v1/incidents?since=1s&host=node-3")["incidents"], json!([]));
@@ -221,7 +221,7 @@ fn the_daemon_publishes_its_countdown_and_every_route_matches_the_openapi_docume
     );
 }
 
-/// Sends one round of `node-2`, which has an instance and has lost the gateway that the site's agent reaches.
+/// Sends one poll of `node-2`, which has an instance and has lost the gateway that the site's agent reaches.
 fn report_storage_loss(site: &Site, seq: &mut u64) {
     for (meter, resource, volume) in [
         (meters::HEARTBEAT, "node-2", 1),
@@ -243,7 +243,7 @@ fn report_storage_loss(site: &Site, seq: &mut u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mass_outage_with_markup_in_its_names_yields_short_pages_of_plain_text() {
+async fn mass_outage_pages_are_truncated_and_escape_markup_in_names() {
     let scratch = Scratch::sqlite();
     scratch.open().await;
     let journal = Journal::new(&scratch.url).unwrap();

@@ -9,7 +9,7 @@ use crate::decide::evidence::fleet::Fleet;
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, run};
 
-/// More than one chunk.
+/// Enough hosts for more than one read chunk.
 const HOSTS: usize = 70;
 
 fn set_guest(fleet: &mut Fleet, host: &str, uuid: &str) {

@@ -46,12 +46,12 @@ fn every_released_interface_is_still_offered() {
     });
 }
 
-/// The lines of every release's list.
+/// Returns the lines of every release's `surface.txt`.
 fn released() -> BTreeSet<String> {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/releases");
-    let folders = fs::read_dir(releases).unwrap().map(|f| f.unwrap().path());
-    let lists: Vec<String> = (folders.filter(|path| path.is_dir()))
-        .map(|folder| fs::read_to_string(folder.join("surface.txt")).unwrap())
+    let directories = fs::read_dir(releases).unwrap().map(|f| f.unwrap().path());
+    let lists: Vec<String> = (directories.filter(|path| path.is_dir()))
+        .map(|directory| fs::read_to_string(directory.join("surface.txt")).unwrap())
         .collect();
     assert!(lists.len() >= 2, "only {} releases", lists.len());
     (lists.iter().flat_map(|list| list.lines()))
@@ -75,7 +75,7 @@ fn start_fleet(site: &Site) -> [Process; 3] {
     [collector, agent, dashboard]
 }
 
-/// Sends one round of a second host, which has lost its storage.
+/// Sends one poll of a second host, which has lost its storage.
 fn report_storage_loss(site: &Site, round: u64) {
     let mut storage = reading("node-2", 2 * round - 1);
     storage.sample.volume = Volume::Int(0);
@@ -102,7 +102,7 @@ fn flags(released: &BTreeSet<String>) -> Vec<String> {
     for command in commands {
         let words: Vec<&str> = command.split(' ').chain(["--help"]).collect();
         let help = run(Command::new(program(words[0])).args(&words[1..]));
-        // A flag stands in the seventh column; a mention in a description doesn't count.
+        // In `--help`, a flag starts in the seventh column. Mentions in descriptions do not count.
         let flags =
             (help.lines()).filter_map(|line| line.get(6..)?.strip_prefix("--")?.split(' ').next());
         lines.extend(flags.map(|flag| format!("flag {command} --{flag}")));

@@ -51,7 +51,8 @@ impl Served {
         })
     }
 
-    /// Waits until a page has all these texts, and returns it. Its links must be relative, and it must exist in Chinese.
+    /// Waits until a page contains all these texts, and returns it. Also asserts that its links are relative and that
+    /// it has a Chinese version.
     #[track_caller]
     pub(super) fn shows(&self, path: &str, texts: &[&str]) -> String {
         let url = format!("{}{path}", self.url);

@@ -1,5 +1,5 @@
-//! The operator's tools for a path: what `send-sample` sends and `listen` hears, over UDP and over a broker,
-//! with Ceilometer at the other end as well; and one round of an agent by `--once`.
+//! Tests the diagnostic tools: `send-sample` and `listen` over UDP and RabbitMQ, including interoperability with
+//! Ceilometer, the agent's `--once`, and `simulate-fleet`.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -16,27 +16,27 @@ use ceilometer_ha::wire::{self, Verifier, Via};
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
-/// A folder with a configuration, whose secret is that of Ceilometer's scripts.
-struct Place {
-    folder: tempfile::TempDir,
+/// A temporary directory with a configuration that has the secret of the Ceilometer test scripts.
+struct Sandbox {
+    directory: tempfile::TempDir,
 }
 
-impl Place {
+impl Sandbox {
     fn new(more: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let place = Place { folder };
+        let directory = tempfile::tempdir().unwrap();
+        let sandbox = Sandbox { directory };
         let secret = crate::ceilometer::secret();
         let text = format!(
             "[publisher]\ntelemetry_secret = {}\n[DEFAULT]\nhost = node-1\nstate_path = {}\n{more}",
             secret.expose(),
-            place.path("state").display()
+            sandbox.path("state").display()
         );
-        fs::write(place.path("ha.conf"), text).unwrap();
-        place
+        fs::write(sandbox.path("ha.conf"), text).unwrap();
+        sandbox
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn command(&self, name: &str, arguments: &[&str]) -> Command {
@@ -48,16 +48,16 @@ impl Place {
         command
     }
 
-    /// Starts `listen` and waits until it listens; returns it and where.
+    /// Starts `listen` and waits until it is ready. Returns the listener and its address.
     fn listen(&self, arguments: &[&str]) -> (Listener, String) {
         let mut all = vec!["listen", "--format", "json", "--seconds", "60"];
         all.extend(arguments);
-        let heard = self.path("heard");
-        let stdout = Stdio::from(fs::File::create(&heard).unwrap());
+        let messages = self.path("heard");
+        let stdout = Stdio::from(fs::File::create(&messages).unwrap());
         let log = self.path("listen.log");
         let mut command = self.command("compute-ha", &all);
         let mut process = Process::start_with_stdout(&mut command, stdout, &log);
-        let place = wait_until("it to listen", || {
+        let address = wait_until("the listener to be ready", || {
             let log = process.log();
             assert!(process.is_running(), "{log}");
             let line = log
@@ -65,7 +65,7 @@ impl Place {
                 .find_map(|line| line.strip_prefix("listening on "));
             line.map(str::to_owned).ok_or(log)
         });
-        (Listener { process, heard }, place)
+        (Listener { process, messages }, address)
     }
 
     fn send(&self, arguments: &[&str]) -> Output {
@@ -77,37 +77,37 @@ impl Place {
 
 struct Listener {
     process: Process,
-    heard: PathBuf,
+    messages: PathBuf,
 }
 
 impl Listener {
-    /// Waits for its end: whether it was content, and what it heard.
+    /// Waits for `listen` to exit. Returns whether it succeeded, and the messages that it printed.
     fn end(mut self) -> (bool, Vec<Json>) {
-        let is_content = self.process.wait().success();
-        let text = fs::read_to_string(&self.heard).unwrap();
-        let heard = text.lines().map(|line| serde_json::from_str(line).unwrap());
-        (is_content, heard.collect())
+        let is_success = self.process.wait().success();
+        let text = fs::read_to_string(&self.messages).unwrap();
+        let messages = text.lines().map(|line| serde_json::from_str(line).unwrap());
+        (is_success, messages.collect())
     }
 }
 
-fn words(output: &Output) -> String {
-    let words = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    words.concat()
+fn output_text(output: &Output) -> String {
+    let streams = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    streams.concat()
 }
 
 #[test]
 fn listen_shows_each_reading_of_a_compact_frame() {
     // Two frames of nine readings, and the empty instance poll between them.
-    let place = Place::new("");
-    let (listener, local) = place.listen(&["--udp", "127.0.0.1:0", "--count", "19"]);
+    let sandbox = Sandbox::new("");
+    let (listener, local) = sandbox.listen(&["--udp", "127.0.0.1:0", "--count", "19"]);
     let url = local.replace("udp ", "udp://");
     let arguments = format!(
         "simulate-fleet --hosts 1 --instances 0 --interval 0.2 --for 1 --publisher {url}?format=compact"
     );
     let output =
-        run_unchecked(&mut place.command("compute-ha", &Vec::from_iter(arguments.split(' '))));
+        run_unchecked(&mut sandbox.command("compute-ha", &Vec::from_iter(arguments.split(' '))));
     let (is_success, shown) = listener.end();
-    assert!(is_success, "{}", words(&output));
+    assert!(is_success, "{}", output_text(&output));
     assert_eq!(shown.len(), 19);
     for (reading, seq) in shown.iter().zip(1..) {
         assert_eq!(reading["verdict"], "ok");
@@ -118,11 +118,11 @@ fn listen_shows_each_reading_of_a_compact_frame() {
 }
 
 #[test]
-fn what_is_sent_by_udp_is_heard_and_judged() {
-    let place = Place::new("");
-    let (listener, local) = place.listen(&["--udp", "127.0.0.1:0", "--count", "3"]);
+fn listen_receives_and_verifies_udp_readings_from_send_sample() {
+    let sandbox = Sandbox::new("");
+    let (listener, local) = sandbox.listen(&["--udp", "127.0.0.1:0", "--count", "3"]);
     let url = local.replace("udp ", "udp://");
-    let output = place.send(&[
+    let output = sandbox.send(&[
         "--publisher",
         &url,
         "--count",
@@ -140,20 +140,20 @@ fn what_is_sent_by_udp_is_heard_and_judged() {
         "--metadata",
         "a=b=c",
     ]);
-    let said = words(&output);
-    assert!(output.status.success(), "{said}");
+    let printed = output_text(&output);
+    assert!(output.status.success(), "{printed}");
     assert!(
-        said.contains("3 of 3 readings of test.power by send-sample@node-1"),
-        "{said}"
+        printed.contains("3 of 3 readings of test.power by send-sample@node-1"),
+        "{printed}"
     );
-    let (is_content, heard) = listener.end();
-    assert!(is_content);
-    let seqs: Vec<u64> = heard
+    let (is_success, messages) = listener.end();
+    assert!(is_success);
+    let seqs: Vec<u64> = messages
         .iter()
         .map(|one| one["says"]["seq"].as_u64().unwrap())
         .collect();
     assert_eq!(seqs, [1, 2, 3]);
-    for one in &heard {
+    for one in &messages {
         assert_eq!(one["verdict"], "ok");
         let says = &one["says"];
         assert_eq!(says["observer"], "send-sample@node-1");
@@ -166,28 +166,31 @@ fn what_is_sent_by_udp_is_heard_and_judged() {
         assert!(says["age_seconds"].as_f64().unwrap() < 60.0);
     }
 
-    let stranger = Place::new("");
-    let text = fs::read_to_string(stranger.path("ha.conf")).unwrap();
+    let other_secret = Sandbox::new("");
+    let text = fs::read_to_string(other_secret.path("ha.conf")).unwrap();
     fs::write(
-        stranger.path("ha.conf"),
+        other_secret.path("ha.conf"),
         text.replace("a secret of", "another secret of"),
     )
     .unwrap();
-    let (listener, local) = place.listen(&["--udp", "127.0.0.1:0", "--count", "1"]);
-    stranger.send(&["--publisher", &local.replace("udp ", "udp://")]);
-    let (is_content, heard) = listener.end();
-    assert!(!is_content, "what a collector would refuse is no success");
-    assert_eq!(heard[0]["verdict"], "bad_signature");
-    assert_eq!(heard[0]["says"]["observer"], "send-sample@node-1");
-    assert!(heard[0].get("evidence").is_none());
+    let (listener, local) = sandbox.listen(&["--udp", "127.0.0.1:0", "--count", "1"]);
+    other_secret.send(&["--publisher", &local.replace("udp ", "udp://")]);
+    let (is_success, messages) = listener.end();
+    assert!(
+        !is_success,
+        "a message that a collector would reject must fail the command"
+    );
+    assert_eq!(messages[0]["verdict"], "bad_signature");
+    assert_eq!(messages[0]["says"]["observer"], "send-sample@node-1");
+    assert!(messages[0].get("evidence").is_none());
 }
 
 #[test]
-fn an_interrupt_ends_both_with_a_summary() {
-    let place = Place::new("");
-    let (listener, local) = place.listen(&["--udp", "127.0.0.1:0"]);
+fn sigint_stops_send_sample_and_listen_with_a_summary() {
+    let sandbox = Sandbox::new("");
+    let (listener, local) = sandbox.listen(&["--udp", "127.0.0.1:0"]);
     let url = local.replace("udp ", "udp://");
-    let log = place.path("send.log");
+    let log = sandbox.path("send.log");
     let arguments = [
         "send-sample",
         "--publisher",
@@ -197,30 +200,30 @@ fn an_interrupt_ends_both_with_a_summary() {
         "--rate",
         "50",
     ];
-    let mut sender = Process::start(&mut place.command("compute-ha", &arguments), &log);
+    let mut sender = Process::start(&mut sandbox.command("compute-ha", &arguments), &log);
     wait_until("a reading", || {
-        let heard = fs::read_to_string(place.path("heard")).unwrap();
-        if heard.lines().count() > 2 {
+        let messages = fs::read_to_string(sandbox.path("heard")).unwrap();
+        if messages.lines().count() > 2 {
             Ok(())
         } else {
-            Err(heard)
+            Err(messages)
         }
     });
     sender.signal(Signal::SIGINT);
     assert!(sender.wait().success());
-    let said = sender.log();
+    let printed = sender.log();
     assert!(
-        said.contains(" readings of test.sample by send-sample@node-1"),
-        "{said}"
+        printed.contains(" readings of test.sample by send-sample@node-1"),
+        "{printed}"
     );
     listener.process.signal(Signal::SIGINT);
-    let (is_content, heard) = listener.end();
-    assert!(is_content && heard.len() > 2);
+    let (is_success, messages) = listener.end();
+    assert!(is_success && messages.len() > 2);
 }
 
 #[test]
-fn what_cant_be_sent_is_an_error_and_wrong_words_are_explained() {
-    let place = Place::new("transport_url = rabbit://u:hunter2@127.0.0.1:1/v\n");
+fn send_sample_reports_send_failures_and_invalid_arguments() {
+    let sandbox = Sandbox::new("transport_url = rabbit://u:hunter2@127.0.0.1:1/v\n");
     for (arguments, code, expected) in [
         (
             &["--publisher", "udp://no-such-host.invalid:1"][..],
@@ -246,16 +249,16 @@ fn what_cant_be_sent_is_an_error_and_wrong_words_are_explained() {
         (&["--volume", "much"], 2, "expected a number"),
         (&["--metadata", "x"], 2, "KEY=VALUE"),
     ] {
-        let output = place.send(arguments);
-        let said = words(&output);
-        assert!(said.contains(expected), "{arguments:?}: {said}");
-        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
-        assert!(!said.contains("hunter2"), "{said}");
+        let output = sandbox.send(arguments);
+        let printed = output_text(&output);
+        assert!(printed.contains(expected), "{arguments:?}: {printed}");
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {printed}");
+        assert!(!printed.contains("hunter2"), "{printed}");
     }
 }
 
 #[test]
-fn a_listener_takes_nothing_from_the_collectors_queue() {
+fn listen_does_not_consume_the_collectors_queue() {
     // oslo.messaging can't log in with a password that has a `/`.
     let password = "simple";
     let server = Server::start_with(&[("default_pass", password)]);
@@ -263,29 +266,29 @@ fn a_listener_takes_nothing_from_the_collectors_queue() {
         "rabbit://{USER}:{password}@127.0.0.1:{}/{VHOST}",
         server.port()
     );
-    let place = Place::new(&format!("transport_url = {url}\n"));
-    let (listener, local) = place.listen(&["--topic", "t", "--count", "8"]);
+    let sandbox = Sandbox::new(&format!("transport_url = {url}\n"));
+    let (listener, local) = sandbox.listen(&["--topic", "t", "--count", "8"]);
     assert!(!local.contains(password), "{local}");
-    let output = place.send(&["--publisher", "notifier://?topic=t", "--count", "5"]);
-    let said = words(&output);
+    let output = sandbox.send(&["--publisher", "notifier://?topic=t", "--count", "5"]);
+    let printed = output_text(&output);
     assert!(
-        output.status.success() && said.contains("confirmed by the broker"),
-        "{said}"
+        output.status.success() && printed.contains("confirmed by the broker"),
+        "{printed}"
     );
 
-    // Ceilometer's own publisher, to the same queue.
+    // Also publish to the same queue with Ceilometer's own publisher.
     let sent = crate::ceilometer::run_script("broker.py", &["send", &url, "t"], "").unwrap();
-    let (is_content, heard) = listener.end();
-    assert!(is_content, "{heard:?}");
-    let ours = heard
+    let (is_success, messages) = listener.end();
+    assert!(is_success, "{messages:?}");
+    let from_send_sample = messages
         .iter()
         .filter(|one| one["says"]["observer"] == "send-sample@node-1");
-    assert_eq!(ours.count(), 5);
-    let theirs: Vec<&Json> = heard
+    assert_eq!(from_send_sample.count(), 5);
+    let from_ceilometer: Vec<&Json> = messages
         .iter()
         .filter(|one| one["says"]["observer"].is_null())
         .collect();
-    let ids: Vec<&Json> = theirs
+    let ids: Vec<&Json> = from_ceilometer
         .iter()
         .map(|one| &one["says"]["message_id"])
         .collect();
@@ -296,53 +299,56 @@ fn a_listener_takes_nothing_from_the_collectors_queue() {
         "{bodies}: the collector's copies are still there"
     );
 
-    // And its own listener takes them all, ours with them.
-    let taken =
+    // Ceilometer's own listener receives all messages, including those of `send-sample`.
+    let consumed =
         crate::ceilometer::run_script("broker.py", &["receive", &url, "t", "8"], "").unwrap();
-    let taken = taken.as_array().unwrap();
-    assert_eq!(taken.len(), 8);
-    assert!(taken.iter().all(|one| one["verifies"] == true), "{taken:?}");
+    let consumed = consumed.as_array().unwrap();
+    assert_eq!(consumed.len(), 8);
+    assert!(
+        consumed.iter().all(|one| one["verifies"] == true),
+        "{consumed:?}"
+    );
     assert_eq!(server.queue_length("t.sample"), Some(0));
 }
 
 const PIPELINE: &str = "sources:\n  - name: fast\n    interval: 1\n    meters: [compute.heartbeat, good, bad]\n    \
                         sinks: [s]\nsinks:\n  - name: s\n    publishers: [\"udp://127.0.0.1:PORT\"]\n";
 
-/// A place with an agent that has a heartbeat and a plug-in.
-fn agent(plugin: &str, port: u16) -> Place {
-    let place = Place::new(&format!(
+/// Configures an agent with a heartbeat and a plug-in.
+fn agent(plugin: &str, port: u16) -> Sandbox {
+    let sandbox = Sandbox::new(&format!(
         "pipeline_cfg_file = pipeline.yaml\n[agent]\nhttp_listen =\n[plugins]\n{plugin}\n"
     ));
     fs::write(
-        place.path("pipeline.yaml"),
+        sandbox.path("pipeline.yaml"),
         PIPELINE.replace("PORT", &port.to_string()),
     )
     .unwrap();
-    place
+    sandbox
 }
 
-fn once(place: &Place, arguments: &[&str]) -> (Option<i32>, Json, String) {
+fn once(sandbox: &Sandbox, arguments: &[&str]) -> (Option<i32>, Json, String) {
     let mut all = vec!["--once", "--format", "json"];
     all.extend(arguments);
-    let output = run_unchecked(&mut place.command("ceilometer-polling-ha", &all));
-    let said = words(&output);
+    let output = run_unchecked(&mut sandbox.command("ceilometer-polling-ha", &all));
+    let printed = output_text(&output);
     let json = serde_json::from_slice(&output.stdout).unwrap_or(Json::Null);
-    (output.status.code(), json, said)
+    (output.status.code(), json, printed)
 }
 
-fn files_in(folder: &Path) -> usize {
-    fs::read_dir(folder).map_or(0, Iterator::count)
+fn files_in(directory: &Path) -> usize {
+    fs::read_dir(directory).map_or(0, Iterator::count)
 }
 
 #[test]
-fn one_round_is_shown_and_leaves_nothing_behind() {
+fn once_prints_one_poll_without_publishing_or_writing_state() {
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
     socket.set_nonblocking(true).unwrap();
     let port = socket.local_addr().unwrap().port();
     let plugin = "pollster = good nagios /bin/echo \"fine | a=1 A=2\"";
     let good = agent(plugin, port);
-    let (code, report, said) = once(&good, &[]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, report, printed) = once(&good, &[]);
+    assert_eq!(code, Some(0), "{printed}");
     assert_eq!(report["host"], "node-1");
     let rounds = report["rounds"].as_array().unwrap();
     let of = |name: &str| {
@@ -360,9 +366,9 @@ fn one_round_is_shown_and_leaves_nothing_behind() {
     assert_eq!(files_in(&good.path("state")), 0, "nothing is written");
 
     let bad = agent("pollster = bad nagios /no/such/program", port);
-    let (code, report, said) = once(&bad, &[]);
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("failed or timed out: bad"), "{said}");
+    let (code, report, printed) = once(&bad, &[]);
+    assert_eq!(code, Some(1), "{printed}");
+    assert!(printed.contains("failed or timed out: bad"), "{printed}");
     let rounds = report["rounds"].as_array().unwrap();
     let failed = rounds
         .iter()
@@ -371,19 +377,22 @@ fn one_round_is_shown_and_leaves_nothing_behind() {
     assert_eq!(failed["outcome"], "failed");
     assert!(failed["readings"][0]["reason"].is_string(), "{failed}");
     let log = failed["log"][0].as_str().unwrap();
-    assert!(log.contains("/no/such/program"), "its own words: {log}");
+    assert!(
+        log.contains("/no/such/program"),
+        "the plug-in's error: {log}"
+    );
 }
 
 #[test]
-fn one_round_is_published_if_that_is_asked_for_and_no_agent_runs() {
+fn once_publishes_on_request_unless_an_agent_is_running() {
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
     socket
         .set_read_timeout(Some(Duration::from_secs(10)))
         .unwrap();
     let port = socket.local_addr().unwrap().port();
-    let place = agent("pollster = good nagios /bin/echo fine", port);
-    let (code, report, said) = once(&place, &["--publish"]);
-    assert_eq!(code, Some(0), "{said}");
+    let sandbox = agent("pollster = good nagios /bin/echo fine", port);
+    let (code, report, printed) = once(&sandbox, &["--publish"]);
+    assert_eq!(code, Some(0), "{printed}");
     assert_eq!(report["published"][0]["failed"], 0);
     let mut epochs = Vec::new();
     let verifier = Verifier::new(Secret::new(crate::ceilometer::secret().expose()));
@@ -401,24 +410,28 @@ fn one_round_is_published_if_that_is_asked_for_and_no_agent_runs() {
     let sent =
         |report: &Json| usize::try_from(report["published"][0]["sent"].as_u64().unwrap()).unwrap();
     take(sent(&report));
-    let (_, report, _) = once(&place, &["--publish"]);
+    let (_, report, _) = once(&sandbox, &["--publish"]);
     take(sent(&report));
     assert!(
         epochs.first() < epochs.last(),
-        "each is a life of its own: {epochs:?}"
+        "each run has its own epoch: {epochs:?}"
     );
 
-    let log = place.path("agent.log");
-    let _agent = Process::start(&mut place.command("ceilometer-polling-ha", &[]), &log);
+    let log = sandbox.path("agent.log");
+    let _agent = Process::start(&mut sandbox.command("ceilometer-polling-ha", &[]), &log);
     socket.recv(&mut [0; 65_536]).unwrap();
-    let (code, _, said) = once(&place, &["--publish"]);
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("already running"), "{said}");
-    assert_eq!(once(&place, &[]).0, Some(0), "a look alone disturbs nobody");
+    let (code, _, printed) = once(&sandbox, &["--publish"]);
+    assert_eq!(code, Some(1), "{printed}");
+    assert!(printed.contains("already running"), "{printed}");
+    assert_eq!(
+        once(&sandbox, &[]).0,
+        Some(0),
+        "--once works beside a running agent"
+    );
 }
 
 #[test]
-fn the_database_shows_what_a_simulated_fleet_said() {
+fn simulate_fleet_verify_compares_the_database_with_the_manifest() {
     let site = Site::new();
     let config = site.collector_config("");
     let _collector = site.collector();
@@ -429,7 +442,7 @@ fn the_database_shows_what_a_simulated_fleet_said() {
         run_unchecked(command.arg("--config-file").arg(&config))
     };
     let file = manifest.to_str().unwrap();
-    let too_many = words(&simulate(&[
+    let too_many = output_text(&simulate(&[
         "--hosts", "2", "--cut", "2", "--lossy", "1", "--for", "1",
     ]));
     assert!(too_many.contains("3 faults requested"), "{too_many}");
@@ -437,14 +450,14 @@ fn the_database_shows_what_a_simulated_fleet_said() {
     let mut arguments = vec!["--publisher", &url, "--manifest", file];
     arguments.extend(fleet.split(' '));
     let sent = simulate(&arguments);
-    assert!(sent.status.success(), "{}", words(&sent));
+    assert!(sent.status.success(), "{}", output_text(&sent));
     wait_until("all of it to be stored", || {
         let verified = simulate(&["--verify", file]);
         verified
             .status
             .success()
             .then_some(())
-            .ok_or(words(&verified))
+            .ok_or(output_text(&verified))
     });
     let lost = "SELECT count(*) FROM ha_present WHERE meter = 'storage_connectivity' AND value = 0";
     assert_eq!(site.number(lost), 3);
@@ -455,15 +468,15 @@ fn the_database_shows_what_a_simulated_fleet_said() {
     let beats = "SELECT count(*) FROM sample JOIN meter ON meter.id = meter_id \
                  JOIN resource ON internal_id = sample.resource_id \
                  WHERE name = 'compute.heartbeat' AND resource.resource_id = 'simulated-00009'";
-    assert_eq!(site.number(beats), 13, "of sixteen, on a bad network");
+    assert_eq!(site.number(beats), 13, "13 of 16 on a lossy host");
 
     let other = "UPDATE ha_state SET volume = 1 WHERE observer = 'simulated-00002'";
     run(sqlite3(&site.database()).arg(other));
     let verified = simulate(&["--verify", file]);
     assert_eq!(verified.status.code(), Some(1));
-    let said = words(&verified);
+    let printed = output_text(&verified);
     assert!(
-        said.contains("simulated-00002: storage_connectivity is 1, expected 0"),
-        "{said}"
+        printed.contains("simulated-00002: storage_connectivity is 1, expected 0"),
+        "{printed}"
     );
 }
