@@ -1,4 +1,5 @@
-//! Follows what would stop a failover, and journals what lasts, so that operators are notified before a host fails.
+//! Tracks the conditions that would block a failover and journals persistent ones, so that operators are notified
+//! before a host fails.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use crate::decider::coverage::{Blocker, Reason};
 use crate::decider::{Cause, Event, EventKind};
 use crate::model::UtcTime;
 
-/// How long a blocker must last to be journalled. A restart of an API takes less.
+/// How long a blocker must persist before it is journalled. Longer than an API restart takes.
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(30);
 
 const CLOUD_UNLISTED: &str = "cloud_unlisted";
@@ -16,7 +17,7 @@ const CLOUD_UNLISTED: &str = "cloud_unlisted";
 #[derive(Default)]
 pub(super) struct Blockers {
     pub(super) current: Vec<Blocker>,
-    /// By code, since when it has lasted; None once it is journalled.
+    /// When each blocker first appeared, by code; None once the blocker is journalled.
     known: BTreeMap<String, Option<Instant>>,
 }
 
@@ -30,11 +31,11 @@ impl Blockers {
     ) -> Vec<Event> {
         let mut entries = Vec::new();
         self.known.retain(|code, since| {
-            let lasts = current.iter().any(|it| it.code == *code);
-            if !lasts && since.is_none() {
+            let persists = current.iter().any(|it| it.code == *code);
+            if !persists && since.is_none() {
                 entries.push((EventKind::Unblocked, format!("{code}: resolved")));
             }
-            lasts
+            persists
         });
         for Blocker {
             code,
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_blocker_that_lasts_is_journalled_and_only_once() {
+    fn only_persistent_blockers_are_journalled_and_only_once() {
         let (mut blockers, start) = (Blockers::default(), crate::clock::now());
         let mut journalled = Vec::new();
         for second in 0..200 {

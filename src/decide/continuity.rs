@@ -1,4 +1,4 @@
-//! Tracks since when evidence has been read without a gap or a jump of the database's clock.
+//! Tracks how long evidence has been read continuously, without a read gap or a jump of the database's clock.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use crate::model::UtcTime;
 
-/// The longest time from the end of one read to the end of the next that is not a gap.
+/// Maximum time between the ends of two consecutive reads. A longer interval is a gap.
 const GAP_MAX: Duration = Duration::from_secs(5);
 
-/// The largest step of the database's clock, in seconds, that is not a jump.
+/// Maximum tolerated step of the database's clock, in seconds. A larger step is a clock jump.
 const JUMP_SECONDS_MAX: f64 = 1.0;
 
 /// One read of the evidence: its start and end by the database's clock, and the uptime before and after it.
@@ -24,7 +24,7 @@ pub(super) struct Read {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Interruption {
     Gap(Duration),
-    /// By at least so many seconds; negative if backwards.
+    /// The minimum size of the jump in seconds; negative if the clock went backwards.
     ClockJump(f64),
 }
 
@@ -44,7 +44,8 @@ pub(super) struct Continuity {
 }
 
 impl Continuity {
-    /// Records a successful read. Returns since when the evidence is continuous, and why if that has just restarted.
+    /// Records a successful read. Returns the start of the continuous period, and the interruption if this read
+    /// restarted the period.
     pub(super) fn record(&mut self, read: Read) -> (UtcTime, Option<Interruption>) {
         let now = read.database.1;
         let interruption = self.latest.and_then(|(last, _)| interruption(last, read));
@@ -57,7 +58,8 @@ impl Continuity {
     }
 }
 
-/// A query may have run at any moment of its read, so only a difference outside those bounds is a jump.
+/// Detects a gap or clock jump between two reads. A query may have run at any moment of its read, so only a difference
+/// outside those bounds is a jump.
 fn interruption(last: Read, read: Read) -> Option<Interruption> {
     let between = |from: Duration, to: Duration| to.saturating_sub(from);
     let jump = |(from, to): (UtcTime, UtcTime), min: Duration, max: Duration| {

@@ -27,18 +27,19 @@ use crate::storage::Database;
 use crate::storage::evidence::Topology;
 use crate::storage::journal::{Journal, JournalError};
 
-/// The pause between two reports that nobody asked for is this many times as long as the first took, within limits.
+/// The pause between scheduled reports, as a multiple of the previous report's duration. It is clamped to between
+/// `PAUSE_MIN` and `PERIOD`.
 const PAUSE_SHARE: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// The most rows and instances in one transaction, which holds the lease's row and so could delay a step.
+/// Maximum number of rows and instances per transaction. A transaction locks the lease row and so could delay a step.
 const BATCH_ITEMS_MAX: usize = 2500;
 
-/// The pause after each transaction, in which a step's commit gets its turn.
+/// The pause after each transaction, which lets a decision step commit.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 
-/// A report that takes longer is given up.
+/// The timeout for reading a report's input.
 const DURATION_MAX: Duration = Duration::from_secs(1800);
 
 metrics! {
@@ -62,27 +63,27 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A digest of each published row, by host. None for a row of an earlier leader.
 pub type Digests = BTreeMap<String, Option<u64>>;
 
-/// Starts the reports of one term. Dropping it cancels the current one.
+/// Schedules the coverage reports of one leadership term. Dropping it cancels the running report.
 #[derive(Default)]
 pub(super) struct Schedule {
-    /// None before the term's first step.
+    /// When the next report is due; None before the term's first step.
     due: Option<Instant>,
     is_requested: bool,
     /// The thread, and a channel that cancels it when dropped.
     running: Option<(JoinHandle<Finished>, oneshot::Sender<()>)>,
     digests: Option<Digests>,
-    /// What the latest report that succeeded found, and why the latest attempt failed.
+    /// The blockers that the latest successful report found. `error` is why the latest attempt failed.
     pub(super) blockers: Vec<Blocker>,
     pub(super) error: Option<String>,
     /// The number of open incidents after the previous step, and whether Nova could be used.
     before: (usize, bool),
 }
 
-/// What a thread leaves behind.
+/// The result of a report thread.
 #[derive(Default)]
 struct Finished {
     digests: Option<Digests>,
-    /// None if it failed.
+    /// None if the report failed.
     figures: Option<Figures>,
     error: Option<String>,
     took: Duration,
@@ -101,17 +102,17 @@ struct Figures {
 pub struct Job {
     /// The leader's settings.
     pub policy: Policy,
-    /// The meaning of addresses.
+    /// The settings that identify failure domains, roles and storage networks.
     pub topology: Topology,
     /// The leader's state after a step.
     pub state: State,
     /// The facts of that step.
     pub facts: Facts,
-    /// None without credentials.
+    /// The Nova client; None without credentials.
     pub nova: Option<Arc<Nova>>,
-    /// The evidence.
+    /// The database that holds the evidence.
     pub database: Database,
-    /// A handle that holds the lease.
+    /// The journal handle that holds the lease.
     pub journal: Journal,
     /// The lease's token.
     pub token: u64,
@@ -130,7 +131,7 @@ impl Schedule {
             let finished = thread.join().unwrap_or_default();
             let pause = (finished.took * PAUSE_SHARE).clamp(PAUSE_MIN, PERIOD);
             (self.digests, self.due) = (finished.digests, Some(clock::now() + pause));
-            show(finished.figures.as_ref(), facts.decider.has_nova);
+            update_metrics(finished.figures.as_ref(), facts.decider.has_nova);
             self.error = finished.error;
             if let Some(figures) = finished.figures {
                 self.blockers = figures.blockers;
@@ -168,7 +169,7 @@ impl Schedule {
             Ok(running) => self.running = Some(running),
             Err(error) => {
                 tracing::warn!("failed to start a coverage report: {}", Chain(&*error));
-                show(None, facts.decider.has_nova);
+                update_metrics(None, facts.decider.has_nova);
             }
         }
     }
@@ -215,7 +216,8 @@ impl Job {
         result
     }
 
-    /// Guests are read after Nova, so that a new instance is not mistaken for one that no agent reports.
+    /// Reads the report's input. Guests are read after Nova, so that a new instance is not mistaken for one that no
+    /// agent reports.
     async fn input(&self) -> Result<Input, Error> {
         let nova = self.nova.as_ref();
         let nova = nova.ok_or("no OpenStack credentials are configured")?;
@@ -294,7 +296,7 @@ impl Figures {
     }
 }
 
-/// Whether a failover is under way, which a listing of the whole cloud should not slow down.
+/// Whether a failover is in progress, which a listing of the whole cloud should not slow down.
 fn needs_nova(incident: &Incident) -> bool {
     let phases = [Phase::Fencing, Phase::Fenced, Phase::Evacuating];
     phases.contains(&incident.phase) && incident.needs.is_empty()
@@ -338,8 +340,8 @@ fn spawn(
     Ok((builder.spawn(work)?, cancel))
 }
 
-/// After a failure, the figures of the last report stay.
-fn show(figures: Option<&Figures>, has_nova: bool) {
+/// Updates the coverage metrics. After a failure, they keep the values of the last successful report.
+fn update_metrics(figures: Option<&Figures>, has_nova: bool) {
     if !has_nova {
         return clear();
     }

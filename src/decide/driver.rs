@@ -45,12 +45,13 @@ pub(super) struct Driver {
     executor: Arc<Executor>,
     notifier: Notifier,
     facts: Facts,
-    /// The uptime at which each host was last powered off. It outlives terms, and no database write changes it.
+    /// The uptime at which each host was last powered off. This map persists across leadership terms and does not
+    /// depend on the database.
     powered_off: BTreeMap<String, Duration>,
 }
 
 impl Driver {
-    /// Fails only if the database's URL is invalid.
+    /// Creates the driver. Fails only if the database URL is invalid.
     pub(super) fn new(
         settings: &Settings,
         setups: Shared<Setup>,
@@ -95,7 +96,7 @@ impl Driver {
         })
     }
 
-    /// Runs until `stop`. A pass is never interrupted, so what it journals is also attempted.
+    /// Runs until `stop`. A pass is never interrupted, so every journalled action is also attempted.
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
         let mut is_failing = false;
         loop {
@@ -151,7 +152,7 @@ impl Driver {
         self.leadership.check_expiry();
         let setup = self.configure();
         self.check_stop_file(&setup).await;
-        // A failure here must not interrupt the evidence.
+        // A lease or command error must not interrupt the reading of evidence, so it is returned only after the read.
         let prepared = self.prepare(&setup).await;
         self.notifier.follow(&self.leadership, &setup).await;
         let now = self.read().await?;
@@ -239,7 +240,7 @@ impl Driver {
         Ok((could_read && !has_jumped).then_some(pass.ended_at))
     }
 
-    /// The hosts that the next step needs fresh.
+    /// Returns the hosts whose evidence must be reread for the next step.
     fn wanted(&self) -> BTreeSet<String> {
         let term = self.leadership.term.iter();
         let mut wanted = BTreeSet::from_iter(term.flat_map(|it| &it.relied_on).cloned());
@@ -281,7 +282,7 @@ impl Driver {
             let lease = (&*leadership.journal, term.token);
             (term.coverage).poll(&self.connection, lease, setup, (state, &self.facts));
         }
-        // A new term finds the blockers again, so their entries are not lost.
+        // If the commit fails, the next term detects the blockers again, so no journal entry is lost.
         if let Err(error) = term
             .follow_blockers(&leadership.journal, &setup.policy, &self.facts)
             .await

@@ -127,7 +127,7 @@ impl Executor {
         };
         let servers = nova.iter().flat_map(|inventory| &inventory.servers);
         let ids = Vec::from_iter(servers.map(|server| server.id.clone()));
-        // Before the guests, which are then at least as new as these polls.
+        // Read the poll times before the guests, so that the guest lists are at least as recent as the poll times.
         let rows = nova.iter().flat_map(|inventory| &inventory.migrations);
         let rows = rows.filter(|row| traced.contains(&row.instance));
         let polled_at = self

@@ -14,7 +14,7 @@ use crate::decider::{Failure, FailureKind};
 /// How long a check of the stop file may take before the file counts as present.
 const STOP_FILE_LIMIT: Duration = Duration::from_secs(2);
 
-/// The most threads that a hung file system can block. Further checks wait, and time out.
+/// Maximum number of threads that a hung file system can block. Further checks wait and time out.
 const CHECKS_MAX: usize = 4;
 
 static CHECKS: Semaphore = Semaphore::const_new(CHECKS_MAX);
@@ -48,16 +48,16 @@ impl Permit {
     }
 }
 
-/// Why the stop file counts as present; None if it is certainly absent.
+/// Returns why the stop file counts as present, or None if it is certainly absent.
 pub(super) async fn stop_reason(path: PathBuf) -> Option<String> {
     let shown = path.display().to_string();
     let check = async {
         let slot = CHECKS.acquire().await;
-        let look = move || {
+        let stat = move || {
             let _slot = slot;
             path.symlink_metadata()
         };
-        tokio::task::spawn_blocking(look).await?
+        tokio::task::spawn_blocking(stat).await?
     };
     let timed_out = |_| Err(ErrorKind::TimedOut.into());
     let found = tokio::time::timeout(STOP_FILE_LIMIT, check).await;
@@ -80,8 +80,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_effect_needs_a_valid_lease_and_a_certainly_absent_stop_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let (permit, path) = (Permit::default(), folder.path().join("stop"));
+        let directory = tempfile::tempdir().unwrap();
+        let (permit, path) = (Permit::default(), directory.path().join("stop"));
         assert_eq!(refusal(&permit, &path).await, "the lease has expired");
         permit.extend_to(clock::uptime() + Duration::from_secs(3600));
         assert_eq!(permit.check(&path).await, Ok(()));

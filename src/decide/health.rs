@@ -9,7 +9,7 @@ use crate::metrics::{self, Metrics};
 use crate::program::process_metrics;
 use crate::web::Health;
 
-/// How long a pass may take before the loop counts as stuck. An unavailable database fails it much sooner.
+/// How long a pass may take before the loop counts as stuck. With an unavailable database, a pass fails much sooner.
 const PASS_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long a pass may take before the decider is not ready: by then its lease has expired.

@@ -28,7 +28,7 @@ const RENEW_PERIOD: Duration = Duration::from_secs(3);
 /// How often a standby tries to take the lease.
 const ACQUIRE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a decider that handed the lease over leaves it to the standbys.
+/// How long a decider waits after a hand-over before it competes for the lease again.
 const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
 
 /// How long a leader that steps down waits for its effects. The rest of a shutdown's 5 s is for releasing the lease.
@@ -64,7 +64,8 @@ impl Leadership {
         }
     }
 
-    /// Does what is due, and updates the lease and the standbys in `decider`.
+    /// Renews or acquires the lease and announces this decider, if due. Updates the lease and the standbys in
+    /// `decider`.
     pub(super) async fn maintain(
         &mut self,
         setup: &Setup,
@@ -95,12 +96,12 @@ impl Leadership {
         Ok(())
     }
 
-    /// What would stop a failover. A standby knows of nothing.
+    /// Returns the conditions that would block a failover; empty on a standby.
     pub(super) fn blockers(&self) -> &[Blocker] {
         self.term.as_ref().map_or(&[], |it| &it.blockers.current)
     }
 
-    /// Renews at the next opportunity, which also corrects `settled_at` after a clock jump.
+    /// Schedules an immediate lease renewal, which also corrects `settled_at` after a clock jump.
     pub(super) fn renew_soon(&mut self) {
         if self.term.is_some() {
             self.lease_due = clock::now();
@@ -125,7 +126,7 @@ impl Leadership {
         }
     }
 
-    /// Releases the lease, and leaves it to a standby for a while.
+    /// Releases the lease and pauses acquisition, so that a standby can take over.
     pub(super) async fn hand_over(&mut self) -> Result<(), JournalError> {
         self.drain().await;
         self.end_term("handing the lease over to a standby");
@@ -133,7 +134,7 @@ impl Leadership {
         self.release().await
     }
 
-    /// Releases the lease and leaves the list of deciders.
+    /// Releases the lease and deregisters this decider.
     pub(super) async fn shut_down(&mut self) -> Result<(), JournalError> {
         self.drain().await;
         self.end_term("shutting down");
@@ -154,7 +155,7 @@ impl Leadership {
             .as_ref()
             .filter(|_| clock::now() >= self.prune_due);
         let Some(term) = due else { return };
-        // Answered commands and stopped deciders expire even if the journal does not.
+        // Answered commands and stopped deciders are pruned even if journal entries never expire.
         let age = setup.journal_time_to_live.unwrap_or(Duration::MAX);
         match self.journal.prune(term.token, age).await {
             Ok(0) => {}

@@ -1,7 +1,7 @@
 //! Publishes the leader's previews of pending fences, from which the dashboard shows countdowns and gates.
 //!
-//! The journal records only changes, so it cannot show how long a grace period still runs. All previews share one
-//! document, which exists only while there are any.
+//! The journal records only changes, so it cannot show the remaining time of a grace period. All previews share one
+//! document, which is deleted when there are no previews.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::{Duration, Instant};
@@ -23,15 +23,15 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// approval for days.
 const PERIOD_MAX: Duration = Duration::from_secs(5);
 
-/// The most instances in the document, shared equally by the previews. Further ones are only counted.
+/// Maximum number of instances in the document, shared equally by the previews. Further instances are only counted.
 const INSTANCES_MAX: usize = 2000;
 
 /// A preview as it is published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LivePreview {
-    /// Its excluded instances come first, so that they are the last to be omitted.
+    /// The preview, with excluded instances first so that they are the last to be omitted.
     pub(crate) preview: Preview,
-    /// The number of instances that it does not list.
+    /// The number of instances omitted from the preview.
     pub(crate) omitted: usize,
 }
 
@@ -39,7 +39,8 @@ pub(crate) struct LivePreview {
 #[derive(Debug, Default)]
 pub struct PreviewPublisher {
     attempted_at: Option<Instant>,
-    /// The outline of what the database holds; None until a write succeeds, since a former leader may have left some.
+    /// The `outline` hash of the stored previews; None until a write succeeds, since a former leader may have left
+    /// previews.
     published: Option<u64>,
 }
 

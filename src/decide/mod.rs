@@ -13,7 +13,7 @@
 //! | `term` | the state that lasts as long as one lease |
 //! | `continuity` | detection of read gaps and clock jumps |
 //! | `coverage` | makes and publishes the coverage report in the background |
-//! | `blockers` | follows what would stop a failover |
+//! | `blockers` | tracks conditions that would block a failover |
 //! | `executor` | runs actions; makes no choices |
 //! | `guard` | the checks before each effect: lease and stop file |
 //! | `notify` | sends journal entries by mail and webhook |
@@ -59,7 +59,7 @@ use crate::program::{
 pub use crate::storage::evidence::{Evidence, Pass, Topology};
 use crate::web::Health;
 
-/// What the decider serves under `/metrics`.
+/// The metrics that the decider serves at `/metrics`.
 pub const METRICS: &[Metrics] = &[
     logging::METRICS,
     reload::METRICS,
@@ -136,14 +136,14 @@ impl Decider {
         Arc::new(self.setup.clone())
     }
 
-    /// Lets effects in flight finish briefly, and releases the lease.
+    /// Waits briefly for in-flight effects, and releases the lease.
     pub(crate) async fn stop(mut self) {
-        // A loop that has ended needs no signal.
+        // Sending fails only if the loop has already ended.
         let _ = self.stop.send(());
         let ended = tokio::time::timeout(DRAIN_LIMIT, &mut self.driver);
         if ended.await.is_err() {
             tracing::warn!("decider shutdown timed out; its lease will expire");
-            // Dropping its tasks kills the fence agents that they run.
+            // Aborting the driver drops its tasks, which kills their fence agent processes.
             self.driver.abort();
             let _ = self.driver.await;
         }

@@ -15,7 +15,7 @@ pub(super) struct Setup {
     pub(super) files: DeciderFiles,
     pub(super) notifications: NotifySettings,
     pub(super) stop_file: PathBuf,
-    /// None keeps the journal forever.
+    /// The retention period of journal entries; None keeps them forever.
     pub(super) journal_time_to_live: Option<Duration>,
 }
 

@@ -59,7 +59,7 @@ metrics! {
         .buckets(&[0.005, 0.025, 0.1, 0.5, 1.0, 3.0, 10.0]);
 }
 
-/// Starts the series that have two labels, and those of a standby.
+/// Initializes the two-label metric series, and sets the metrics to a standby's values.
 pub(super) fn begin() {
     for action in ActionKind::ALL {
         RESULTS.begin(&[("action", action.as_str())]);
@@ -82,7 +82,7 @@ pub(super) fn evidence_read(began: Instant, hosts: usize) {
     HOSTS_READ.add(&[], hosts);
 }
 
-/// Shows what only the leader knows.
+/// Updates the leader-only metrics.
 pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
     let computes = facts.hosts.values().filter(|host| host.is_compute).count();
     let unlisted = computes.saturating_sub(report.verdicts.len());

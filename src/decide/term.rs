@@ -23,10 +23,10 @@ use crate::storage::journal::{Journal, JournalError};
 pub(super) struct Term {
     pub(super) token: u64,
     pub(super) permit: Permit,
-    /// The hosts whose evidence the next step needs fresh.
+    /// The hosts whose evidence must be reread for the next step.
     pub(super) relied_on: BTreeSet<String>,
     pub(super) hosts_in_shared_outage: usize,
-    /// None after a step that could not be committed.
+    /// The core's state; None after a step that could not be committed.
     pub(super) state: Option<State>,
     pub(super) coverage: Schedule,
     pub(super) blockers: Blockers,
@@ -65,7 +65,8 @@ impl Term {
         self.replies.extend(self.receiver.recv().await);
     }
 
-    /// Sets aside the replies for the next step. This precedes the read, so the evidence is newer than any of them.
+    /// Collects the replies for the next step. This runs before the evidence is read, so the evidence is newer than any
+    /// reply.
     pub(super) fn collect_replies(&mut self) {
         while let Ok(reply) = self.receiver.try_recv() {
             self.replies.push(reply);
@@ -141,7 +142,7 @@ impl Term {
         self.publisher.publish(journal, self.token, previews).await;
     }
 
-    /// Collects what would stop a failover, and journals the changes.
+    /// Collects the conditions that would block a failover, and journals the changes.
     pub(super) async fn follow_blockers(
         &mut self,
         journal: &Journal,

@@ -24,7 +24,7 @@ pub struct Request {
     pub action: Action,
 }
 
-/// What to do. Each variant names its [`Outcome`]; effects reply with [`Outcome::Done`].
+/// An operation for the executor. Each read names its [`Outcome`]; effects reply with [`Outcome::Done`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "action")]
 pub enum Action {
@@ -32,11 +32,11 @@ pub enum Action {
     ListServices,
     /// Reads the host's instances from Nova, then their guests from the database: [`Outcome::Survey`].
     Survey {
-        /// The host's name in Nova. If None, Nova is not asked.
+        /// The host's name in Nova. If None, Nova is not queried.
         nova_host: Option<String>,
-        /// Further instances to read, wherever they are now.
+        /// Additional instances to read, on whichever host they are.
         instances: Vec<String>,
-        /// The instances whose instance actions are searched too.
+        /// The instances whose action history in Nova is also read.
         traced: Vec<String>,
     },
     /// Reads the host's guests from the database alone: [`Outcome::Guests`].
@@ -51,7 +51,7 @@ pub enum Action {
     InspectCeph {
         cluster: String,
     },
-    /// Reads only its blocklist: [`Outcome::Blocked`].
+    /// Reads only the blocklist of a Ceph cluster: [`Outcome::Blocked`].
     ReadBlocklist {
         cluster: String,
     },
@@ -118,7 +118,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Whether it changes a host or the cloud, and so needs the lease and a journal entry.
+    /// Whether the action changes a host or the cloud, and so needs the lease and a journal entry.
     pub fn is_effect(&self) -> bool {
         match self {
             Action::ListServices
@@ -200,7 +200,7 @@ pub enum Outcome {
     Ceph(CephCluster),
     /// The same as [`CephCluster::blocked`].
     Blocked(BTreeSet<IpAddr>),
-    /// Whether a notice arrived.
+    /// Whether a kdump notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
     Preflight(Preflight),
@@ -210,7 +210,7 @@ pub enum Outcome {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Failure {
     pub kind: FailureKind,
-    /// One line without secrets.
+    /// The error message: one line, without secrets.
     pub message: String,
 }
 
@@ -253,7 +253,7 @@ codes! {
         NotSent = "not_sent",
         /// The server definitely refused it (4xx or 503).
         Refused = "refused",
-        /// It may have taken effect: a timeout, a reset or another 5xx.
+        /// The request may have taken effect: a timeout, a connection reset or another 5xx.
         Unknown = "unknown",
     }
 
@@ -267,11 +267,11 @@ codes! {
 /// A host's instances as Nova and the agents see them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Survey {
-    /// None if Nova was not asked. If it was and failed, the whole action fails.
+    /// Nova's records; None if Nova was not queried. If the query fails, the whole action fails.
     pub nova: Option<Inventory>,
     /// The guests that the host's agent last reported, and every other agent's reports of the instances in `nova`.
     pub guests: Vec<Guest>,
-    /// For the destinations of the traced instances' migrations, when a complete and current list of their guests arrived.
+    /// When each destination host of the traced instances' migrations last delivered a complete and current guest list.
     pub polled_at: BTreeMap<String, UtcTime>,
 }
 
@@ -279,7 +279,7 @@ pub struct Survey {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GuestList {
     pub guests: Vec<Guest>,
-    /// Whether the agent's current run has listed all of them, and that list is current.
+    /// Whether the agent's current run has listed all guests, and that list is current.
     pub is_complete: bool,
     /// The instances whose guests have stopped since [`SHUTDOWN_SLACK`](super::SHUTDOWN_SLACK) before the agent's
     /// previous run ended.
@@ -290,9 +290,10 @@ pub struct GuestList {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LevelCheck {
     pub level: String,
-    /// Off if any device or outlet is; or why one reported no state. A storage level that works is on.
+    /// The power state, which is off if any device or outlet is off; or the error of a device that reported no state. A
+    /// working storage level counts as on.
     pub power: Result<Power, String>,
-    /// Those that are off, if the level has several.
+    /// The outlets that are off, if the level has several.
     #[serde(default)]
     pub outlets_off: Vec<String>,
     /// The system UUID, if every device of the level reports the same one.

@@ -28,7 +28,9 @@ impl Case {
                 "external probes: no observer probes this host",
             ),
         ];
-        let missing = sources.into_iter().filter(|(is_there, _)| !is_there);
+        let missing = sources
+            .into_iter()
+            .filter(|(is_available, _)| !is_available);
         Assessment {
             mode: self.mode(),
             row,

@@ -13,11 +13,12 @@ use super::facts::{Facts, Host, StorageLevel};
 use super::records::{Blocklist, HostRecord};
 use crate::config::Subnet;
 
-/// The ports that a monitor has if a disk names none.
+/// The default Ceph monitor ports, assumed if a disk specifies no port.
 const MONITOR_PORTS: [u16; 2] = [3300, 6789];
 
 impl StorageLevel {
-    /// Derives the ID, which changes with the addresses, so that an operator's confirmation covers only these.
+    /// Creates a level. Its ID changes with the addresses, so that an operator's confirmation covers only these
+    /// addresses.
     pub fn new(cluster: &str, addresses: BTreeSet<IpAddr>, ignored: BTreeSet<IpAddr>) -> Self {
         let [added, omitted] = [&addresses, &ignored].map(address_list);
         let digest = Sha256::digest(format!("{cluster}\n{added}\n{omitted}"));
@@ -77,8 +78,9 @@ impl StorageLevel {
         Some(format!("{address} is also an address of {other}"))
     }
 
-    /// On an IPv4 subnet, Linux sends from the primary address, which the agent reports. Through a router or with
-    /// IPv6, it may choose one that the agent omits, such as a /32 or a temporary address.
+    /// Whether the host's source address for connections to `monitor` is known. On an IPv4 subnet, Linux sends from the
+    /// primary address, which the agent reports. Through a router or with IPv6, it may choose one that the agent omits,
+    /// such as a /32 or a temporary address.
     fn knows_source(&self, host: &Host, monitor: IpAddr) -> bool {
         let mut configured = self.addresses.iter();
         configured.any(|address| address.is_ipv4() == monitor.is_ipv4())
@@ -103,7 +105,7 @@ impl HostRecord {
 }
 
 impl Blocklist {
-    /// Such as `10.0.0.5, 10.0.1.5 on ceph main`.
+    /// Formats the entry, such as `10.0.0.5, 10.0.1.5 on ceph main`.
     pub fn describe(&self) -> String {
         format!("{} on ceph {}", address_list(&self.addresses), self.cluster)
     }

@@ -17,7 +17,7 @@ use super::services::{History, Listing, ServiceReport};
 use super::timer::{Timer, between, seconds};
 use crate::model::{UtcTime, is_same_host};
 
-/// Evidence that was read longer ago than this supports no effect.
+/// Maximum age of the evidence on which an effect may be based.
 pub(super) const EVIDENCE_AGE_MAX: Duration = seconds(3);
 
 /// The whole input of one assessment.
@@ -32,19 +32,19 @@ pub struct Case {
     pub record: HostRecord,
     pub peers: Peers,
     pub nova: NovaView,
-    /// The latest state that its first verified fence level reported.
+    /// The latest power state that the host's first verified fence level reported.
     pub power: Option<Power>,
-    /// When it last answered a ping, if that was during this trouble.
+    /// When the host last answered a ping, if that was during the current failure.
     pub answered_at: Option<UtcTime>,
     /// What fencing would recover and stop; None until a survey has succeeded.
     pub stakes: Option<Stakes>,
     pub kdump: KdumpWait,
-    /// Since when its cluster has been in `auto` mode.
+    /// When the host's cluster entered `auto` mode.
     pub auto_since: Option<UtcTime>,
     pub incident: Option<IncidentView>,
 }
 
-/// What Nova's service list says about the host.
+/// The host's state according to Nova's service list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NovaView {
     pub listing: Option<Listing>,
@@ -56,15 +56,15 @@ pub struct NovaView {
     /// When services began to report again after an outage of all of them.
     #[serde(default)]
     pub resumed_at: Option<UtcTime>,
-    /// The other hosts that are up and enabled.
+    /// The number of other hosts that are up and enabled.
     pub targets: usize,
 }
 
-/// How far the wait for a kdump notice has come.
+/// The state of the wait for a kdump notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KdumpWait {
-    /// No notice is expected, or none came, or they have stopped.
+    /// No notice is expected, none arrived, or the notices have stopped.
     Over,
     Listening,
     /// Notices have been arriving since this time.
@@ -78,7 +78,7 @@ pub struct IncidentView {
     pub failed_at: UtcTime,
     pub approval: Option<Approval>,
     pub has_forced_down: bool,
-    /// Its host is being returned to service, which a previous leader's last request may still disturb.
+    /// Whether the host is being returned to service while a previous leader's last request may still be in flight.
     pub is_unsettled: bool,
     /// The fence level that a drill tests.
     #[serde(default)]
@@ -101,7 +101,8 @@ impl Case {
         is_same_host(&self.decider.host, &self.name)
     }
 
-    /// Who has approved the fence. Someone who evacuates the host's guests makes it necessary.
+    /// Returns who approved the fence. An external evacuation of the host's guests counts as approval, except in
+    /// `approve` mode.
     pub(super) fn approver(&self) -> Option<&str> {
         let approval = self.incident.as_ref()?.approval.as_ref();
         match approval.filter(|it| it.at <= self.at && self.at < it.until) {
@@ -111,12 +112,12 @@ impl Case {
         }
     }
 
-    /// Whether it may still run guests that Nova has evacuated.
+    /// Whether the host may still run guests that Nova has evacuated.
     pub(super) fn has_duplicates(&self) -> bool {
         self.host.excuse.is_none() && self.stakes.is_some_and(|it| it.duplicates > 0)
     }
 
-    /// Whether it may be running, and this decider has powered off as many other hosts as it may.
+    /// Whether the host may be running and this decider has reached its hourly limit of power-offs.
     pub(super) fn exceeds_power_off_limit(&self) -> bool {
         let hosts = &self.decider.powered_off;
         self.power != Some(Power::Off)
@@ -128,13 +129,13 @@ impl Case {
         self.peers.observers_required.max(1)
     }
 
-    /// Whether too few observers find it unreachable only because another one is silent itself.
+    /// Whether too few observers report the host unreachable only because another observer is itself silent.
     pub(super) fn has_lost_an_observer(&self) -> bool {
         let (found, required) = (self.unreachable_since().len(), self.observers_required());
         (1..required).contains(&found) && found + self.peers.observers_silent >= required
     }
 
-    /// When the host's current trouble began.
+    /// When the host's current failure began.
     pub(super) fn trouble_since(&self) -> Option<UtcTime> {
         match (&self.host.heartbeat, self.host.storage) {
             (Heartbeat::Silent { since }, _) => Some(*since),
@@ -145,7 +146,8 @@ impl Case {
         }
     }
 
-    /// Whether it has lost a service or path that its witnesses regained only since: it may just be the last to recover.
+    /// Whether the host has lost a service or path that its witnesses regained only after the loss. It may just be the
+    /// last host to recover from a shared outage.
     pub(super) fn is_recovering_late(&self) -> bool {
         let Storage::Lost { since, .. } = self.host.storage else {
             return false;
@@ -172,7 +174,7 @@ impl Case {
             .chain(verified)
     }
 
-    /// Since when each observer has found the host unreachable, earliest first.
+    /// Returns the time at which each observer first found the host unreachable, earliest first.
     pub(super) fn unreachable_since(&self) -> Vec<UtcTime> {
         let down = self
             .host
@@ -187,7 +189,7 @@ impl Case {
         times
     }
 
-    /// For how long the listings have shown no report of its Nova service.
+    /// How long Nova's service listings have shown no new report from the host's service.
     pub(super) fn service_still_for(&self) -> Option<Duration> {
         let (history, listing) = self.nova.history.as_ref().zip(self.nova.listing)?;
         let unseen = self.timer().age(listing.sent_at);
@@ -198,7 +200,7 @@ impl Case {
         )
     }
 
-    /// Whether its Nova service has not reported for `period`, while another one has and still does.
+    /// Whether the host's Nova service has not reported for `period`, while another host's service keeps reporting.
     pub(super) fn is_service_stale(&self, period: Duration) -> bool {
         let (Some(history), Some(listing), Some(other)) = (
             &self.nova.history,
@@ -215,12 +217,12 @@ impl Case {
             && between(other.seen_at, listing.at) <= 2 * self.policy.nova_report_interval
     }
 
-    /// How long a Nova service must not report to count as stopped.
+    /// How long a Nova service must be silent to count as stopped.
     pub(super) fn stale_period(&self) -> Duration {
         3 * self.policy.nova_report_interval
     }
 
-    /// Why the decider may change nothing about this host now, whatever the host's state.
+    /// Returns the cause that prevents any action on this host, regardless of the host's state.
     pub(super) fn inability(&self) -> Option<Cause> {
         if self.decider.lease.is_none() {
             Some(Cause::NoLease)

@@ -1,4 +1,4 @@
-//! Names the causes that close a gate. What opens it, its summary and its effect on a drill follow from the cause.
+//! Defines the causes that close a gate. The cause determines the gate's remedy, its summary and its effect on a drill.
 //!
 //! Pure: no I/O and no clock.
 
@@ -41,7 +41,7 @@ codes! {
 
         StopFile = "stop_file",
         ApproveMode = "approve_mode",
-        /// The loss rests on pings, and other traffic passes over the storage network.
+        /// The storage loss was detected only by ping, and other traffic still passes over the storage network.
         PingsFiltered = "pings_filtered",
         AgentStopped = "agent_stopped",
         Hung = "hung",
@@ -102,7 +102,7 @@ impl Cause {
         }
     }
 
-    /// What opens the gate, and how. None if an approval does.
+    /// Returns what opens the gate, and a description of the remedy. None if an approval opens the gate.
     #[rustfmt::skip]
     pub(super) fn remedy(self) -> Option<(Opener, &'static str)> {
         use Opener::{Configuration, Operator, Waiting};
@@ -124,7 +124,8 @@ impl Cause {
         })
     }
 
-    /// Ordering a drill is its approval, and it has checks of its own for devices, instances and other failures.
+    /// Whether this cause blocks a drill. Ordering a drill counts as approval, and a drill has its own checks for
+    /// devices, instances and other failures.
     pub(super) fn stops_a_drill(self) -> bool {
         match self {
             Cause::RoleDown | Cause::ForcedDown | Cause::Disabled => true,

@@ -38,30 +38,31 @@ const WITNESS_CHOICES_MAX: usize = 32;
 /// One host's view of the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peers {
-    /// The compute hosts of its cluster that Nova knows, and that are in service or count as failed.
+    /// The number of compute hosts in the cluster that Nova knows and that are in service or count as failed.
     pub cluster_size: usize,
-    /// Those that have failed, may be failing, or were fenced recently. Hosts found powered off do not count.
+    /// The number of those hosts that have failed, may be failing, or were fenced recently. Hosts found powered off do
+    /// not count.
     pub failed: usize,
-    /// Its failure domain with the most such hosts, and their number.
+    /// The host's failure domain with the most failed hosts, and their number.
     pub worst_domain: Option<(String, usize)>,
-    /// Whether another host's outage began together with its own.
+    /// Whether another host's outage began at about the same time as this host's.
     #[serde(default)]
     pub has_companion: bool,
-    /// When a host of its cluster last returned from an outage, if that was recent.
+    /// When a host in the cluster last recovered from an outage, if that was recent.
     #[serde(default)]
     pub returned_at: Option<UtcTime>,
-    /// A role that it has, and another host with that role that is down.
+    /// One of the host's roles, and another host with that role that is down.
     pub role_down: Option<(String, String)>,
     pub witnesses: Vec<Witness>,
     pub witnesses_required: usize,
     pub observers_required: usize,
-    /// Its observers that are silent without an excuse.
+    /// The number of the host's observers that are unexpectedly silent.
     #[serde(default)]
     pub observers_silent: usize,
     /// The lost backend that the witnesses were sought for: the one with the best evidence against the host.
     #[serde(default)]
     pub lost_backend: Option<String>,
-    /// Since when that backend has been lost.
+    /// When `lost_backend` was lost.
     #[serde(default)]
     pub lost_since: Option<UtcTime>,
 }
@@ -80,11 +81,11 @@ pub(super) struct Census<'a> {
     clusters: BTreeMap<Option<&'a str>, Cluster<'a>>,
     /// Up to two hosts that are down, by role.
     roles_down: BTreeMap<&'a str, Vec<&'a str>>,
-    /// The hosts that are expected to be down, in order.
+    /// The hosts that are expected to be down, sorted by name.
     absent: Vec<&'a str>,
-    /// The other silent hosts, in order.
+    /// The other silent hosts, sorted by name.
     silent: Vec<&'a str>,
-    /// The hosts that count as failed, in order.
+    /// The hosts that count as failed, sorted by name.
     failed: Vec<&'a str>,
 }
 
@@ -93,12 +94,12 @@ struct Cluster<'a> {
     size: usize,
     failed: usize,
     domains: BTreeMap<&'a str, usize>,
-    /// When the outages began that still last, in that order.
+    /// The start time and host of each ongoing outage, earliest first.
     outages: Vec<(UtcTime, &'a str)>,
     gateways: BTreeMap<Target<'a>, Users<'a>>,
 }
 
-/// What a probe tests: its name, and for a path what that is stored on, since one name can denote different storage.
+/// A probe's target: its name and, for a path, the backing storage, since one name can denote different storage.
 type Target<'a> = (&'a str, Option<&'a str>);
 
 /// The hosts in service that use one gateway.
@@ -146,7 +147,7 @@ impl<'a> Census<'a> {
                 down.extend((down.len() < 2).then_some(name.as_str()));
             }
             let cluster = census.clusters.entry(host.cluster_key()).or_default();
-            // Anyone with an agent's secret can invent hosts, but not their Nova services.
+            // Anyone with an agent's secret can invent hosts, but cannot invent their Nova services.
             if !host.is_compute || unknown.contains(name) {
                 cluster.size -= usize::from(host.is_compute);
                 continue;
@@ -172,7 +173,8 @@ impl<'a> Census<'a> {
         census
     }
 
-    /// Goes through the fleet only until every host that has lost storage has a full choice of witnesses.
+    /// Collects witness candidates. The scan of the fleet stops once every host that has lost storage has enough
+    /// candidates.
     fn find_witnesses(
         &mut self,
         facts: &'a Facts,
@@ -206,7 +208,7 @@ impl<'a> Census<'a> {
         self.failed.binary_search(&name).is_ok()
     }
 
-    /// Whether the outage of another host began at about this time, and still lasts.
+    /// Whether another host has an ongoing outage that started at about `began`.
     pub(super) fn has_companion(&self, name: &str, host: &Host, began: UtcTime) -> bool {
         let cluster = self.clusters.get(&host.cluster_key());
         cluster.is_some_and(|it| has_companion(&it.outages, name, began))
@@ -274,7 +276,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Whether no further host could be a better witness. Those from before the loss are all as good.
+    /// Whether no further host could be a better witness. All witnesses that reached the storage before the loss are
+    /// equally good.
     fn has_full_choice(&self, host: &Host) -> bool {
         let Storage::Lost { since: lost_at, .. } = host.storage else {
             return true;
@@ -329,7 +332,7 @@ impl<'a> Cluster<'a> {
 }
 
 impl<'a> Users<'a> {
-    /// Keeps those that have reached the storage for longest, in that order.
+    /// Adds a candidate, keeping the hosts that have reached the storage for longest, longest first.
     fn add_witness(&mut self, since: UtcTime, name: &'a str, host: &'a Host) {
         let place = self.witnesses.partition_point(|other| other.0 <= since);
         if place < WITNESS_CHOICES_MAX {
@@ -339,7 +342,7 @@ impl<'a> Users<'a> {
     }
 }
 
-/// The hosts that may count as something other than healthy and in service, in order.
+/// Returns the hosts that may not be healthy and in service, sorted by name.
 fn exceptions<'a>(
     facts: &'a Facts,
     notable: &Notable<'a>,
@@ -379,8 +382,9 @@ fn was_fenced(record: Option<&HostRecord>, timer: Timer) -> bool {
     fences.any(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
 }
 
-/// Hosts fail and return seconds apart in one outage, and neither the first nor the last may pass as a single failure.
-/// So a silent host counts before its verdict is in, and one that has returned counts until its incident ends.
+/// Whether a host counts as failing. Hosts fail and recover seconds apart in one outage, and neither the first nor the
+/// last may pass as a single failure. So a silent host counts before it has a verdict, and a recovered host counts
+/// until its incident ends.
 fn is_failing(host: &Host, incident: Option<&Incident>, verdict: Option<Verdict>) -> bool {
     let incident = incident.filter(|one| matches!(one.phase, Phase::Failed | Phase::Fencing));
     match incident {

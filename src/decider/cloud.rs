@@ -20,7 +20,7 @@ pub struct Service {
     pub is_enabled: bool,
     pub disabled_reason: Option<String>,
     pub is_forced_down: bool,
-    /// Whether its `state` is `up`.
+    /// Whether the service's `state` is `up`.
     pub is_up: bool,
     /// By Nova's clock; only compared with its earlier values.
     pub updated_at: Option<UtcTime>,
@@ -60,7 +60,7 @@ pub fn match_services<'a>(
 /// Nova's records about one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Inventory {
-    /// The instances on the host and the further ones that were asked for. A deleted one is absent.
+    /// The instances on the host, and the additionally requested ones. Deleted instances are omitted.
     pub servers: Vec<Server>,
     /// The migrations from or to the host, of every type.
     pub migrations: Vec<Migration>,
@@ -71,7 +71,7 @@ pub struct Inventory {
 pub struct Server {
     pub id: String,
     pub name: String,
-    /// Its host's name in Nova.
+    /// The name of the instance's host in Nova.
     pub host: Option<String>,
     /// `OS-EXT-STS:vm_state`, such as `active`, `stopped` or `error`.
     pub vm_state: String,
@@ -79,23 +79,23 @@ pub struct Server {
     pub metadata: BTreeMap<String, String>,
     /// For a traced instance, when its newest `evacuate` action started, by Nova's clock.
     pub evacuation_started_at: Option<UtcTime>,
-    /// For a traced instance, the error with which that action ended, and where it is logged.
+    /// For a traced instance, the error of its newest `evacuate` action, and where that error is logged.
     pub evacuation_error: Option<String>,
     /// For a traced instance, whether a user ordered its newest `stop` action. Nova itself stops one whose guest is down.
     pub is_stopped_by_user: Option<bool>,
-    /// The message of its fault, while it is in error.
+    /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
     pub project: String,
-    /// None if it boots from a volume.
+    /// The image ID; None if the instance boots from a volume.
     pub image: Option<String>,
     pub volumes: Vec<String>,
     pub has_ports: bool,
-    /// Whether its flavor asks for a vTPM; None if Nova hides the extra specs.
+    /// Whether the instance's flavor requests a vTPM; None if Nova hides the extra specs.
     pub has_vtpm: Option<bool>,
-    /// The values of `evacuable` on its flavor, its image and its host's aggregates.
+    /// The values of `evacuable` on the instance's flavor, its image and its host's aggregates.
     #[serde(default)]
     pub marks: Vec<(MarkSource, String)>,
-    /// Whether an outage has kept some of those from being read.
+    /// Whether an outage prevented reading some of the `marks`.
     #[serde(default)]
     pub has_unread_marks: bool,
 }
@@ -103,7 +103,7 @@ pub struct Server {
 /// A row of `os-migrations`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Migration {
-    /// Increases within a cell.
+    /// The migration ID, which increases within a cell.
     pub id: u64,
     pub instance: String,
     /// `migration_type`, such as `evacuation` or `live-migration`.
@@ -113,7 +113,7 @@ pub struct Migration {
     pub destination: Option<String>,
 }
 
-/// One agent's report of a libvirt domain. A domain that a complete poll no longer lists has none.
+/// One agent's report of a libvirt domain. A domain that is missing from a complete poll has no report.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Guest {
     /// The instance's UUID in lower case.
@@ -121,19 +121,19 @@ pub struct Guest {
     /// The agent's name.
     pub host: String,
     pub state: GuestState,
-    /// Whether the report is current, which it is not for a silent host or a hung libvirt.
+    /// Whether the report is current; false for a silent host or a hung libvirt.
     pub is_current: bool,
-    /// Since when it has had this state.
+    /// When the guest entered this state.
     pub since: UtcTime,
     /// The writable disks, such as `rbd:vms`; None if the agent does not report them.
     pub disks: Option<Vec<String>>,
-    /// For each Ceph cluster that has one of those disks, some of its monitors, separated by commas.
+    /// A comma-separated list of monitors for each Ceph cluster that holds one of the `disks`. A list may be partial.
     #[serde(default)]
     pub rbd_monitors: Vec<String>,
-    /// Whether libvirt starts it when the host boots.
+    /// Whether libvirt autostarts the guest when the host boots.
     #[serde(default)]
     pub starts_on_boot: bool,
-    /// Where its disks are that are neither volumes nor swap; None if the agent is too old to report that.
+    /// The storage of the disks that are neither volumes nor swap; None if the agent is too old to report it.
     #[serde(default)]
     pub nova_storage: Option<Vec<String>>,
     #[serde(default)]
@@ -159,7 +159,7 @@ pub struct Crash {
 }
 
 codes! {
-    /// What carries a mark for an instance, besides its own metadata.
+    /// Where an instance's `evacuable` mark can be set, besides its own metadata.
     MarkSource {
         Flavor = "flavor",
         Image = "image",

@@ -37,7 +37,7 @@ pub enum Order {
     /// Powers an evacuated host on and returns it to service.
     Recover {
         incident: u64,
-        /// Even if disks were replaced or could not be compared, whose originals the host then deletes.
+        /// Proceed even if disks were replaced or could not be compared. The host then deletes the original disks.
         #[serde(default)]
         accepts_disks: bool,
     },
@@ -79,7 +79,7 @@ pub struct DrillReport {
     pub incident: Option<u64>,
 }
 
-/// One of those checks.
+/// One check before a drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrillCheck {
     pub name: String,
@@ -111,13 +111,13 @@ pub struct Answer {
     pub response: Response,
 }
 
-/// What became of a command.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
-    /// It took effect, as described.
+    /// The command took effect; the text describes the effect.
     Done(String),
-    /// It changed nothing, for this reason.
+    /// The command changed nothing; the text gives the reason.
     Refused(String),
     Explanation(Box<HostReport>),
     /// The checks of a drill are running. The same command, sent again, collects their result.

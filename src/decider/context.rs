@@ -18,7 +18,7 @@ use super::watch::Watch;
 /// A bound on the wait for a previous leader, beyond twice the longest effect, in case the clock was set back.
 const SETTLE_SLACK: Duration = seconds(60);
 
-/// What all hosts of a step share.
+/// The data that all hosts share during one step.
 pub(super) struct Context<'a> {
     pub(super) policy: &'a Policy,
     pub(super) facts: &'a Facts,
@@ -29,7 +29,7 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// The host's watch, which leaves the state for its turn, and its case.
+    /// Builds the host's case. Also returns its `Watch`, which is taken out of the state while the host is processed.
     pub(super) fn prepare(
         &self,
         state: &mut State,
@@ -123,7 +123,8 @@ impl Context<'_> {
         (watch, case)
     }
 
-    /// Every effect is journalled under an incident first, so a previous leader can only be acting on one that it left.
+    /// Whether a previous leader may still be acting on this incident. Every effect is journalled under an incident
+    /// first, so only incidents that the previous leader left open qualify.
     pub(super) fn is_inherited(&self, state: &State, incident: &Incident) -> bool {
         let (timer, lease) = (self.timer, self.decider.lease);
         let limit = 2 * self.policy.longest_effect() + SETTLE_SLACK;
@@ -133,7 +134,7 @@ impl Context<'_> {
     }
 }
 
-/// Stands in for a host that `compute-ha forget` has removed.
+/// Returns a placeholder for a host that `compute-ha forget` has removed.
 fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
     Host {
         read_at: timer.now,

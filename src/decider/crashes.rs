@@ -93,7 +93,8 @@ fn are_rights_tested(turn: &Turn<'_>, crash: &Crash) -> bool {
     checked.is_some_and(|it| it.sent_at >= crash.at && it.result.is_ok())
 }
 
-/// During a reboot, Nova deletes the mapping of every volume that Cinder hides from the requester.
+/// Returns the missing right that makes a reboot unsafe. During a reboot, Nova deletes the mapping of every volume that
+/// Cinder hides from the requester.
 pub(super) fn missing_right(
     turn: &Turn<'_>,
     server: &Server,

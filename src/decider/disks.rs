@@ -1,4 +1,4 @@
-//! Decides whether an evacuation keeps an instance's disks, and whether it has.
+//! Decides whether an evacuation would preserve an instance's disks, and checks afterwards that it did.
 //!
 //! A volume is attached again whatever its transport. Any other disk is rebuilt from the image, without an error,
 //! unless the new host finds it in the same place.
@@ -10,14 +10,14 @@ use super::obstacle::Obstacle;
 use super::policy::Policy;
 use crate::model::storage_probe::{LOCAL_DISK, is_shared};
 
-/// The prefixes of the entries of `nova_storage` that several hosts can have.
+/// The prefixes of `nova_storage` entries that denote shared storage.
 const SHARED_STORES: [&str; 4] = ["rbd:", "nfs:", "cephfs:", "glusterfs:"];
 
 fn is_shared_store(store: &str) -> bool {
     SHARED_STORES.iter().any(|kind| store.starts_with(kind))
 }
 
-/// Why no other host can have one of its disks.
+/// Returns an obstacle if one of the instance's disks is not known to be on shared storage.
 pub(super) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacle> {
     let Some((guest, disks)) = guest.and_then(|guest| Some((guest, guest.disks.as_ref()?))) else {
         return Some(Obstacle::UnreportedDisks);
@@ -26,7 +26,8 @@ pub(super) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacl
         Some(stores) if guest.devices.volumes <= server.volumes.len() => {
             stores.iter().find(|store| !is_shared_store(store))
         }
-        // It is not known which disks are volumes. Without any, a LUN holds a file system or LVM of this host.
+        // The report does not show which disks are volumes. If the instance has no volume, a LUN holds a file system or
+        // LVM of this host.
         _ if server.volumes.is_empty() => disks.iter().find(|disk| !is_shared_store(disk)),
         _ => disks.iter().find(|disk| !is_shared(disk)),
     };
@@ -34,14 +35,14 @@ pub(super) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacl
 }
 
 impl Guest {
-    /// The storage that its new host must have.
+    /// The shared storage that an evacuation target must have.
     pub(super) fn shared_stores(&self) -> impl Iterator<Item = &String> + Clone {
         let stores = self.nova_storage.iter().flatten();
         stores.filter(|store| is_shared_store(store))
     }
 }
 
-/// What the reports from before and after an evacuation show.
+/// The result of comparing a guest's disks before and after an evacuation.
 pub(super) enum Comparison {
     Kept,
     /// The new host has not reported the disks.
@@ -80,7 +81,8 @@ pub(super) fn compare(old: Option<&Guest>, new: Option<&Guest>, policy: &Policy)
     }
 }
 
-/// Pools of two clusters often have the same name, but their monitors differ.
+/// Returns the monitors of a Ceph cluster that only the old guest uses. Pools of two clusters often have the same name,
+/// but their monitors differ.
 fn lost_cluster<'a>(old: &'a Guest, new: &Guest) -> Option<&'a String> {
     let hosts = |list: &String| {
         let host = |monitor: &str| {

@@ -16,13 +16,13 @@ use super::turn::Turn;
 use super::{fencing, storage_fence};
 use crate::model::UtcTime;
 
-/// The wait before a refused request is repeated grows by this much each time.
+/// The increment of the linear backoff before a refused request is retried.
 const REFUSAL_PAUSE: Duration = seconds(10);
 
-/// The longest that the evacuation of one member of a server group delays the next.
+/// Maximum time for which the evacuation of one server group member delays the next.
 const GROUP_WAIT_MAX: Duration = seconds(100);
 
-/// An evacuation that takes longer no longer counts against `parallel_evacuations`. Nova may have lost it.
+/// An evacuation older than this stops counting against `parallel_evacuations`, since Nova may have lost it.
 const SLOT_TIME_MAX: Duration = seconds(120);
 
 /// An instance that other incidents have evacuated this often within `REPEAT_PERIOD` needs approval.
@@ -130,13 +130,13 @@ fn find_hold(
     }
 }
 
-/// Whether Nova still has this host, and nobody has declared it down.
+/// Whether Nova still lists this host, and its service is not forced down.
 fn may_run_guests(turn: &Turn<'_>, nova_host: &str) -> bool {
     let mut services = turn.services.by_host.values().map(|it| &it.service);
     services.any(|it| it.host == nova_host && !it.is_forced_down)
 }
 
-/// The first of the waits that end by themselves.
+/// Returns the first temporary condition that delays the instance's evacuation.
 fn wait(
     turn: &Turn<'_>,
     incident: &Incident,
@@ -167,7 +167,8 @@ fn wait(
     }
 }
 
-/// A target checks a group's policy against the members that are moving too, and fails instead of rescheduling.
+/// Whether another member of the instance's server group is being evacuated. A target host checks the group's policy
+/// against moving members too, and fails instead of rescheduling.
 fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) -> bool {
     let incidents = turn.other_incidents.values().chain([incident]);
     let mut others = incidents.flat_map(|one| one.instances.values());
@@ -179,7 +180,8 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
         })
 }
 
-/// None if the scheduler may choose. Otherwise a host with the guest's storage, which the scheduler still checks.
+/// Returns None if the scheduler may choose the target. Otherwise returns a host with the guest's storage, which the
+/// scheduler still checks.
 fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,

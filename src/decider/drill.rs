@@ -23,7 +23,7 @@ use super::report::EventKind;
 use super::timer::seconds;
 use super::turn::{Pace, Turn};
 
-/// How long the results of the checks wait for the command to be sent again.
+/// How long the check results are kept until the command is sent again.
 pub(super) const CHECKS_KEPT: Duration = seconds(120);
 
 /// How long a drill waits for Nova to disable the service.
@@ -83,7 +83,7 @@ pub(super) fn order(
     Response::Drill(Box::new(report))
 }
 
-/// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results are in.
+/// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
 fn gather(turn: &mut Turn<'_>) -> bool {
     if turn.watch.drill_since.is_none() {
         (turn.watch.survey, turn.watch.rights) = (None, None);
@@ -138,7 +138,7 @@ fn checks(
     checks.into_iter().map(check).collect()
 }
 
-/// The gates that stop the drill, and the open ones among those that it always shows.
+/// Returns the closed gates that block the drill, and the open gates that a drill report always shows.
 fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
     let shown = [
         Gate::Startup,
@@ -155,7 +155,7 @@ fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
     })
 }
 
-/// `own` is 1 once the drill itself counts as a failure.
+/// Checks that no other host has failed. `own` is 1 once the drill itself counts as a failure.
 fn cluster(turn: &Turn<'_>, own: usize) -> Checked {
     match turn.case.peers.failed.saturating_sub(own) {
         0 => Ok("no other host has failed".to_owned()),
@@ -303,7 +303,7 @@ pub(super) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     }
 }
 
-/// Ends a drill whose host is still running. Releasing powers on whatever the drill has switched off.
+/// Ends a drill whose host is still running. The `releasing` phase powers on every level that the drill switched off.
 pub(super) fn abort(turn: &mut Turn<'_>, incident: &mut Incident, why: String) {
     incident.running.clear();
     turn.enter(

@@ -35,15 +35,16 @@ pub struct Stakes {
     pub recoverable: usize,
     /// Running guests that have no disk on the lost storage, and would be stopped.
     pub unaffected: usize,
-    /// Those among them that are marked as never to be stopped, unless that would hold up another project.
+    /// The number of `unaffected` guests marked `ha_never_stop`. A mark does not count if it would delay another
+    /// project's recovery, unless its project is trusted.
     pub never_stop: usize,
-    /// The recoverable instances that need none of the lost storage, and so gain nothing.
+    /// The number of recoverable instances that need none of the lost storage, and so gain nothing.
     #[serde(default)]
     pub independent: usize,
-    /// The guests that I/O errors have hit. They count as affected whatever their disks are.
+    /// The number of guests with I/O errors. They count as affected regardless of their disks.
     #[serde(default)]
     pub io_errors: usize,
-    /// The instances that only a missing or unverified right keeps from being recoverable.
+    /// The number of instances that would be recoverable except for a missing or unverified right.
     #[serde(default)]
     pub without_rights: usize,
     /// A recoverable instance needs a right that has not been tested yet.
@@ -73,7 +74,7 @@ pub(super) struct Surroundings<'a> {
     pub(super) fences: Option<Fences<'a>>,
 }
 
-/// What is stored about the fences of other hosts.
+/// The stored records of other hosts' fences.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fences<'a> {
     pub(super) records: &'a BTreeMap<String, HostRecord>,
@@ -88,12 +89,12 @@ impl<'a> Fences<'a> {
         }
     }
 
-    /// Whether a fence has ended a guest since its host last reported it.
+    /// Whether a fence has terminated the guest since its host last reported it.
     fn have_ended(self, guest: &Guest) -> bool {
         let incident = self.incidents.get(&guest.host);
         let fence = incident.and_then(|it| it.fence.as_ref());
         match incident.zip(fence.map(|it| &it.by)) {
-            // A blocklist covers only the guests that it has released.
+            // A blocklist covers only the guests that were evacuated under it.
             Some((incident, FencedBy::Storage(_))) => (incident.instances.get(&guest.instance))
                 .is_some_and(|one| one.destination.is_some()),
             Some(_) => true,
@@ -118,16 +119,16 @@ pub(super) struct Tenancy<'a> {
     pub(super) migrations: &'a [Migration],
     pub(super) guests: &'a [Guest],
     pub(super) polled_at: &'a BTreeMap<String, UtcTime>,
-    /// None until the rights have been tested.
+    /// The results of the rights test; None until it has run.
     pub(super) preflight: Option<&'a Preflight>,
     pub(super) targets: &'a Targets,
-    /// None if the host has no agent.
+    /// The host's cell and storage; None if the host has no agent.
     pub(super) hosting: Option<&'a Hosting>,
     pub(super) fences: Option<Fences<'a>>,
 }
 
 impl<'a> Tenancy<'a> {
-    /// None if Nova was not asked.
+    /// Returns None if the survey did not query Nova.
     pub(super) fn new(
         host: &'a str,
         nova_host: &'a str,
@@ -179,7 +180,7 @@ impl<'a> Tenancy<'a> {
         self.own_guests().find(|guest| guest.instance == id)
     }
 
-    /// The other hosts that last reported an instance as active. A report that is out of date counts until a fence.
+    /// Returns other hosts' reports of the instance as active. A stale report counts until its host is fenced.
     pub(super) fn copies(self, id: &'a str) -> impl Iterator<Item = &'a Guest> {
         self.guests.iter().filter(move |guest| {
             guest.instance == id
@@ -206,7 +207,7 @@ impl<'a> Tenancy<'a> {
         sampling::needed(server, self.own_guest(&server.id), policy)
     }
 
-    /// Whether all those rights have been tested, with whatever result.
+    /// Whether all rights that the instance's evacuation needs have been tested, regardless of the result.
     pub(super) fn is_checked(self, server: &Server, policy: &Policy) -> bool {
         let mut rights = self
             .rights(server, policy)
@@ -229,7 +230,7 @@ impl<'a> Tenancy<'a> {
         }
     }
 
-    /// The causes that last longest come first.
+    /// Returns why the instance cannot be evacuated. The most permanent causes are checked first.
     fn obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
         let guest = self.own_guest(&server.id);
         if server.has_vtpm == Some(true) || guest.is_some_and(|guest| guest.devices.has_tpm) {
@@ -262,14 +263,15 @@ impl<'a> Tenancy<'a> {
         disks.any(|disk| disk.starts_with("nfs:"))
     }
 
-    /// `running` has the instances that count as running although a reboot has stopped them.
+    /// Computes the gain and cost of a fence. `running` lists the instances that count as running although a reboot has
+    /// stopped them.
     pub(super) fn stakes(
         self,
         policy: &Policy,
         lost: &LostDisks<'_>,
         running: Option<&BTreeSet<String>>,
     ) -> Stakes {
-        // An empty listing proves nothing.
+        // Also count the agent's guests, since an empty Nova listing does not prove that the host is empty.
         let active = self
             .own_guests()
             .filter(|guest| guest.state != GuestState::Stopped);
@@ -386,7 +388,8 @@ impl Server {
         self.vm_state == "stopped" || self.is_stopping()
     }
 
-    /// Whether a user wants it stopped. Nova's own stop of a guest that is down looks the same until it is traced.
+    /// Whether a user has stopped the instance. Nova's own stop of a guest that is down looks the same until the
+    /// instance's actions are read.
     pub(super) fn is_stopped_on_request(&self) -> bool {
         self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true)
     }

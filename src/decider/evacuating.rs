@@ -15,16 +15,16 @@ use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
 use super::{dispatch, fencing, instance_needs, moved};
 
-/// An evacuation that has taken this long is searched for an error that its migration does not show.
+/// After this long, an evacuation's instance actions are searched for an error that its migration record does not show.
 const TRACE_AFTER: Duration = seconds(3);
 
 /// How long the fencing level may fail to report before the fence is repeated, which tries the other levels.
 const UNCONFIRMED_MAX: Duration = seconds(90);
 
 /// How long evacuations in progress are polled every second while nothing changes.
-const CLOSE_WATCH: Duration = seconds(120);
+const FAST_POLL_PERIOD: Duration = seconds(120);
 
-/// How often recovered guests are checked once all are settled.
+/// How often recovered guests are checked once all instances are settled.
 const REVIEW_INTERVAL: Duration = seconds(15);
 
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
@@ -81,15 +81,16 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let quiet_for = turn.timer.age(incident.changed_at());
     let is_planned = instances().any(|one| one.is_held_by(None));
     let is_retrying = instances().any(|one| one.state == State::Failed && one.awaits_retry);
-    let interval =
-        match (is_retrying || instances().any(Instance::is_in_flight)) && quiet_for < CLOSE_WATCH {
-            true => seconds(1),
-            false => backoff(if is_planned {
-                Duration::ZERO
-            } else {
-                quiet_for
-            }),
-        };
+    let interval = match (is_retrying || instances().any(Instance::is_in_flight))
+        && quiet_for < FAST_POLL_PERIOD
+    {
+        true => seconds(1),
+        false => backoff(if is_planned {
+            Duration::ZERO
+        } else {
+            quiet_for
+        }),
+    };
     turn.poll_services(Pace::Routine(backoff(quiet_for)));
     survey(turn, incident, Pace::Urgent(interval));
     turn.poll_rights();
@@ -113,8 +114,8 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Asks for the host's instances, those that have left it, and those that its agent last reported: an empty listing
-/// alone proves nothing.
+/// Requests a survey of the host's instances, those that have left it, and those that its agent last reported. An empty
+/// Nova listing alone does not prove that the host is empty.
 pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
     let guests = turn
         .watch
@@ -212,7 +213,7 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     }
 }
 
-/// Changes an instance's state, or adds what has become known about it, and journals that.
+/// Updates an instance's state or detail, and journals the change.
 pub(super) fn apply(
     turn: &mut Turn<'_>,
     (id, instance): (&str, &mut Instance),

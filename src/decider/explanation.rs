@@ -28,7 +28,7 @@ pub struct Assessment {
     pub verdict: Verdict,
     /// The evidence for the verdict.
     pub evidence: String,
-    /// Present for a failed host.
+    /// The grace period; present only for a failed host.
     pub grace: Option<Grace>,
     /// All gates, in order.
     pub gates: Vec<GateReport>,
@@ -40,9 +40,9 @@ pub struct Assessment {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grace {
     pub seconds: u64,
-    /// Rounded up; 0 once it has ended.
+    /// The remaining time, rounded up; 0 once the grace period has ended.
     pub remaining_seconds: u64,
-    /// Why it differs from the configured period; empty if it does not.
+    /// Why the grace period differs from the configured one; empty if it does not.
     pub detail: String,
 }
 
@@ -51,12 +51,12 @@ pub struct Grace {
 pub struct GateReport {
     pub gate: Gate,
     pub is_open: bool,
-    /// Its numbers.
+    /// A description of the result, with the figures behind it.
     pub detail: String,
-    /// Why it is closed. Assessments of earlier releases have none.
+    /// Why the gate is closed. Assessments stored by earlier releases have no cause.
     #[serde(default)]
     pub cause: Option<Cause>,
-    /// For a closed gate, what kind of thing opens it.
+    /// For a closed gate, the category of its remedy.
     pub opened_by: Option<Opener>,
     /// For a closed gate, what would open it.
     pub remedy: String,
@@ -69,7 +69,7 @@ pub struct Preview {
     pub host: String,
     pub at: UtcTime,
     pub assessment: Assessment,
-    /// Its instances in Nova; empty until they have been listed.
+    /// The host's instances in Nova; empty until they have been listed.
     pub instances: Vec<Prospect>,
 }
 
@@ -78,7 +78,7 @@ pub struct Preview {
 pub struct Prospect {
     pub id: String,
     pub name: String,
-    /// Why it would not be evacuated.
+    /// Why the instance would not be evacuated; None if it would be.
     pub exclusion: Option<String>,
 }
 

@@ -29,15 +29,15 @@ pub struct Facts {
 /// What the decider knows about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Decider {
-    /// The host that it runs on.
+    /// The host that the decider runs on.
     pub host: String,
-    /// The lease, if it holds it.
+    /// The lease, if this decider holds it.
     pub lease: Option<Lease>,
     /// The hosts of other deciders that are running and could take the lease.
     pub standbys: Vec<String>,
     /// When the latest read of the evidence began.
     pub read_at: UtcTime,
-    /// Since when evidence has been read without a gap or a clock jump. Never later than `now`.
+    /// The start of the period in which evidence has been read without a gap or a clock jump. Never later than `now`.
     pub continuous_since: UtcTime,
     /// Whether the stop file exists.
     pub is_stopped: bool,
@@ -51,10 +51,10 @@ pub struct Decider {
     pub powered_off: BTreeSet<String>,
 }
 
-/// The right to act.
+/// The leader's lease, which every effect requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lease {
-    /// Increases with every change of leader.
+    /// The fencing token, which increases with every change of leader.
     pub token: u64,
     /// When the last request of the previous leader has certainly ended.
     pub settled_at: UtcTime,
@@ -63,7 +63,7 @@ pub struct Lease {
 /// The evidence about one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Host {
-    /// When this was read. It may be old for a host that has not changed and is not in [`Report::relied_on`].
+    /// When this evidence was read. It may be old for a host that has not changed and is not in [`Report::relied_on`].
     ///
     /// [`Report::relied_on`]: super::Report::relied_on
     pub read_at: UtcTime,
@@ -71,21 +71,21 @@ pub struct Host {
     pub cluster: String,
     /// False for a host whose agent only probes others.
     pub is_compute: bool,
-    /// Its failure domains from host tags, such as `rack=r1`.
+    /// The host's failure domains from its tags, such as `rack=r1`.
     pub domains: Vec<String>,
-    /// Its further roles from host tags: `storage` or `control`.
+    /// The host's additional roles from its tags: `storage` or `control`.
     pub roles: Vec<String>,
     pub heartbeat: Heartbeat,
     pub excuse: Option<Excuse>,
-    /// Whether its agent announced that only the agent was stopping.
+    /// Whether the agent announced that it was stopping while the host keeps running.
     pub is_agent_stopped: bool,
     pub boot_id: Option<String>,
     pub system_uuid: Option<String>,
-    /// The addresses that its agent reported during this boot, as `ADDRESS/PREFIX`.
+    /// The addresses that the agent reported during this boot, as `ADDRESS/PREFIX`.
     #[serde(default)]
     pub addresses: Vec<String>,
     pub storage: Storage,
-    /// The `lost_storage` of a loss that rests on a service or path. It is empty for one that rests on pings.
+    /// The reading's `lost_storage`, if a service or path probe detected the loss. Empty if only pings detected it.
     #[serde(default)]
     pub lost_storage: Vec<String>,
     pub gateways: Vec<Gateway>,
@@ -95,14 +95,14 @@ pub struct Host {
     pub hosting: Hosting,
 }
 
-/// What decides which instances a host can receive.
+/// The properties that determine which instances a host can receive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Hosting {
-    /// Its host tag `cell`. Nova's API does not show cells.
+    /// The host's `cell` tag. Nova's API does not show cells.
     pub cell: Option<String>,
     /// Where Nova keeps the disks that are not volumes; empty if that is unknown.
     pub nova_storage: Vec<String>,
-    /// The ID of the Ceph cluster, if they are RBD images.
+    /// The ID of the Ceph cluster, if Nova's disks are RBD images.
     pub ceph_fsid: Option<String>,
 }
 
@@ -115,14 +115,14 @@ pub enum Heartbeat {
     Silent {
         since: UtcTime,
     },
-    /// The collector cannot vouch for the data. The reason is a code such as `collector_deaf`.
+    /// The collector cannot confirm that the data is valid. The reason is a code such as `collector_deaf`.
     Unusable {
         reason: String,
     },
 }
 
 impl Heartbeat {
-    /// The reason of an unusable heartbeat, if it is one of the view's.
+    /// Parses the reason of an unusable heartbeat, if it is a known `UnknownReason`.
     pub(super) fn unknown_reason(&self) -> Option<UnknownReason> {
         let Heartbeat::Unusable { reason } = self else {
             return None;
@@ -135,9 +135,9 @@ codes! {
     /// Why a host's failure is expected.
     Excuse {
         Maintenance = "maintenance",
-        /// It announced a reboot within the last 15 minutes.
+        /// The host announced a reboot within the last 15 minutes.
         Reboot = "reboot",
-        /// It announced a power-off while no guest was running.
+        /// The host announced a power-off while no guest was running.
         Poweroff = "poweroff",
     }
 }
@@ -153,7 +153,7 @@ pub enum Storage {
     },
     Lost {
         since: UtcTime,
-        /// Consecutive failed rounds.
+        /// The number of consecutive failed polls.
         rounds: u32,
         /// The host's readings still arrive over the storage network, so ICMP may be filtered.
         is_doubtful: bool,
@@ -163,14 +163,15 @@ pub enum Storage {
 /// A storage probe of one host: a pinged gateway, a service or a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Gateway {
-    /// As configured.
+    /// The probe target, as configured.
     pub address: String,
-    /// Since when it has answered the host; None if it is lost or unknown.
+    /// When the target became reachable from the host; None if it is lost or unknown.
     pub up_since: Option<UtcTime>,
-    /// Whether it is known to have failed.
+    /// Whether the probe is known to have failed.
     #[serde(default)]
     pub is_lost: bool,
-    /// What a path is stored on, in the form of an instance's `disks`. It is `local:` for any target on the host itself.
+    /// The backing storage of a path, in the format of an instance's `disks`. It is `local:` for any target on the host
+    /// itself.
     #[serde(default)]
     pub source: Option<String>,
 }
@@ -209,7 +210,7 @@ pub struct Devices {
     pub levels: Vec<String>,
     /// Whether the host sends kdump notices.
     pub has_kdump: bool,
-    /// What to try when all power levels have failed.
+    /// The storage fence level, which is tried when all power levels have failed.
     #[serde(default)]
     pub storage: Option<StorageLevel>,
 }
@@ -220,7 +221,7 @@ pub struct StorageLevel {
     pub id: String,
     /// The cluster's name in the devices file.
     pub cluster: String,
-    /// Blocklisted in addition to the addresses that the agent reports.
+    /// Addresses to blocklist in addition to those that the agent reports.
     pub addresses: BTreeSet<IpAddr>,
     /// Reported addresses that never reach the cluster.
     pub ignored: BTreeSet<IpAddr>,
@@ -235,7 +236,8 @@ impl Devices {
 }
 
 impl Host {
-    /// Its cluster as a map key. Most hosts have none, and glibc's AVX-512 `memcmp` is 100 times slower on empty strings.
+    /// Returns the host's cluster as a map key. Most hosts have none, and glibc's AVX-512 `memcmp` is 100 times slower
+    /// on empty strings.
     pub(super) fn cluster_key(&self) -> Option<&str> {
         Some(self.cluster.as_str()).filter(|name| !name.is_empty())
     }
@@ -248,7 +250,7 @@ impl Host {
         matches!(self.heartbeat, Heartbeat::Silent { .. })
     }
 
-    /// Whether it reports and, if it is a compute node, reaches its storage.
+    /// Whether the host reports and, if it is a compute node, reaches its storage.
     pub(super) fn is_healthy(&self) -> bool {
         self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
     }

@@ -22,9 +22,9 @@ const OPENSTACK_WAIT: Duration = seconds(30);
 
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
-    // An `off` of this incident does not make it a power loss.
-    let is_own_doing = verdict == Verdict::FailedPoweredOff && !incident.levels_off.is_empty();
-    if verdict.is_failure() && !is_own_doing {
+    // A power-off that this incident requested does not count as a power loss.
+    let is_own_power_off = verdict == Verdict::FailedPoweredOff && !incident.levels_off.is_empty();
+    if verdict.is_failure() && !is_own_power_off {
         incident.verdict = verdict;
     }
     if turn.must_be_fenced() {
@@ -90,7 +90,7 @@ pub(super) fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Reads again whatever the verdict and the gates rest on and is no longer recent.
+/// Refreshes the stale evidence behind the verdict and the gates. Returns whether all of it is recent.
 fn is_evidence_fresh(turn: &mut Turn<'_>) -> bool {
     turn.poll_services(Pace::URGENT);
     turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
@@ -144,7 +144,7 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
 
 fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
     if turn.case.stakes.is_some_and(|stakes| stakes.instances == 0) {
-        // The monitoring reports the host, and nothing is gained by fencing it.
+        // Fencing an empty host gains nothing, and monitoring already reports its failure.
         return;
     }
     let (id, host) = (incident.id, &incident.host);

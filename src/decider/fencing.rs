@@ -29,7 +29,7 @@ pub(super) const CONFIRM_TIMEOUT: Duration = seconds(30);
 /// The pause after all levels have failed.
 const ROUND_PAUSE: Duration = seconds(60);
 
-/// How long Nova may take to force the service down before an operator is told.
+/// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
 
 /// Asks for an operator once every level has failed.
@@ -90,14 +90,15 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         }
         return;
     };
-    // A BMC may accept `off` and take longer than its agent waits. A drill has no other level to hurry on to.
+    // A BMC may accept `off` and take longer than its fence agent waits. A drill has no other level to try, so it keeps
+    // waiting.
     let is_rehearsal = incident.drill.is_some() && incident.fenced_at.is_none();
     let is_unknown = (ended.result.as_ref()).is_err_and(|it| it.kind == FailureKind::Unknown);
     let failure = match &ended.result {
         Err(failure) if !(is_rehearsal && is_unknown) => failure.message.clone(),
         result => match obstacle(turn, &level, mark) {
             None => return confirm(turn, incident, FencedBy::Level(level)),
-            // A slow device gets the time for its readings, each of which has a timeout of its own.
+            // Wait for a slow device's power readings, each of which has its own timeout.
             Some(Unconfirmed::Reading) => {
                 return turn.wait(format!("{level} has not reported off twice yet"));
             }
@@ -107,7 +108,7 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
                     EventKind::ActionFailed,
                     format!("{level} did not fence the host: {obstacle}"),
                 );
-                distrust_if_lying(turn, &level);
+                distrust_if_contradicted(turn, &level);
                 result.clone().err().map_or(obstacle, |it| {
                     format!("{}; the device may still switch the host off", it.message)
                 })
@@ -126,14 +127,14 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     turn.watch.round.failed.push((level, failure));
 }
 
-/// What the confirmation of a fence lacks.
+/// Why a fence is not confirmed yet.
 enum Unconfirmed {
-    /// Only an answer that the device has yet to give.
+    /// The device has not returned a required power reading yet.
     Reading,
     Contradicted(String),
 }
 
-/// Polls the level, and returns what the confirmation still lacks. Readings up to `mark` predate the `off`.
+/// Polls the level, and returns why the fence is not confirmed yet. Readings up to request ID `mark` predate the `off`.
 fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
     let reading = turn
         .watch
@@ -165,8 +166,9 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
     Some(Unconfirmed::Contradicted(obstacle.to_owned()))
 }
 
-/// A device that is off while the host runs may control another machine, which must not be switched off again.
-fn distrust_if_lying(turn: &mut Turn<'_>, level: &str) {
+/// Marks a device as wrong if it reports off while the host runs. It may control another machine, which must not be
+/// switched off again.
+fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
     let off_for = turn.watch.round.off_at.map(|at| turn.timer.held(at));
     if turn.case.host.is_alive() && off_for >= Some(CONFIRM_TIMEOUT / 2) {
         let problem = DeviceProblem::off(true);
@@ -222,8 +224,8 @@ pub(super) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<Stri
     }
 }
 
-/// Any sign that the host is running. Reads from before the current phase do not count.
-pub(super) fn sign_of_life(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+/// Returns any evidence that the host is running. Reads from before the current phase do not count.
+pub(super) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
     let is_recent = |id: u64| id > turn.watch.phase_mark;
     let report = turn
         .case
@@ -252,7 +254,7 @@ pub(super) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 
 /// Whether a fresh check shows that the host is still off.
 pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
-    // Every reason but a collector's means that something arrives from the host.
+    // Any reason other than a collector fault means that data still arrives from the host.
     let reason = turn.case.host.heartbeat.unknown_reason();
     let is_quiet = turn.case.host.is_silent() || reason.is_some_and(UnknownReason::is_of_collector);
     let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
@@ -261,12 +263,12 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
         Some(FencedBy::Storage(_)) | None => false,
     };
     let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
-    is_quiet && is_off && is_current && sign_of_life(turn, incident).is_none()
+    is_quiet && is_off && is_current && evidence_of_running(turn, incident).is_none()
 }
 
-/// Forces the service down, which Nova requires for an evacuation, and returns whether it is.
+/// Forces the service down, which Nova requires for an evacuation. Returns whether the service is forced down.
 pub(super) fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    // The incident may come from a backup, and its host be in service again.
+    // The incident may have been restored from a backup while its host is back in service.
     let is_down = |service: &&Service| turn.watch.confirmed_at.is_some() || !service.is_up;
     let service = turn.service().filter(is_down);
     if service.is_some() {

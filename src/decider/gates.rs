@@ -13,7 +13,8 @@ use super::policy::Mode;
 use super::records::Verdict;
 use super::timer::seconds;
 
-/// A gate returns its numbers, as an error if it is closed. Causes that an approval cannot override come first.
+/// A gate's check. It returns a description with the gate's figures, as an error if the gate is closed. Causes that an
+/// approval cannot override come first.
 type Check = fn(&Case, Verdict) -> Result<String, Closed>;
 
 const GATES: [(Gate, Check); 9] = [
@@ -40,7 +41,7 @@ struct Closed {
     detail: String,
 }
 
-/// A closed gate whose cause says all there is to say.
+/// Closes a gate, with the cause's summary as the detail.
 fn closed<T>(cause: Cause) -> Result<T, Closed> {
     closed_with(cause, cause.summary())
 }
@@ -252,7 +253,7 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let Some(stakes) = case.stakes else {
         return closed_with(Cause::AwaitingNova, "its instances have not been listed");
     };
-    // A host that is off loses nothing by the fence, and each request waits for the test anyway.
+    // A host that is off loses nothing by the fence, and each evacuation request waits for the rights test anyway.
     let is_off = verdict == Verdict::FailedPoweredOff;
     if stakes.is_unchecked && !is_off {
         let detail = "the rights that its instances need have not been tested";
@@ -278,7 +279,7 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
 }
 
-/// After a storage failure, the fence also stops the guests that may still be working.
+/// Weighs the benefit of a fence after a storage failure, where it also stops guests that may still be working.
 fn weigh_storage_failure(case: &Case, stakes: Stakes, detail: String) -> Result<String, Closed> {
     let rescued = (stakes.recoverable).saturating_sub(stakes.independent + stakes.stopped);
     match (stakes.unaffected, rescued) {
@@ -310,7 +311,7 @@ fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.decider.is_stopped {
         return closed(Cause::StopFile);
     }
-    doubt(case, verdict)?;
+    check_evidence(case, verdict)?;
     match case.mode() {
         Mode::Approve => closed(Cause::ApproveMode),
         Mode::Observe | Mode::Auto => Ok("no approval is required".to_owned()),
@@ -318,7 +319,7 @@ fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 }
 
 /// Fails if the evidence for a verdict is too weak to act on without approval.
-fn doubt(case: &Case, verdict: Verdict) -> Result<(), Closed> {
+fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
     let (observers, required) = (case.unreachable_since().len(), case.observers_required());
     let is_probed_on_storage = (case.host.probes.iter())
         .any(|it| matches!(it.result, ProbeResult::Down { on_storage, .. } if on_storage));

@@ -69,7 +69,7 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     Some(report(period, remaining, &notes))
 }
 
-/// What suggests that the host is only a victim of a larger outage.
+/// Returns the evidence that the host's failure is part of a larger outage.
 fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
     match &case.peers.worst_domain {
         Some((domain, count @ 2..)) => Some(format!("{count} hosts in {domain} have failed")),
@@ -81,7 +81,8 @@ fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
     }
 }
 
-/// The last ping reply, the last report to Nova, and since when the first two observers have agreed.
+/// Returns the times that restart a dead host's grace period: the last ping reply, the last report to Nova, and when
+/// each of the first two observers found it unreachable.
 fn last_signs(case: &Case) -> Vec<UtcTime> {
     let history = case.nova.history.as_ref();
     let reported = history.and_then(|history| Some(history.report?.after.sent_at));
@@ -92,13 +93,13 @@ fn last_signs(case: &Case) -> Vec<UtcTime> {
         .collect()
 }
 
-/// How much longer kdump may delay the fence of a host that has been gone for `held`.
+/// Returns how much longer kdump may delay the fence of a host that has been down for `held`.
 fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'static str)> {
     match case.kdump {
         _ if verdict == Verdict::FailedStorage => None,
         KdumpWait::Over => None,
         KdumpWait::Listening => {
-            // The listener starts after the silence does, and a busy one may start later still.
+            // The kdump listener starts after the host falls silent, and later still if it is busy.
             let wait = KDUMP_WAIT.saturating_sub(held).max(Duration::from_secs(1));
             (held < case.policy.kdump_max).then_some((wait, "waiting for a kdump notice"))
         }

@@ -22,7 +22,7 @@ use super::{crashes, drill, incident, observing, orders, resuming, verdict};
 /// How long `explain` waits for the host's instances to be listed, and their rights to be tested.
 const EXPLAIN_WAIT: Duration = seconds(6);
 
-/// What the hosts of a step produce.
+/// The combined output of all hosts in one step.
 pub(super) struct Output {
     pub(super) actions: Vec<Request>,
     pub(super) report: Report,
@@ -80,7 +80,7 @@ pub(super) fn run(
         incident::resume(&mut turn, (&mut incident, next_id), stopped);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
-        let response = obey(&mut turn, (&mut incident, next_id), command);
+        let response = apply_command(&mut turn, (&mut incident, next_id), command);
         output.responses.push((command.id, response));
     }
     turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
@@ -160,7 +160,7 @@ fn summarize(
             .previews
             .extend(incident.and_then(|one| preview(turn, one)));
     }
-    // A closed incident takes its watch with it.
+    // The watch is dropped when its incident closes.
     (is_troubled || is_waiting) && (is_open || incident.is_none())
 }
 
@@ -216,7 +216,7 @@ fn is_explain(command: &Command) -> bool {
     matches!(command.order, Order::Explain { .. })
 }
 
-fn obey(
+fn apply_command(
     turn: &mut Turn<'_>,
     (incident, next_id): (&mut Option<Incident>, u64),
     command: &Command,
@@ -240,7 +240,7 @@ fn obey(
     }
 }
 
-/// Answers `explain` once the benefit gate has its numbers, which for a healthy host takes a survey.
+/// Answers `explain` once the benefit gate has its input, which for a healthy host requires a survey.
 fn explain(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
@@ -271,7 +271,7 @@ fn explain(
     }
 }
 
-/// Puts the host's records back, and reports those that changed.
+/// Writes the host's records back to the state, and reports those that changed.
 fn store(
     state: &mut State,
     report: &mut Report,

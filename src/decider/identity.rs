@@ -13,7 +13,8 @@ use crate::model::UtcTime;
 const CHECK_EVERY: Duration = seconds(3600);
 const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
 
-/// A host that has just lost power still counts as running for some seconds, so one such report proves nothing.
+/// The delay before a device that reported off is checked again. A host that has just lost power still counts as
+/// running for some seconds, so one such report is inconclusive.
 const RECHECK_OFF_AFTER: Duration = seconds(30);
 
 impl DeviceProblem {
@@ -138,18 +139,19 @@ impl HostRecord {
         changes
     }
 
-    /// Some BMCs have a UUID of their own, so a mismatch proves nothing. A new one may mean a new device, though.
+    /// Records a UUID that matches no host. Some BMCs have their own UUID, so a mismatch is inconclusive, but a new
+    /// UUID may mean a new device.
     fn note_uuid(&mut self, check: &LevelCheck, host: &Host) -> Option<String> {
-        let (level, theirs) = (&check.level, check.system_uuid.as_ref()?);
+        let (level, device_uuid) = (&check.level, check.system_uuid.as_ref()?);
         if uuids_match(check, host)? {
             self.unrelated_uuids.remove(level);
             return None;
         }
         if self
             .unrelated_uuids
-            .insert(level.clone(), theirs.clone())
+            .insert(level.clone(), device_uuid.clone())
             .as_ref()
-            == Some(theirs)
+            == Some(device_uuid)
         {
             return None;
         }
@@ -160,7 +162,7 @@ impl HostRecord {
         ))
     }
 
-    /// What the operator who confirms a level should know.
+    /// Returns a warning for the operator who confirms a level whose UUID matches no host.
     pub(super) fn uuid_remark(&self, level: &str) -> Option<String> {
         let uuid = self.unrelated_uuids.get(level)?;
         Some(format!(
@@ -168,7 +170,7 @@ impl HostRecord {
         ))
     }
 
-    /// `owner` is another host whose UUID the level reports.
+    /// Returns the problem that a check found. `owner` is another host whose UUID the level reports.
     fn problem(&self, check: &LevelCheck, owner: Option<&String>) -> Option<DeviceProblem> {
         let old = self.device_problems.get(&check.level);
         if let Some((owner, uuid)) = owner.zip(check.system_uuid.as_ref()) {
@@ -223,38 +225,38 @@ impl HostRecord {
     }
 }
 
-/// What a check depends on.
+/// Returns the inputs of a device check: the levels and the agent's data.
 fn subject<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
     devices.all_levels().chain(evidence(host, devices))
 }
 
-/// What the agent reports that the levels are compared with.
+/// Returns the agent's data against which the levels are verified: addresses and system UUID.
 fn evidence<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a String> {
     let addresses = devices.storage.as_ref().map(|_| &host.addresses);
     addresses.into_iter().flatten().chain(&host.system_uuid)
 }
 
-/// The host that has the UUID which a level of this one reports.
+/// Returns the other host whose system UUID this host's fence level reports.
 fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<&'a String> {
     if uuids_match(check, host) == Some(true) {
         return None;
     }
-    let theirs = byte_orders(check.system_uuid.as_ref()?)?;
-    let has_it = |other: &Host| {
+    let device_uuid = byte_orders(check.system_uuid.as_ref()?)?;
+    let has_uuid = |other: &Host| {
         let uuid = other.system_uuid.as_deref().and_then(bytes);
-        uuid.is_some_and(|uuid| theirs.contains(&uuid))
+        uuid.is_some_and(|uuid| device_uuid.contains(&uuid))
     };
     facts
         .hosts
         .iter()
-        .find(|(_, other)| has_it(other))
+        .find(|(_, other)| has_uuid(other))
         .map(|(name, _)| name)
 }
 
 /// Compares the UUIDs if both sides have one.
 fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
-    let ours = bytes(host.system_uuid.as_ref()?)?;
-    Some(byte_orders(check.system_uuid.as_ref()?)?.contains(&ours))
+    let host_uuid = bytes(host.system_uuid.as_ref()?)?;
+    Some(byte_orders(check.system_uuid.as_ref()?)?.contains(&host_uuid))
 }
 
 /// BMCs send the first three fields in either byte order, and IPMI reverses all 16 bytes.

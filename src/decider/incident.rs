@@ -13,7 +13,7 @@
 //! - `fencing` → `fenced`: a device or an operator confirmed that the host is off, or Ceph that it is blocklisted.
 //! - `fenced` → `evacuating`: its Nova service is forced down.
 //! - `evacuating` → `evacuated`: two surveys show nothing left to do.
-//! - back to `fencing`: there is a sign of a host that was off, or a blocklist entry is missing.
+//! - back to `fencing`: a host that was off is running again, or a blocklist entry is missing.
 //! - back to `fenced`: a host that was only blocklisted is confirmed off.
 //! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered, or instances can run nowhere else.
 //! - `recovering` → `releasing`: the host has booted and passed its probation.
@@ -38,7 +38,7 @@ use crate::model::UtcTime;
 /// A host that has been down for this long without a fence needs an operator.
 const UNFENCED_MAX: Duration = seconds(300);
 
-/// How long after the end of a longer grace period that applies.
+/// The margin after a grace period longer than `UNFENCED_MAX` before an unfenced host needs an operator.
 const GRACE_SLACK: Duration = seconds(60);
 
 /// Opens an incident if the host has failed, or has been unreachable for long without a verdict.
@@ -60,7 +60,7 @@ pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     Some(incident)
 }
 
-/// Has the guests that a reboot has stopped started, by the host's incident or by a new one.
+/// Schedules the start of the guests that a reboot has stopped, in the host's incident or a new one.
 pub(super) fn resume(
     turn: &mut Turn<'_>,
     (incident, id): (&mut Option<Incident>, u64),
@@ -77,7 +77,7 @@ pub(super) fn resume(
     });
     incident.running.extend(stopped);
     incident.needs_starts = true;
-    // An earlier survey may show them as running.
+    // An earlier survey may still show these guests as running.
     turn.watch.survey = None;
 }
 
@@ -106,7 +106,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     report_missing_fence(turn, incident);
 }
 
-/// Calls an operator for a host that stays down unfenced, unless another need already does.
+/// Requests an operator for a host that stays down without a fence, unless the incident already needs one.
 fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     let is_down = turn.finding.verdict.is_failure() || turn.is_unreachable();
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
@@ -141,7 +141,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         if incident.phase != phase {
             return;
         }
-    } else if is_fenced && let Some(sign) = fencing::sign_of_life(turn, incident) {
+    } else if is_fenced && let Some(sign) = fencing::evidence_of_running(turn, incident) {
         return fencing::repeat(
             turn,
             incident,
@@ -156,7 +156,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         {
             Some(drill) => drill::prepare(turn, incident, &drill),
             None => {
-                // A real failure takes over from a drill.
+                // A real failure supersedes a drill.
                 incident.drill = None;
                 turn.refresh(Some(incident));
                 failed::advance(turn, incident);

@@ -1,4 +1,4 @@
-//! Tells the operator about instances whose evacuation has stalled or is impossible.
+//! Notifies the operator of instances whose evacuation has stalled or is impossible.
 //!
 //! Pure: no I/O and no clock.
 
@@ -12,18 +12,19 @@ use super::turn::Turn;
 /// An instance that has been blocked for this long needs an operator.
 const BLOCKED_MAX: Duration = seconds(120);
 
-/// So does a failed one for whose retry the target's agent has given no evidence in this time: three of its polls.
+/// A failed evacuation needs an operator if the target's agent gives no evidence for a retry within this time: three of
+/// its polls.
 const RETRY_WAIT_MAX: Duration = seconds(90);
 
-/// So does one that has not been seen running this long after it moved.
+/// An instance that has not been seen running this long after it moved needs an operator.
 const NOT_RUNNING_MAX: Duration = seconds(300);
 
-/// How many instances a message names.
+/// Maximum number of instances named in a message.
 const NAMES_MAX: usize = 5;
 
 pub(super) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     let instances = || incident.instances.values();
-    // Gaps in the evidence restart other waits, but must not keep an operator from being called.
+    // Gaps in the evidence restart other timers, but must not delay notifying an operator.
     let held = |since| between(since, turn.timer.now);
     let was_blocked = incident
         .needs

@@ -25,19 +25,19 @@ use super::targets::Fit;
 use super::timer::{Timer, between, seconds};
 use crate::model::UtcTime;
 
-/// How often a refused, unsent or failed request is repeated.
+/// Maximum number of retries of a refused, unsent or failed request.
 const RETRIES_MAX: u32 = 3;
 
 /// How long Nova's records are searched for a request that got no answer.
 const TRACE_TIMEOUT: Duration = seconds(120);
 
-/// The wait before a failed evacuation is repeated grows by this much each time.
+/// The increment of the linear backoff before a failed evacuation is retried.
 const FAILURE_PAUSE: Duration = seconds(10);
 
 /// An evacuation that has no target after this long is stuck. It is twice Nova's timeout for the scheduler.
 const SCHEDULING_MAX: Duration = seconds(120);
 
-/// So is any other after this long.
+/// An evacuation that has a target is stuck after this long.
 const MOVING_MAX: Duration = seconds(600);
 
 /// Freed capacity on an existing host is not visible in the service list, so an evacuation that ended in `error` is
@@ -47,7 +47,7 @@ const CAPACITY_RETRY: Duration = seconds(300);
 /// After this many errors, only a new target host or an operator causes a retry.
 const ERRORS_MAX: u32 = 12;
 
-/// A new state, and why.
+/// An instance's new state, and the reason for it.
 pub(super) type Change = (State, String);
 
 impl Instance {
@@ -77,7 +77,7 @@ impl Instance {
         }
     }
 
-    /// Whether nothing remains to be done for it.
+    /// Whether the instance needs no further action.
     pub(super) fn is_settled(&self) -> bool {
         match self.state {
             State::Recovered | State::OptedOut | State::Deleted => true,
@@ -90,7 +90,7 @@ impl Instance {
         matches!(self.state, State::Requested | State::Moving)
     }
 
-    /// Whether it is planned, and has this hold or none.
+    /// Whether the instance is planned and its `hold` equals the given one.
     pub(super) fn is_held_by(&self, hold: Option<Hold>) -> bool {
         self.state == State::Planned && self.hold == hold
     }
@@ -125,7 +125,7 @@ impl Instance {
         self.state == State::Moving && age >= limit
     }
 
-    /// Whether `approve` repeats its evacuation.
+    /// Whether `approve` retries the instance's evacuation.
     pub fn is_retryable(&self, now: UtcTime) -> bool {
         use State::{Failed, NoCapacity, Refused, Unanswered};
         matches!(self.state, NoCapacity | Refused | Unanswered | Failed)
@@ -133,7 +133,7 @@ impl Instance {
             || self.is_stuck(between(self.since, now))
     }
 
-    /// Whether its evacuation is repeated now without an operator.
+    /// Whether an automatic retry of the evacuation is due.
     pub(super) fn is_retry_due(
         &self,
         (id, tenancy): (&str, Tenancy<'_>),
@@ -155,7 +155,8 @@ impl Instance {
         }
     }
 
-    /// Where the decider names the target, the scheduler has considered only that one.
+    /// Whether a suitable target remains untried. If the decider names the target, the scheduler considers only that
+    /// host.
     fn has_untried_target(&self, id: &str, tenancy: Tenancy<'_>) -> bool {
         let (candidates, tried) = (tenancy.candidates(), self.errors as usize);
         tenancy.own_guest(id).is_some_and(|guest| {
@@ -163,7 +164,7 @@ impl Instance {
         })
     }
 
-    /// Gives up its evacuations so far, so that they do not block the next.
+    /// Plans a retry, and abandons the instance's earlier evacuations so that they do not block the next one.
     pub(super) fn retry(&mut self, id: &str, tenancy: Tenancy<'_>) -> Option<Change> {
         self.given_up = tenancy.last_evacuation_of(id);
         (self.migration_floor, self.awaits_retry) = (self.given_up, false);
@@ -259,8 +260,8 @@ impl Instance {
                 Some((State::Moving, String::new()))
             }
             State::Requested if timer.held(self.since) >= TRACE_TIMEOUT => {
-                let is_ours = |started| between(started, self.since) < TRACE_TIMEOUT;
-                let detail = match server.evacuation_started_at.is_some_and(is_ours) {
+                let is_own_request = |started| between(started, self.since) < TRACE_TIMEOUT;
+                let detail = match server.evacuation_started_at.is_some_and(is_own_request) {
                     true => "Nova recorded an evacuate action, but no migration",
                     false => "Nova has no trace of the request",
                 };
@@ -280,8 +281,8 @@ impl Instance {
     }
 }
 
-/// What in Nova or on another host forbids a request now. Evacuations up to the ID `given_up` do not.
-/// `ended_at` is a time by which the host's own guests had ended.
+/// Returns the condition in Nova or on another host that forbids a request now. Evacuations up to the ID `given_up` are
+/// ignored. `ended_at` is a time by which the host's own guests had stopped.
 pub(super) fn blocker(
     server: &Server,
     tenancy: Tenancy<'_>,
@@ -290,7 +291,7 @@ pub(super) fn blocker(
 ) -> Option<String> {
     let is_given_up = |row: &&Migration| row.is_evacuation() && row.id <= given_up;
     let is_cut_short = |row| ended_at.is_some_and(|at| tenancy.is_cut_short(row, server, at));
-    // Nova leaves the task state of an evacuation that it has left open.
+    // Nova does not clear the task state of an evacuation that it has left open.
     let is_task_given_up = tenancy.open_migrations(server).any(|row| is_given_up(&row));
     if let Some(copy) = tenancy.copies(&server.id).next() {
         let verb = if copy.is_current {

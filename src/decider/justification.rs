@@ -1,7 +1,7 @@
 //! Decides, before each `off` or blocklist entry, whether the reason for it still holds.
 //!
 //! A fence can wait for hours for a device or the stop file, and a restored backup can bring back an incident that
-//! ended long ago. So the phase alone never justifies one.
+//! ended long ago. So the phase alone never justifies a fence.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,10 +19,10 @@ use super::{evacuating, fencing, observing, storage_fence};
 /// A host that was confirmed as fenced this recently cannot have been returned to service since.
 const CONFIRMATION_AGE_MAX: Duration = seconds(60);
 
-/// How long Nova may leave the question open before an operator is told.
+/// How long to wait for Nova to show whether a running host has evacuated guests, before an operator is notified.
 const NOVA_WAIT: Duration = seconds(30);
 
-/// Whether the fence may go on. If it has lost its reason, the incident changes its phase.
+/// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
 pub(super) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let mut attempts = turn.watch.attempts.keys();
     if attempts.any(|it| matches!(it, Action::PowerOff { .. } | Action::Blocklist { .. })) {
@@ -45,7 +45,7 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
     observing::gather(turn, Some(incident));
     let assessment = turn.case.assess();
     if !assessment.is_due() {
-        // The host may have gone off, perhaps by the hand of the operator who is about to confirm that.
+        // The host may have been powered off, perhaps by an operator who is about to run `confirm-off`.
         let host = &turn.case.host;
         let is_undecided =
             assessment.verdict == Verdict::Unknown || assessment.verdict.is_failure();
@@ -92,7 +92,7 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
     let phase = match &incident.blocklist {
         None => Phase::Releasing,
-        // Its guests have lost their disks, and only a reboot ends them.
+        // A blocklisted host's guests have lost their disks, and only a reboot terminates them.
         Some(it) if turn.has_rebooted(it.boot_id.as_ref()) => Phase::Recovering,
         Some(_) if !service.is_forced_down && !incident.instances.is_empty() => Phase::Recovering,
         Some(_) => return true,
@@ -103,7 +103,8 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     false
 }
 
-/// nova-compute completes an evacuation when it has destroyed the old guest, and only then can `forced_down` be cleared.
+/// Whether the host may still run an evacuated guest. nova-compute completes an evacuation when it has destroyed the
+/// old guest, and only then can `forced_down` be cleared.
 fn may_run_evacuated_guest(incident: &Incident, tenancy: Tenancy<'_>, service: &Service) -> bool {
     let may_arrive = (incident.instances.values())
         .any(|one| one.is_in_flight() || one.state == InstanceState::Unanswered);

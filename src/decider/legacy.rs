@@ -1,4 +1,4 @@
-//! Converts the records of b795a27f, which kept some facts only in the text of a message.
+//! Converts the records of release 0.3, which kept some facts only in the text of a message.
 //!
 //! These texts are part of that release's format, and must not follow changes of the current messages.
 //!
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_that_were_kept_in_messages_get_their_types() {
+    fn upgrade_converts_legacy_messages_to_typed_fields() {
         let text = include_str!("../../tests/fixtures/releases/b795a27f-incident.json");
         let mut incident: Value = serde_json::from_str(text).unwrap();
         let instances = incident["instances"].as_object().unwrap();

@@ -12,11 +12,11 @@ use crate::model::UtcTime;
 /// The statuses of a migration that took effect.
 const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
 
-/// The other statuses after which nothing more happens. Any further one, recognised or not, is open.
+/// The terminal statuses of a migration that failed. Any status in neither list, recognised or not, counts as open.
 const FAILURES: [&str; 3] = ["error", "failed", "cancelled"];
 
 impl Migration {
-    /// Whether its status is that of a migration in progress.
+    /// Whether the migration is still in progress, according to its status.
     pub fn is_open(&self) -> bool {
         !self.has_succeeded() && !FAILURES.contains(&self.status.as_str())
     }
@@ -33,14 +33,15 @@ impl Migration {
         self.kind == "live-migration"
     }
 
-    /// Whether it is an evacuation that no host has begun.
+    /// Whether this is an evacuation that no host has started.
     pub(super) fn is_unclaimed(&self) -> bool {
         self.is_evacuation() && self.status == "accepted"
     }
 }
 
 impl Server {
-    /// Whether Nova has given up on it, or an administrator has reset its state.
+    /// Whether the instance is in `error` without a task: Nova has given up on it, or an administrator has reset its
+    /// state.
     pub(super) fn is_idle_in_error(&self) -> bool {
         self.vm_state == "error" && self.task_state.is_none()
     }
@@ -57,7 +58,8 @@ impl<'a> Tenancy<'a> {
         self.evacuations().filter(move |row| row.instance == id)
     }
 
-    /// An evacuation that Nova left `accepted` does not count once its instance is elsewhere.
+    /// Returns an unfinished evacuation from the host. One that Nova left `accepted` does not count once its instance
+    /// is elsewhere.
     pub(super) fn open_evacuation(self) -> Option<&'a Migration> {
         self.evacuations().find(|row| {
             let is_here = self
@@ -118,7 +120,8 @@ impl<'a> Tenancy<'a> {
         self.polled_at.get(host).is_some_and(|at| *at > since)
     }
 
-    /// Other migrations are left out, because one that came from another cell has that cell's ID.
+    /// Returns the highest evacuation ID. Other migrations are ignored, because one that came from another cell has
+    /// that cell's ID.
     pub(super) fn last_evacuation(self) -> u64 {
         self.evacuations().map(|row| row.id).max().unwrap_or(0)
     }
@@ -153,7 +156,8 @@ impl<'a> Tenancy<'a> {
         })
     }
 
-    /// Nova updates the migration, the host and the task in any order, so all three must agree.
+    /// Whether the instance has moved to another host. Nova updates the migration, the host and the task in any order,
+    /// so all three must agree.
     pub(super) fn has_moved(self, server: &Server, newest: Option<&Migration>) -> bool {
         let is_confirmed = match newest {
             Some(row) if row.has_succeeded() => row.destination == server.host,

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `step`, `notable`, `host_step` | which hosts need attention, and what happens for each |
 //! | `context`, `case` | everything that is known about the host |
-//! | `census`, `outages`, `storage_loss` | what it has lost, who failed with it, and who still reaches its storage |
+//! | `census`, `outages`, `storage_loss` | its lost storage, hosts that failed with it, and hosts that still reach that storage |
 //! | `verdict`, `grace`, `gates`, `causes` | whether it has failed, and whether it may be fenced |
 //! | `selection`, `eligibility`, `preflight`, `disks`, `targets` | what an evacuation needs: a state, rights, and a host with the disks |
 //! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, `recovering` and `releasing` |
@@ -100,7 +100,7 @@ pub use self::services::{History, Listing, ServiceReport};
 pub use self::state::State;
 pub use self::step::{Decision, step};
 
-/// How far back [`Action::ListCrashes`] looks.
+/// Maximum age of the crashes that [`Action::ListCrashes`] returns.
 pub const CRASH_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// How much longer a listing takes while the database of one cell hangs: Nova waits 60 s for it.
@@ -112,5 +112,6 @@ pub const KDUMP_WAIT: Duration = Duration::from_secs(60);
 /// The period of [`Policy::power_offs_per_hour`].
 pub const POWER_OFF_PERIOD: Duration = Duration::from_secs(3600);
 
-/// A shutdown stops the agent and the guests at once, so the agent may still report some of them as stopped.
+/// Guests that stopped this long before their agent did count as interrupted by the shutdown. A shutdown stops the
+/// agent and the guests at once, so the agent may still report some guests as stopped.
 pub const SHUTDOWN_SLACK: Duration = Duration::from_secs(10);

@@ -26,7 +26,7 @@ impl Instance {
         self.state == State::Recovered && timer.age(self.since) < REVIEW_PERIOD
     }
 
-    /// Takes it back to `moved` if its new host reports I/O errors.
+    /// Returns the instance to `moved` if its new host reports I/O errors.
     pub(super) fn check_io(&mut self, server: &Server, tenancy: Tenancy<'_>) -> Option<Change> {
         let guest = guest_on_target(server, tenancy)?;
         (guest.is_current && guest.state == GuestState::IoError).then(|| {
@@ -72,7 +72,8 @@ impl Instance {
         is_recovered.then(|| (State::Recovered, format!("running on {host}")))
     }
 
-    /// Whether its old host may hold the only original of a disk, which a starting nova-compute would delete.
+    /// Whether the instance's old host may hold the only original of a disk, which a starting nova-compute would
+    /// delete.
     pub(super) fn may_have_left_a_disk(&self) -> bool {
         matches!(self.state, State::Moved | State::DiskReplaced) && !self.are_disks_accepted
     }
@@ -80,8 +81,8 @@ impl Instance {
 
 fn guest_on_target<'a>(server: &Server, tenancy: Tenancy<'a>) -> Option<&'a Guest> {
     let host = server.host.as_deref()?;
-    let is_there = |it: &&Guest| it.instance == server.id && is_same_host(&it.host, host);
-    tenancy.guests.iter().find(is_there)
+    let is_on_target = |it: &&Guest| it.instance == server.id && is_same_host(&it.host, host);
+    tenancy.guests.iter().find(is_on_target)
 }
 
 /// Starts the moved instances that a reboot had stopped, and stops those that Nova has started from an error.

@@ -1,4 +1,5 @@
-//! Finds the hosts that a step has to look at. A pass over a large fleet takes milliseconds, so a step makes only this one.
+//! Finds the hosts that a step must process. A scan of a large fleet takes milliseconds, so this is a step's only full
+//! scan.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,16 +8,16 @@ use std::collections::BTreeMap;
 use super::facts::{Decider, Facts, Host, Storage};
 use crate::model::{UtcTime, is_same_host};
 
-/// The hosts that are not healthy or were read recently, and a count of all.
+/// The hosts that are unhealthy or were read recently, and the cluster sizes.
 pub(super) struct Notable<'a> {
-    /// In order of their names. Each cluster is represented.
+    /// The hosts, sorted by name, with at least one from each cluster.
     pub(super) hosts: Vec<(&'a String, &'a Host)>,
     /// The number of compute hosts in each cluster.
     pub(super) cluster_sizes: BTreeMap<Option<&'a str>, usize>,
 }
 
 impl<'a> Notable<'a> {
-    /// Without a time, all hosts count as read recently.
+    /// Scans the fleet. If `read_since` is None, all hosts count as recently read.
     pub(super) fn find(facts: &'a Facts, read_since: Option<UtcTime>) -> Notable<'a> {
         // The clock may have been set back.
         let since = read_since.map(|at| at.min(facts.decider.read_at));
@@ -36,7 +37,8 @@ impl<'a> Notable<'a> {
         }
     }
 
-    /// Handing the lease to a decider on the same host, or on another failed one, would gain nothing.
+    /// Returns `decider` without the standbys on its own host or on an unhealthy host, to which a hand-over would gain
+    /// nothing.
     pub(super) fn with_usable_standbys(&self, decider: &Decider) -> Decider {
         let mut usable = decider.clone();
         usable.standbys.retain(|standby| {

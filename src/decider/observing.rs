@@ -74,7 +74,7 @@ impl Watch {
     }
 }
 
-/// Follows the verdict. A failure is journalled by the incident that it opens.
+/// Tracks and journals changes of the verdict. A failure is journalled by the incident that it opens.
 pub(super) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let (verdict, now) = (turn.finding.verdict, turn.timer.now);
     let watch = &mut turn.watch;
@@ -145,12 +145,12 @@ pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
         }
         await_kdump(turn, incident);
     } else {
-        // A reading from an earlier silence says nothing about the next one.
+        // A power reading from an earlier outage must not be used in the next one.
         turn.watch.power.clear();
     }
 }
 
-/// Keeps the list of guests to start if the host reboots, and where its migrations stood.
+/// Records the guests to start if the host reboots, and the host's latest evacuation ID.
 fn remember_guests(turn: &Turn<'_>, incident: &mut Incident) {
     let survey = turn.watch.survey();
     let Some(tenancy) = survey.and_then(|survey| turn.tenancy(&turn.case.name, survey)) else {

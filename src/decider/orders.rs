@@ -153,7 +153,7 @@ fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result
             incident.phase
         ));
     }
-    if let Some(sign) = fencing::sign_of_life(turn, incident) {
+    if let Some(sign) = fencing::evidence_of_running(turn, incident) {
         return Err(format!("{host} is not off: {sign}"));
     }
     fencing::confirm(turn, incident, FencedBy::Operator(by.to_owned()));

@@ -8,16 +8,16 @@ use std::time::Duration;
 use super::timer::{Timer, between, seconds};
 use crate::model::UtcTime;
 
-/// Failures that begin this close to each other are taken to have one cause.
+/// Failures that start within this interval are assumed to have a common cause.
 const TOGETHER: Duration = seconds(15);
 
 /// A shorter outage is forgotten when it ends. Otherwise the glitches of a large cluster would delay its failovers.
 const OUTAGE_MIN: Duration = seconds(10);
 
-/// The most ended outages that a cluster keeps, in case hosts never stop returning.
+/// Maximum number of ended outages kept per cluster, in case hosts keep failing and recovering.
 const RETURNS_MAX: usize = 1000;
 
-/// When the outages of some hosts began, in that order.
+/// The start time and host of each outage, earliest first.
 type Outages = Vec<(UtcTime, String)>;
 
 /// By cluster, the outages that have ended recently, and when the last one did.
@@ -48,7 +48,7 @@ impl Returns {
         }
     }
 
-    /// Forgets the clusters to which no host has returned for this long.
+    /// Removes the clusters in which no host has recovered within `period`.
     pub(super) fn expire(&mut self, period: Duration, timer: Timer) {
         self.0.retain(|_, (_, at)| timer.held(*at) < period);
     }

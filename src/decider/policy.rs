@@ -45,7 +45,7 @@ pub struct Policy {
     /// More failed hosts than both this number and `mass_failure_percent` of the cluster need approval.
     pub mass_failure_hosts: u32,
     pub mass_failure_percent: u32,
-    /// The most running hosts that one decider powers off within an hour, even with approval.
+    /// Maximum number of running hosts that one decider powers off per hour, even with approval.
     pub power_offs_per_hour: u32,
     /// The IDs of the projects whose instance metadata also counts against other projects' instances.
     pub trusted_projects: BTreeSet<String>,
@@ -64,7 +64,7 @@ pub struct Policy {
     pub excluded_projects: BTreeSet<String>,
     /// Whether instances with local or unknown disks are evacuated, which rebuilds those disks from the image.
     pub evacuate_local_disks: bool,
-    /// The most evacuations in progress per failed host.
+    /// Maximum number of concurrent evacuations per failed host.
     pub parallel_evacuations: u32,
     /// How long an evacuated host stays off before it is recovered automatically.
     pub auto_recover_after: Option<Duration>,
@@ -72,9 +72,9 @@ pub struct Policy {
     pub recovery_probation: Duration,
     /// How often a crashed guest may be restarted within an hour; 0 turns this off.
     pub crash_restarts_per_hour: u32,
-    /// The longest that the executor spends on one request to a fence level.
+    /// The executor's timeout for one request to a fence level.
     pub fence_timeout: Duration,
-    /// The longest that the executor spends on one request to OpenStack.
+    /// The executor's timeout for one request to OpenStack.
     pub api_timeout: Duration,
 }
 

@@ -17,9 +17,9 @@ codes! {
     Right {
         Services = "services",
         Evacuate = "evacuate",
-        /// Only needed after a reboot.
+        /// Starting instances, which is needed only after a host reboots.
         Start = "start",
-        /// Only needed to see why an evacuation failed.
+        /// Reading instance actions, which is needed only to see why an evacuation failed.
         Actions = "actions",
         Ports = "ports",
         Volumes = "volumes",
@@ -54,7 +54,7 @@ pub type Samples = BTreeMap<Right, Vec<Sample>>;
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
     pub id: String,
-    /// Whether its policy is `affinity`.
+    /// Whether the group's policy is `affinity`.
     pub is_affine: bool,
 }
 
@@ -68,7 +68,7 @@ pub struct Preflight {
 }
 
 impl Right {
-    /// What it allows.
+    /// Returns the operation that the right allows, as a verb phrase.
     pub fn verb(self) -> &'static str {
         match self {
             Right::Services => "update services",
@@ -82,7 +82,7 @@ impl Right {
         }
     }
 
-    /// Whether Nova finds out only after it has begun to change the instance.
+    /// Whether Nova detects the lack of this right only after it has begun to change the instance.
     pub(super) fn is_checked_late(self) -> bool {
         matches!(
             self,
@@ -90,7 +90,7 @@ impl Right {
         )
     }
 
-    /// Whether it is tested for a failed host too, which gets no request for its instances before the fence. The
+    /// Whether this right is also tested for a failed host, whose instances must get no request before the fence. The
     /// shipped policy grants the right to update services only together with the right to evacuate.
     pub(super) fn is_always_tested(self) -> bool {
         self == Right::Services || self.is_checked_late()
@@ -98,7 +98,7 @@ impl Right {
 }
 
 impl Access {
-    /// A sentence about a right that is not granted.
+    /// Describes the problem if the right is not granted.
     pub fn problem(&self, right: Right) -> Option<String> {
         let verb = right.verb();
         match self {
@@ -116,7 +116,8 @@ impl Preflight {
         self.groups.as_ref().ok()?.get(instance)
     }
 
-    /// The result for a right, if it forbids a request. One that Nova would refuse at once is safe to try.
+    /// Returns a right's test result if it forbids a request. An unverified right that Nova checks up front is safe to
+    /// try.
     pub(super) fn objection(&self, right: Right) -> Option<&Access> {
         self.rights.get(&right).filter(|access| match access {
             Access::Granted => false,

@@ -44,39 +44,39 @@ impl Stored {
     }
 }
 
-/// What is remembered about the whole fleet.
+/// The persistent state of the whole fleet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FleetRecord {
     /// The ID of the newest incident.
     pub last_incident: u64,
-    /// Since when each cluster has been in `auto` mode.
+    /// When each cluster entered `auto` mode.
     pub auto_since: BTreeMap<String, UtcTime>,
-    /// For each instance, when recent incidents requested its evacuation, by their IDs.
+    /// The times of recent evacuation requests, by instance and incident ID.
     pub evacuations: BTreeMap<String, BTreeMap<u64, UtcTime>>,
 }
 
-/// What is remembered about a host between incidents.
+/// The state of a host that persists between incidents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRecord {
     /// The fence levels that are known to control this host, by ID.
     pub verified: BTreeMap<String, Verification>,
-    /// When its devices were last checked.
+    /// When the host's fence devices were last checked.
     pub checked_at: Option<UtcTime>,
-    /// The levels and system UUID of that check; a change makes the next one due.
+    /// The levels and system UUID of the last device check; a change makes the next check due.
     pub checked: Vec<String>,
-    /// What that check found wrong, by level ID.
+    /// The problems that the last device check found, by level ID.
     pub device_problems: BTreeMap<String, DeviceProblem>,
-    /// Its fences of the last 24 hours.
+    /// The host's fences in the last 24 hours.
     pub fences: Vec<PastFence>,
-    /// Its incident was abandoned, so no other opens until it has been healthy.
+    /// Whether the host's last incident was abandoned. No new incident opens until the host has been healthy.
     pub is_abandoned: bool,
-    /// The crashes of its guests that were decided on within the last hour.
+    /// The guest crashes on this host that were handled within the last hour.
     pub crashes: Vec<PastCrash>,
-    /// Its latest boot for which the guests to start are known.
+    /// The ID of the host's latest boot for which the guests to restart are known.
     pub boot_id: Option<String>,
-    /// By level, a system UUID that its BMC reports and that no known host has.
+    /// By level, a system UUID that the BMC reports and that matches no known host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unrelated_uuids: BTreeMap<String, String>,
 }
@@ -95,13 +95,13 @@ pub struct PastCrash {
     pub is_restarted: bool,
 }
 
-/// How a fence level was tied to a host.
+/// How a fence level was verified to control a host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Verification {
     pub at: UtcTime,
-    /// The operator who confirmed it or ran the drill; None if the system UUIDs matched.
+    /// The operator who confirmed the level or ran the drill; None if the system UUIDs matched.
     pub by: Option<String>,
-    /// The UUID that the agent reported then. Another one voids the verification.
+    /// The system UUID that the agent reported at verification. A different UUID invalidates the verification.
     pub system_uuid: Option<String>,
 }
 
@@ -111,7 +111,7 @@ pub struct DeviceProblem {
     pub message: String,
     /// The device evidently controls another machine, or misreports its state.
     pub is_wrong_device: bool,
-    /// It reported power off while the host was running.
+    /// Whether the device reported power off while the host was running.
     #[serde(default)]
     pub reports_off: bool,
 }
@@ -132,7 +132,7 @@ pub struct Incident {
     pub cluster: String,
     /// The latest verdict that the host has failed.
     pub verdict: Verdict,
-    /// When the first evidence of the failure dates from.
+    /// The time of the first evidence of the failure.
     pub failed_at: UtcTime,
     pub opened_at: UtcTime,
     pub phase: Phase,
@@ -142,12 +142,12 @@ pub struct Incident {
     pub approval: Option<Approval>,
     /// The host's boot ID when it failed.
     pub boot_id: Option<String>,
-    /// The instances that were running when it failed or rebooted, and have not been moved or started since.
+    /// The instances that were running when the host failed or rebooted, and have not been moved or started since.
     pub running: BTreeSet<String>,
-    /// A reboot has stopped some of them.
+    /// Whether a reboot has stopped some of the instances in `running`.
     #[serde(default)]
     pub needs_starts: bool,
-    /// When the decider began to return it because instances could run nowhere else.
+    /// When the decider began to recover the host because instances could run nowhere else.
     #[serde(default)]
     pub tried_return_at: Option<UtcTime>,
     /// Whether a request to disable the Nova service may have been sent.
@@ -159,7 +159,7 @@ pub struct Incident {
     /// When the host was last healthy again without having been fenced.
     #[serde(default)]
     pub returned_at: Option<UtcTime>,
-    /// When it was first confirmed as fenced.
+    /// When the fence was first confirmed.
     #[serde(default)]
     pub fenced_at: Option<UtcTime>,
     /// When the first kdump notice arrived.
@@ -169,7 +169,7 @@ pub struct Incident {
     /// The blocklist entries that may have been added, until they have been removed.
     #[serde(default)]
     pub blocklist: Option<Blocklist>,
-    /// The confirmed fence. A sign of the host removes it, unless it is a storage fence.
+    /// The confirmed fence. Evidence that the host is running clears it, unless it is a storage fence.
     pub fence: Option<Fence>,
     /// The highest migration ID before the fence; later rows belong to this incident.
     pub migration_floor: Option<u64>,
@@ -187,7 +187,7 @@ pub struct Blocklist {
     /// The cluster's name in the devices file.
     pub cluster: String,
     pub addresses: BTreeSet<IpAddr>,
-    /// The cluster's monitors, which identify the disks that it has.
+    /// The cluster's monitors, which identify the disks that are on this cluster.
     pub monitors: BTreeSet<SocketAddr>,
     /// The host's boot ID when the first entry was added.
     pub boot_id: Option<String>,
@@ -196,26 +196,26 @@ pub struct Blocklist {
     pub has_removal_failed: bool,
 }
 
-/// A rehearsal.
+/// A failover drill that an operator ordered.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Drill {
     pub by: String,
     /// The fence level under test.
     pub level: String,
-    /// The UUIDs of the instances that it may interrupt.
+    /// The UUIDs of the instances that the drill may interrupt.
     pub instances: BTreeSet<String>,
-    /// Why it was aborted.
+    /// Why the drill was aborted.
     pub failure: Option<String>,
 }
 
 impl Incident {
-    /// When its phase or one of its instances last changed.
+    /// When the incident's phase or one of its instances last changed.
     pub(super) fn changed_at(&self) -> UtcTime {
         let times = self.instances.values().map(|instance| instance.since);
         times.fold(self.phase_since, Ord::max)
     }
 
-    /// What to show as its state: how it ended, `needs_operator`, or its phase.
+    /// Returns the state to display: the incident's ending, `needs_operator`, or its phase.
     pub fn state(&self) -> &'static str {
         match &self.closed {
             Some(closure) => closure.ending.as_str(),
@@ -229,9 +229,9 @@ impl Incident {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Need {
     pub code: NeedCode,
-    /// Why, and what to do. It does not change while the cause stays the same.
+    /// The cause and the remedy. The text does not change while the cause stays the same.
     pub message: String,
-    /// What closes the gate, if the need is about a single one.
+    /// The cause that closes the gate, if the need concerns a single gate.
     #[serde(default)]
     pub cause: Option<Cause>,
 }
@@ -276,52 +276,54 @@ pub struct Instance {
     pub name: String,
     pub state: InstanceState,
     pub since: UtcTime,
-    /// Why it is in this state, where that is not obvious.
+    /// Why the instance is in this state, where that is not obvious.
     pub detail: String,
-    /// Higher ones are evacuated first.
+    /// The evacuation priority; higher values are evacuated first.
     pub priority: i64,
-    /// Requests that Nova refused or that were never sent.
+    /// The number of requests that Nova refused or that were never sent.
     pub refusals: u32,
-    /// Evacuations that ended in `error`.
+    /// The number of evacuations that ended in `error`.
     pub errors: u32,
     /// Migrations up to this ID predate the latest request.
     pub migration_floor: u64,
-    /// It was running when the host failed, but a reboot has stopped it, and Nova keeps that state.
+    /// Whether the instance must be started after its evacuation. It was running when the host failed, but a reboot
+    /// stopped it, and Nova preserves that state.
     #[serde(default)]
     pub needs_start: bool,
-    /// Its new host's name in Nova.
+    /// The name of the instance's new host in Nova.
     pub destination: Option<String>,
-    /// The host that its latest evacuation was aimed at.
+    /// The target host of the latest evacuation.
     #[serde(default)]
     pub target: Option<String>,
-    /// The ID of its server group.
+    /// The ID of the instance's server group.
     #[serde(default)]
     pub group: Option<String>,
-    /// Evacuations that failed.
+    /// The number of evacuations that failed.
     #[serde(default)]
     pub failures: u32,
-    /// Its failed evacuation is repeated once the target's agent has shown that no copy runs.
+    /// Whether the failed evacuation will be retried once the target's agent has shown that no copy runs.
     #[serde(default)]
     pub awaits_retry: bool,
-    /// Its evacuations up to this migration ID were given up, even if Nova still lists them as open.
+    /// The migration ID up to which evacuations were abandoned, even if Nova still lists them as open.
     #[serde(default)]
     pub given_up: u64,
-    /// Its owner had stopped it.
+    /// Whether the owner had stopped the instance before the failure.
     #[serde(default)]
     pub was_stopped: bool,
-    /// It was stopped and then in error, from which an evacuation starts it.
+    /// Whether the instance must be stopped after its evacuation. It was stopped and then went into `error`, from which
+    /// an evacuation starts it.
     #[serde(default)]
     pub needs_stop: bool,
-    /// When the run began in which it last had I/O errors on its new host.
+    /// The start of the guest's run in which it last had I/O errors on its new host.
     #[serde(default)]
     pub io_error_at: Option<UtcTime>,
-    /// Its new host has its original disks, or an operator has accepted what it has.
+    /// Whether the new host has the original disks, or an operator has accepted the disks that it has.
     #[serde(default)]
     pub are_disks_accepted: bool,
-    /// What keeps it from being requested, where that matters to a decision. `detail` describes it.
+    /// What blocks the evacuation request, where that matters to a decision. `detail` describes it.
     #[serde(default)]
     pub hold: Option<Hold>,
-    /// An operator has approved its evacuation.
+    /// Whether an operator has approved the evacuation.
     #[serde(default)]
     pub is_approved: bool,
 }
@@ -339,26 +341,26 @@ codes! {
         FailedDead = "failed_dead",
         Hung = "hung",
         AgentDown = "agent_down",
-        /// No row gives this: an operator opened the incident.
+        /// An operator opened the incident as a drill. The verdict table never returns this.
         Drill = "drill",
-        /// Nor this: a reboot has left guests stopped.
+        /// A reboot has left guests stopped. The verdict table never returns this.
         Rebooted = "rebooted",
     }
 
-    /// Why an instance is not requested.
+    /// Why an instance's evacuation is not requested.
     Hold {
-        /// It has a disk that the storage fence does not cover.
+        /// The instance has a disk that the storage fence does not cover.
         Withheld = "withheld",
         /// The agent reported its guest, but Nova does not list it.
         Unlisted = "unlisted",
         /// A copy, a migration or a task forbids the request.
         Busy = "busy",
-        /// It was evacuated from other hosts a short while ago, and may be what makes them fail.
+        /// The instance was recently evacuated from other hosts, and may be what makes them fail.
         Repeated = "repeated",
         NoTarget = "no_target",
     }
 
-    /// How far an incident has come.
+    /// The phase of an incident.
     Phase {
         /// Waiting for the grace period and the gates.
         Failed = "failed",
@@ -367,9 +369,9 @@ codes! {
         /// Confirmed off or blocklisted; forcing the Nova service down.
         Fenced = "fenced",
         Evacuating = "evacuating",
-        /// Off and disabled until `recover`.
+        /// The host stays off and disabled until `recover`.
         Evacuated = "evacuated",
-        /// Powering on and on probation.
+        /// The host is being powered on, or is on probation.
         Recovering = "recovering",
         /// Undoing the decider's changes in Nova, and starting guests after a reboot.
         Releasing = "releasing",
@@ -384,30 +386,30 @@ codes! {
         Abandoned = "abandoned",
     }
 
-    /// How far an instance has come.
+    /// The progress of an instance's evacuation.
     InstanceState {
-        /// To be evacuated when nothing blocks it.
+        /// The instance will be evacuated when nothing blocks it.
         Planned = "planned",
         /// The request may have been sent; Nova shows no trace of it yet.
         Requested = "requested",
         Moving = "moving",
-        /// On its new host, but not yet seen running for long enough.
+        /// The instance is on its new host, but has not been seen running for long enough.
         Moved = "moved",
         Recovered = "recovered",
-        /// Its migration ended in `error`; retried when capacity may have changed.
+        /// The migration ended in `error`; it is retried when capacity may have changed.
         NoCapacity = "no_capacity",
         /// Nova refused every request.
         Refused = "refused",
-        /// The request got no answer and left no trace. Resent only on request.
+        /// The request got no answer and left no trace in Nova. Only an operator can resend it.
         Unanswered = "unanswered",
-        /// Its evacuation failed, so a copy may run on the target.
+        /// The evacuation failed, so a copy may run on the target.
         Failed = "failed",
-        /// It cannot be evacuated, for example because of a local disk.
+        /// The instance cannot be evacuated, for example because of a local disk.
         Ineligible = "ineligible",
-        /// Its metadata excludes it.
+        /// The instance is excluded by its metadata, an `evacuable` mark or the configuration.
         OptedOut = "opted_out",
         Deleted = "deleted",
-        /// On its new host, but with another disk than before.
+        /// The instance is on its new host, but one of its disks was replaced.
         DiskReplaced = "disk_replaced",
     }
 
@@ -432,7 +434,7 @@ codes! {
 }
 
 impl Verdict {
-    /// Whether it opens an incident.
+    /// Whether this verdict opens an incident.
     pub fn is_failure(self) -> bool {
         use Verdict::{FailedDead, FailedPoweredOff, FailedStorage, Hung};
         matches!(self, FailedStorage | FailedPoweredOff | FailedDead | Hung)

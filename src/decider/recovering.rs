@@ -16,13 +16,13 @@ use super::{evacuating, fencing, unblocking};
 
 const POWER_ON_RETRY: Duration = seconds(60);
 
-/// How long a host may take to boot before an operator is told.
+/// How long a host may take to boot before an operator is notified.
 const BOOT_TIMEOUT: Duration = seconds(30 * 60);
 
 /// How long the decider's own attempt to return a host may interrupt the evacuation.
 const RETURN_TIMEOUT: Duration = seconds(15 * 60);
 
-/// Powers the host on, once, if all that is left to do is for instances that can run nowhere else.
+/// Powers the host on, once, if the only unsettled instances can run on no other host.
 pub(super) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
     // An operator who has confirmed the fence may be working on the machine.
     let fence = (incident.fence.as_ref()).filter(|it| matches!(it.by, FencedBy::Level(_)));

@@ -13,13 +13,13 @@ use super::timer::{backoff, between, seconds};
 use super::turn::{Pace, Turn};
 use super::{crashes, instances, recovering};
 
-/// How long Nova may take to accept the host again before an operator is told.
+/// How long Nova may take to accept the host again before an operator is notified.
 const RELEASE_TIMEOUT: Duration = seconds(120);
 
-/// How long guests may stay down before an operator is told. Nova looks for stopped ones every ten minutes.
+/// How long guests may stay down before an operator is notified. Nova checks for stopped guests every ten minutes.
 const START_TIMEOUT: Duration = seconds(15 * 60);
 
-/// The pause before a hard reboot that has not helped is repeated.
+/// The pause before an unsuccessful hard reboot is retried.
 const REBOOT_RETRY: Duration = seconds(300);
 
 /// The states in which Nova expects no guest.
@@ -55,7 +55,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Returns whether none of the decider's changes is left.
+/// Reverts the decider's changes to the Nova service. Returns whether all are reverted.
 fn restore_service(turn: &mut Turn<'_>, incident: &Incident, service: &Service) -> bool {
     let id = service.id.clone();
     let (action, what) = if incident.has_forced_down && service.is_forced_down {
@@ -127,7 +127,7 @@ fn is_down(turn: &Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> bool {
     tenancy.is_here(server) && !has_run && !is_unwanted
 }
 
-/// Starts an instance when everything is ready for that. Returns false if the decider cannot.
+/// Starts an instance once its host and Nova are ready. Returns false if the decider cannot start it.
 fn start(turn: &mut Turn<'_>, incident: &Incident, server: &Server, tenancy: Tenancy<'_>) -> bool {
     let (instance, label) = (
         server.id.clone(),

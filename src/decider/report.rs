@@ -23,7 +23,7 @@ pub struct Report {
     pub answers: Vec<Answer>,
     /// The verdicts of all compute hosts that are not healthy or have an incident.
     pub verdicts: Vec<(String, Verdict)>,
-    /// The hosts whose evidence the next step needs fresh: those in `verdicts`, and their witnesses.
+    /// The hosts whose evidence must be reread for the next step: those in `verdicts`, and their witnesses.
     pub relied_on: BTreeSet<String>,
     /// The hosts that may be running, and that the step's actions fence.
     pub powered_off: BTreeSet<String>,
@@ -31,20 +31,20 @@ pub struct Report {
     pub previews: Vec<Preview>,
 }
 
-/// The most previews in a report. Further incidents have none, which keeps a mass outage cheap to publish.
+/// Maximum number of previews in a report. Further incidents have none, which keeps a mass outage cheap to publish.
 pub const PREVIEWS_MAX: usize = 50;
 
 /// A journal entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     pub at: UtcTime,
-    /// Empty if it concerns no particular host.
+    /// The host name; empty if the event concerns no particular host.
     pub host: String,
     pub incident: Option<u64>,
     pub kind: EventKind,
-    /// One line. It may quote names and errors from other systems.
+    /// A one-line message, which may quote names and errors from other systems.
     pub message: String,
-    /// The facts and policy behind it. The events of one host and step share one.
+    /// The facts and policy behind the event, shared by all events of one host and step.
     pub basis: Option<Arc<Basis>>,
 }
 
@@ -79,7 +79,7 @@ codes! {
         Closed = "closed",
         /// An incident has waited for something for a few seconds.
         Wait = "wait",
-        /// Something would stop a failover, or no longer does.
+        /// A condition that would block a failover has appeared. `Unblocked` reports its end.
         Blocked = "blocked",
         Unblocked = "unblocked",
     }

@@ -12,7 +12,7 @@ use super::timer::{Timer, seconds};
 use super::{CELL_WAIT, KDUMP_WAIT};
 use crate::model::UtcTime;
 
-/// How long after the executor's own timeout a reply is given up.
+/// How long to wait for a reply beyond the executor's own timeout.
 const REPLY_SLACK: Duration = seconds(10);
 
 /// The requests that await a reply.
@@ -32,7 +32,7 @@ pub(super) struct Finished<T> {
 }
 
 impl Requests {
-    /// A point in the sequence of requests: every later one has a greater ID.
+    /// Returns the latest request ID. Every later request has a greater ID.
     pub(super) fn mark(&self) -> u64 {
         self.last_id
     }
@@ -103,7 +103,7 @@ impl Requests {
 }
 
 impl<O> Finished<O> {
-    /// Extracts the outcome that the action promises. Any other one is a failure.
+    /// Extracts the expected kind of outcome. Any other kind is a failure.
     pub(super) fn narrow<T>(self, extract: impl FnOnce(O) -> Option<T>) -> Finished<T> {
         let unexpected = || Failure {
             kind: FailureKind::Unknown,

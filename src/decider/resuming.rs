@@ -16,13 +16,13 @@ use super::sorted::seek;
 use super::timer::seconds;
 use super::turn::Turn;
 
-/// How long a host has to list its guests after a boot. After that, its last list from before counts.
+/// How long a host has to list its guests after a boot. After this timeout, its last list from before the boot is used.
 const LIST_WAIT: Duration = seconds(120);
 
-/// The most boot IDs that one step stores without a reboot to handle, as after an installation.
+/// Maximum number of first-seen boot IDs that one step stores, as after an installation.
 const ADOPTIONS_MAX: usize = 200;
 
-/// With so many records per host to check, searching for each is faster than one pass over all.
+/// Above this ratio of stored records to hosts to check, individual lookups are faster than one scan of all records.
 const SPARSE_RATIO: usize = 10;
 
 /// The result of comparing boot IDs.
@@ -32,7 +32,7 @@ pub(super) struct Boots {
     pub(super) has_backlog: bool,
 }
 
-/// Finds those of these hosts that have rebooted, and stores the boot IDs that need no action.
+/// Finds which of these hosts have rebooted, and stores the boot IDs that need no action.
 pub(super) fn track_boots(
     policy: &Policy,
     stored: &mut Stored,
@@ -82,7 +82,7 @@ impl Turn<'_> {
     }
 }
 
-/// Once for each reboot, the guests that it has stopped, if there are any.
+/// Returns the guests that a reboot has stopped, if any. Each reboot is reported once.
 pub(super) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
     if !turn.has_new_boot() || !turn.case.host.is_alive() {
         turn.watch.booted_at = None;

@@ -7,7 +7,8 @@ use super::disks;
 use super::policy::Policy;
 use super::preflight::{Right, Sample, Samples};
 
-/// On how many instances a right is tested. With one, a tenant's broken volume or port would fail it for everyone.
+/// Maximum number of instances on which a right is tested. With only one, a tenant's broken volume or port would fail
+/// the test for everyone.
 const SAMPLES_MAX: usize = 5;
 
 /// The rights that the evacuation of an instance needs.

@@ -5,7 +5,7 @@
 use super::cloud::{MarkSource, Server};
 use super::policy::Policy;
 
-/// InstanceHA's mark.
+/// The key with which InstanceHA marks evacuable instances.
 pub const MARK_KEY: &str = "evacuable";
 
 /// The metadata keys that include or exclude an instance. The first is Masakari's.
@@ -66,7 +66,7 @@ impl Server {
     }
 }
 
-/// Reads the spellings that oslo.utils accepts.
+/// Parses a boolean in the spellings that oslo.utils accepts.
 pub(super) fn boolean(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" | "on" | "y" | "yes" => Some(true),

@@ -1,4 +1,4 @@
-//! Follows Nova's service list to tell which compute services still report.
+//! Tracks Nova's service list to determine which compute services still report.
 //!
 //! Pure: no I/O and no clock.
 
@@ -26,22 +26,22 @@ pub(super) struct Services {
     pub(super) listing: Option<Listing>,
     /// When the latest attempt ended, and its error.
     pub(super) attempt: Option<(UtcTime, Option<String>)>,
-    /// Listings up to this request ID may predate one of our changes.
+    /// Listings up to this request ID may predate one of the decider's changes.
     pub(super) changed: u64,
-    /// The agents without a service. Before the first listing, there are none.
+    /// The agents without a Nova service; empty before the first listing.
     pub(super) unknown_agents: BTreeSet<String>,
     /// The number of all agents when they were last matched with the services.
     agents: usize,
     /// When a listing last showed a report of any service.
     reported_at: Option<UtcTime>,
-    /// When reports were first seen again after a period without any.
+    /// When service reports resumed after a period without any.
     pub(super) resumed_at: Option<UtcTime>,
-    /// The two services whose reports were seen last.
+    /// The two services that reported most recently.
     reporters: Vec<(String, ServiceReport)>,
     pub(super) targets: Targets,
 }
 
-/// When a listing was made.
+/// The request ID and times of one service listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Listing {
     pub id: u64,
@@ -49,15 +49,15 @@ pub struct Listing {
     pub at: UtcTime,
 }
 
-/// One service over time.
+/// The observed history of one Nova service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct History {
     pub service: Service,
-    /// It has not reported since this time.
+    /// The service has not reported since this time.
     pub still_since: UtcTime,
-    /// Its latest report, if one was seen.
+    /// The service's latest report, if one was seen.
     pub report: Option<ServiceReport>,
-    /// If it is disabled, the latest time at which that can have happened.
+    /// If the service is disabled, the latest time at which it can have been disabled.
     #[serde(default)]
     pub disabled_no_later: Option<UtcTime>,
 }
@@ -65,20 +65,22 @@ pub struct History {
 /// A report that a service made between two listings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ServiceReport {
-    /// The last listing without it.
+    /// The last listing that did not show this report.
     pub after: Listing,
     pub seen_at: UtcTime,
 }
 
 impl Listing {
-    /// A slow listing counts until the next one can have arrived, or a hung cell would stop every failover.
+    /// Whether the listing is recent. A slow listing stays recent until the next one can have arrived, or a hung cell
+    /// would stop every failover.
     pub(super) fn is_recent(self, timer: Timer, age_max: Duration) -> bool {
         timer.age(self.at) <= age_max.max(2 * between(self.sent_at, self.at))
     }
 }
 
 impl Services {
-    /// Updates the histories in place, because copying a large listing would take most of a step.
+    /// Records a listing. The histories are updated in place, because copying a large listing would take most of a
+    /// step.
     pub(super) fn record(
         &mut self,
         finished: Finished<&BTreeMap<String, Service>>,
@@ -128,7 +130,7 @@ impl Services {
         }
     }
 
-    /// Takes note of agents that were added or removed, and of what the healthy ones among `changed` can receive.
+    /// Tracks added and removed agents, and updates the evacuation targets from the healthy hosts in `changed`.
     pub(super) fn follow_agents(
         &mut self,
         hosts: &BTreeMap<String, Host>,
@@ -163,8 +165,8 @@ impl Services {
         other.map(|(_, report)| *report)
     }
 
-    /// Whether the latest listing was requested after our latest change had ended.
-    pub(super) fn shows_our_changes(&self) -> bool {
+    /// Whether the latest listing was requested after the decider's latest change had completed.
+    pub(super) fn shows_own_changes(&self) -> bool {
         self.listing
             .is_some_and(|listing| listing.id > self.changed)
     }
@@ -180,7 +182,7 @@ impl History {
         }
     }
 
-    /// Returns whether anything but `updated_at` has changed.
+    /// Applies a newly listed record. Returns whether anything but `updated_at` has changed.
     fn update(&mut self, service: &Service, previous: Option<Listing>, now: UtcTime) -> bool {
         let updated_at = std::mem::replace(&mut self.service.updated_at, service.updated_at);
         let has_changed = self.service != *service;
@@ -196,7 +198,7 @@ impl History {
                 seen_at: now,
             });
         }
-        // The change that disabled it also moved `updated_at`.
+        // Disabling the service also updated `updated_at`.
         let changed_at = service.updated_at.map_or(now, |at| at.min(now));
         self.disabled_no_later =
             (!service.is_open()).then(|| self.disabled_no_later.unwrap_or(changed_at));
@@ -207,7 +209,8 @@ impl History {
     }
 }
 
-/// Nova also moves `updated_at` when a service is disabled or forced down, which is no sign of the host.
+/// Whether the service was changed through the API. Nova also updates `updated_at` when a service is disabled or forced
+/// down, which is no evidence that the host is running.
 fn is_edited(old: &Service, new: &Service) -> bool {
     old.is_enabled != new.is_enabled
         || old.is_forced_down != new.is_forced_down
@@ -224,7 +227,7 @@ impl Service {
         self.is_enabled && self.is_up && !self.is_forced_down
     }
 
-    /// Whether it is enabled, or will enable itself when libvirt returns.
+    /// Whether the service is enabled, or will enable itself when libvirt recovers.
     pub(super) fn is_open(&self) -> bool {
         let reason = self.disabled_reason.as_deref();
         self.is_enabled || reason.is_some_and(|reason| reason.starts_with(NOVA_OWN_REASON))

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::iter::Peekable;
 
-/// Advances to the entry with this name and returns its value. Names must be sought in ascending order.
+/// Advances to the entry with this name and returns its value. Names must be looked up in ascending order.
 pub(super) fn seek<K: AsRef<str>, V>(
     entries: &mut Peekable<impl Iterator<Item = (K, V)>>,
     name: &str,

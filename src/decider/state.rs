@@ -13,7 +13,7 @@ use super::services::Services;
 use super::watch::Watch;
 use crate::model::UtcTime;
 
-/// The decider's memory. Only the [`Stored`] part survives a restart; the rest is read again.
+/// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct State {
     pub(super) stored: Stored,
@@ -26,16 +26,16 @@ pub struct State {
     pub(super) requests: Requests,
     pub(super) services: Services,
     pub(super) watches: BTreeMap<String, Watch>,
-    /// The hosts whose records matter to a census, which is much faster without reading the others.
+    /// The hosts that were fenced or abandoned. This index spares the census a scan of all host records.
     pub(super) fenced_or_abandoned: BTreeSet<String>,
-    /// Which part of the hosts in a mass outage the last step assessed.
+    /// The index of the batch of hosts that the last step assessed in a mass outage.
     pub(super) rotation: usize,
     pub(super) returns: Returns,
     /// When crashed guests were last listed, and the result.
     pub(super) crashes: Option<(UtcTime, Vec<Crash>)>,
     /// When a search last found no device check due.
     pub(super) devices_idle_at: Option<UtcTime>,
-    /// The host at which that search goes on; empty for the first.
+    /// The host at which the search for due device checks resumes; empty to start from the first.
     pub(super) devices_searched_from: String,
 }
 
@@ -57,7 +57,7 @@ impl State {
         &self.stored
     }
 
-    /// The listed crashes that have not been decided on.
+    /// Returns the listed crashes that have not been handled yet.
     pub(super) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
         let crashes = self.crashes.iter().flat_map(|(_, crashes)| crashes);
         crashes.filter(|crash| {

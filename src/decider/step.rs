@@ -34,23 +34,23 @@ const LISTING_RETRY: Duration = seconds(5);
 /// How often crashed guests are listed, if they are to be restarted.
 const CRASH_LISTING_INTERVAL: Duration = seconds(2);
 
-/// The most hosts whose fence devices are checked at once; the others wait.
+/// Maximum number of hosts whose fence devices are checked concurrently; the others wait.
 const DEVICE_CHECKS_MAX: usize = 4;
 
-/// How often to look for device checks that are due.
+/// The interval between searches for due device checks.
 const DEVICE_SEARCH_INTERVAL: Duration = seconds(5);
 
-/// The most hosts that one step looks at for that; the next step goes on from there.
+/// Maximum number of hosts that one step searches for due device checks; the next step resumes from there.
 const DEVICE_SEARCH_HOSTS_MAX: usize = 1000;
 
-/// The most hosts without an incident or a command that one step assesses.
+/// Maximum number of hosts without an incident or a command that one step assesses.
 const TURNS_MAX: usize = 1000;
 
 /// The result of a step.
 #[derive(Debug, Clone)]
 pub struct Decision {
     pub state: State,
-    /// To be run only after `report` is committed.
+    /// The actions, which may run only after `report` is committed.
     pub actions: Vec<Request>,
     pub report: Report,
 }
@@ -129,7 +129,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     }
 }
 
-/// Records since when each cluster has been in `auto` mode.
+/// Records when each cluster entered `auto` mode.
 fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], now: UtcTime) {
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
@@ -200,7 +200,8 @@ fn receive(
     }
 }
 
-/// Nova disables the service of a dead host at once, and then fails to answer while it waits for that host.
+/// Whether a failed `Disable` request has taken effect anyway. Nova disables the service of a dead host at once, and
+/// then fails to answer while it waits for that host.
 fn has_taken_effect(state: &State, request: &Request) -> bool {
     let known = state
         .services
@@ -248,7 +249,7 @@ fn agenda<'a>(
     for command in &facts.commands {
         match orders::hosts(&command.order, (policy, facts, &state.stored), now) {
             Err(why) => output.responses.push((command.id, Response::Refused(why))),
-            // It concerns no host, so the daemon carries it out.
+            // A command that concerns no host is executed by the daemon.
             Ok(hosts) if hosts.is_empty() => {
                 let accepted = Response::Done("accepted".to_owned());
                 output.responses.push((command.id, accepted));
@@ -264,7 +265,8 @@ fn agenda<'a>(
     agenda
 }
 
-/// Keeps a mass outage from slowing the step: its hosts take turns, and the others keep their verdicts.
+/// Keeps a mass outage from slowing the step: hosts are assessed in rotating batches, and the deferred ones keep their
+/// verdicts.
 fn defer_surplus(
     state: &mut State,
     agenda: &mut BTreeMap<String, Vec<&Command>>,
@@ -294,7 +296,7 @@ fn list_services(state: &mut State, facts: &Facts, timer: Timer, output: &mut Ou
         None => true,
         Some((at, Some(_))) => timer.age(*at) >= output.listing_interval.min(LISTING_RETRY),
         Some((at, None)) => {
-            timer.age(*at) >= output.listing_interval || !state.services.shows_our_changes()
+            timer.age(*at) >= output.listing_interval || !state.services.shows_own_changes()
         }
     };
     let action = Action::ListServices;

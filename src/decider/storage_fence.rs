@@ -1,6 +1,7 @@
 //! The storage fence: blocklists a host in Ceph when no power level works, and watches the entries.
 //!
-//! The host may keep running, so only the blocklist confirms this fence, and no sign of the host disturbs it.
+//! The host may keep running, so only the blocklist confirms this fence, and evidence that the host is running does not
+//! invalidate it.
 //!
 //! Pure: no I/O and no clock.
 
@@ -28,7 +29,7 @@ impl Incident {
     }
 }
 
-/// The storage level, if it is the next to try. A drill tests a power level, and never uses it.
+/// Returns the storage level if it is the next to try. A drill tests a power level, and never uses the storage level.
 pub(super) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
     let level = turn.case.devices.storage.as_ref()?;
     let is_next = turn.watch.round.is_storage_first || fencing::next_level(turn).is_none();
@@ -140,7 +141,8 @@ fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
     })
 }
 
-/// Readings up to `mark` predate the change, which ended `waited` ago.
+/// Confirms the fence by reading the blocklist back. Readings up to request ID `mark` predate the change, which
+/// completed `waited` ago.
 fn read_back(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -201,7 +203,7 @@ pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let is_unreadable = matches!(&turn.watch.blocked, Some(read) if read.result.is_err());
     let mut attempts = turn.watch.attempts.keys();
     let needs_power_off = attempts.any(|action| matches!(action, Action::PowerOff { .. }))
-        || fencing::sign_of_life(turn, incident).is_some()
+        || fencing::evidence_of_running(turn, incident).is_some()
         || instances().any(|one| one.is_held_by(Some(Hold::Withheld)))
         || is_waiting && is_unreadable;
     let is_running = turn.case.host.is_alive() || turn.case.host.answers_pings();
@@ -236,7 +238,7 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
     })
 }
 
-/// Why the fence does not release an instance.
+/// Returns why the storage fence does not make an instance safe to evacuate.
 pub(super) fn withholds(blocklist: &Blocklist, tenancy: Tenancy<'_>, id: &str) -> Option<String> {
     let why = unfenced_disk(tenancy.own_guest(id), &blocklist.monitors)?;
     Some(format!("not released by the storage fence: {why}"))

@@ -12,7 +12,7 @@ use crate::model::storage_probe::{
     self, ANY_STORAGE, LOCAL_DISK, ProbeKind, SHARED_DISKS, UNKNOWN_DISK, backend, is_ping,
 };
 
-/// Since when each backend of one host has been lost.
+/// The time at which each storage backend of one host was lost.
 ///
 /// `storage_connectivity` stays 0 while the lost backends change, so its age would let a short outage inherit the
 /// grace period of a long one. The age of a probe's status is no better: it restarts when a timeout becomes an error.
@@ -45,7 +45,7 @@ impl Losses {
 }
 
 impl Gateway {
-    /// Whether its target is on the host itself, and so shows nothing about shared storage.
+    /// Whether the probe's target is on the host itself, and so shows nothing about shared storage.
     pub(super) fn is_local(&self) -> bool {
         (self.source.as_ref()).is_some_and(|source| source.starts_with(LOCAL_DISK))
     }
@@ -56,7 +56,7 @@ impl Gateway {
 }
 
 impl Host {
-    /// Whether it has no service or path probe.
+    /// Whether the host's storage is probed only by ping, with no service or path probe.
     pub(super) fn relies_on_ping(&self) -> bool {
         !self.gateways.is_empty() && self.gateways.iter().all(|one| is_ping(&one.address))
     }
@@ -70,14 +70,15 @@ impl Host {
         responding.find(|one| self.lost_storage.is_empty() && !is_ping(&one.address))
     }
 
-    /// Whether its loss rests on pings, although its readings or an observer's pings pass over the storage network.
+    /// Whether only pings show the storage loss, while the host's readings or an observer's pings still cross the
+    /// storage network.
     pub(super) fn may_have_filtered_pings(&self) -> bool {
         let is_reached = self.probes.iter().any(|it| it.answers_on_storage);
         matches!(self.storage, Storage::Lost { is_doubtful, .. }
             if is_doubtful || is_reached && self.lost_storage.is_empty())
     }
 
-    /// The failed probes that a verdict of "lost" rests on.
+    /// Returns the failed probes that caused the "lost" verdict.
     pub(super) fn lost_gateways(&self) -> impl Iterator<Item = &Gateway> {
         self.gateways.iter().filter(|one| match one.kind() {
             ProbeKind::Ping => self.lost_storage.is_empty() && one.up_since.is_none(),
@@ -90,7 +91,7 @@ impl Host {
         match kind.disk_prefix() {
             // An entry without the final colon comes from a path.
             Some(prefix) => entries.any(|entry| entry.starts_with(prefix) && entry.ends_with(':')),
-            // A path can be the cause of `*` too.
+            // A failed path probe can also produce the entry `*`.
             None if kind == ProbeKind::Tcp => {
                 entries.any(|entry| entry == ANY_STORAGE)
                     && !(self.has_lost_path() && self.responds(kind))
@@ -110,8 +111,9 @@ impl Host {
 
     /// The disks that the lost storage provides. Without a loss, these are all shared disks.
     ///
-    /// Unidentified storage is read narrowly, because a guest that counts as affected is stopped without approval. A
-    /// path on it says nothing about identified disks, and a TCP port or a ping nothing about a service that responds.
+    /// Unidentified storage is interpreted narrowly, because a guest that counts as affected is stopped without
+    /// approval. A failed path on such storage implies nothing about identified disks, and a failed TCP port or ping
+    /// implies nothing about a service that responds.
     pub(super) fn lost_disks(&self) -> LostDisks<'_> {
         let mut entries = Vec::from_iter(self.lost_storage.iter().map(String::as_str));
         if entries.is_empty() {

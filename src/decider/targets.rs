@@ -1,4 +1,4 @@
-//! Knows the hosts that could receive instances, and which of them have an instance's storage.
+//! Tracks the hosts that could receive instances, and which of them have an instance's storage.
 //!
 //! Pure: no I/O and no clock.
 
@@ -18,17 +18,17 @@ type Group = Vec<Target>;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Target {
     pub(super) agent: String,
-    /// Its name in Nova.
+    /// The host's name in Nova.
     pub(super) host: String,
     pub(super) zone: Option<String>,
 }
 
-/// The targets of one host's instances: the others in its cell.
+/// The evacuation targets for one host's instances: the other hosts in its cell.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidates<'a> {
     pub(super) targets: &'a Targets,
     pub(super) nova_host: &'a str,
-    /// None if the host has no agent.
+    /// The source host's cell and storage; None if it has no agent.
     pub(super) hosting: Option<&'a Hosting>,
 }
 
@@ -41,7 +41,7 @@ pub(super) enum Fit {
 }
 
 impl Targets {
-    /// The services must be ordered by their agents' names.
+    /// Builds the targets from `services`, which must be sorted by agent name.
     pub(super) fn new<'a>(
         services: impl Iterator<Item = (&'a String, &'a Service)>,
         hosts: &BTreeMap<String, Host>,
@@ -57,7 +57,7 @@ impl Targets {
         Targets(groups.map(|(key, group)| (key.cloned(), group)).collect())
     }
 
-    /// Follows a change of one service or its host.
+    /// Applies a change of one service or its host.
     pub(super) fn update(&mut self, name: &str, service: &Service, host: Option<&Host>) {
         let find = |group: &Group| group.binary_search_by_key(&name, |it| &it.agent);
         let target = Target::of(name, service, host);
@@ -80,7 +80,7 @@ impl Targets {
         }
     }
 
-    /// How many hosts could receive the instances of this one. A host without an agent may be in any cell.
+    /// Counts the other hosts that could receive this host's instances. A host without an agent may be in any cell.
     pub(super) fn count(&self, hosting: &Hosting, service: Option<&Service>) -> usize {
         let in_cell: usize = self.in_cell(Some(hosting)).map(|(_, it)| it.len()).sum();
         in_cell.saturating_sub(usize::from(service.is_some_and(Service::is_target)))
@@ -98,7 +98,7 @@ impl Targets {
 }
 
 impl Target {
-    /// The target and the key of its group, if the service is one.
+    /// Returns the target and the key of its group, if the service can receive instances.
     fn of<'a>(
         name: &str,
         service: &Service,
@@ -116,7 +116,7 @@ impl Target {
 }
 
 impl<'a> Candidates<'a> {
-    /// Those that fit a guest in this way.
+    /// Returns the candidates whose storage has the given `fit` for the guest.
     pub(super) fn that(self, fit: Fit, guest: &'a Guest) -> impl Iterator<Item = &'a Target> {
         let groups = self.targets.in_cell(self.hosting);
         let groups = groups.filter(move |(hosting, _)| self.fit(hosting.as_ref(), guest) == fit);
@@ -124,7 +124,7 @@ impl<'a> Candidates<'a> {
         targets.filter(move |target| !target.host.eq_ignore_ascii_case(self.nova_host))
     }
 
-    /// Whether the scheduler, left to itself, might choose a host that would rebuild a disk.
+    /// Whether the scheduler, without a named target, might choose a host that would rebuild a disk.
     pub(super) fn are_mixed(self, guest: &'a Guest) -> bool {
         self.that(Fit::Lacks, guest).next().is_some()
     }

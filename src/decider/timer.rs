@@ -29,7 +29,8 @@ impl Timer {
         between(at, self.now) < period
     }
 
-    /// How old something is. A time in the future, which a clock jump leaves behind, is infinitely old.
+    /// Returns the time elapsed since `at`. A future time, which a clock jump can leave behind, counts as infinitely
+    /// old.
     pub(super) fn age(self, at: UtcTime) -> Duration {
         match between(self.now, at) > CLOCK_SLACK {
             true => Duration::MAX,
@@ -38,7 +39,7 @@ impl Timer {
     }
 }
 
-/// How far ahead of `now` a time may be that was read from the same clock.
+/// The tolerance by which a time read from the same clock may be ahead of `now`.
 const CLOCK_SLACK: Duration = seconds(1);
 
 /// The time from `start` to `end`, or zero if `end` is earlier.
@@ -59,7 +60,7 @@ pub(super) fn backoff(age: Duration) -> Duration {
     }
 }
 
-/// The pause before a change in Nova is repeated that has been wanted for `age`: 15 s, growing to five minutes.
+/// The retry interval for a Nova change that has been pending for `age`: 15 s, growing to five minutes.
 pub(super) fn service_retry(age: Duration) -> Duration {
     (age / 10).clamp(seconds(15), seconds(300))
 }

@@ -24,11 +24,11 @@ use super::waits::Waits;
 use super::watch::{Attempt, FenceRound, Watch};
 use crate::model::UtcTime;
 
-/// The most concurrent reads of one kind, so that a mass outage floods neither Nova nor this machine. Further reads
-/// wait for a later step.
+/// Maximum number of concurrent routine reads of one kind, so that a mass outage floods neither Nova nor this machine.
+/// Further reads wait for a later step.
 const ROUTINE_READS_MAX: usize = 8;
 
-/// The same for reads that an effect is waiting for.
+/// Maximum number of concurrent reads of one kind that an effect is waiting for.
 const URGENT_READS_MAX: usize = 32;
 
 /// How recent a reading of the power or the blocklist must be to support an effect.
@@ -37,19 +37,20 @@ pub(super) const POWER_AGE_MAX: Duration = seconds(5);
 /// How recent an answer from Nova must be to support an effect.
 const NOVA_AGE_MAX: Duration = seconds(10);
 
-/// How often rights are tested again that were all granted, and others. A result supports effects for twice the former.
+/// The interval between rights tests while all rights are granted; `DENIED_INTERVAL` applies otherwise. A result is
+/// valid for twice `GRANTED_INTERVAL`.
 const GRANTED_INTERVAL: Duration = seconds(30);
 const DENIED_INTERVAL: Duration = seconds(10);
 
 /// How often to read something that an effect is waiting for.
 const URGENT_INTERVAL: Duration = seconds(2);
 
-/// How soon a read is needed.
+/// The polling interval and priority of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// At this interval.
+    /// Poll at this interval.
     Routine(Duration),
-    /// At this interval, at once if the last read predates the phase, and ahead of routine reads.
+    /// Poll at this interval with priority over routine reads, and at once if the last read predates the phase.
     Urgent(Duration),
 }
 
@@ -64,7 +65,7 @@ impl Pace {
 
 /// One host's part of a step.
 pub(super) struct Turn<'a> {
-    /// The host's record in here is the one that is stored afterwards.
+    /// The host's case. Its `record` is stored after the turn.
     pub(super) case: Case,
     pub(super) finding: Finding,
     pub(super) timer: Timer,
@@ -78,7 +79,7 @@ pub(super) struct Turn<'a> {
     pub(super) fleet: &'a mut FleetRecord,
     /// A previous leader handled the incident, and its last request may still be running.
     pub(super) is_inherited: bool,
-    /// The step has fenced the host, which may have been running.
+    /// Whether this step has fenced the host while it may have been running.
     pub(super) has_powered_off: bool,
     pub(super) requests: &'a mut Requests,
     pub(super) actions: &'a mut Vec<Request>,
@@ -106,19 +107,20 @@ impl<'a> Turn<'a> {
         });
     }
 
-    /// Notes why the incident makes no progress in this step. The reason must hold no changing numbers.
+    /// Records why the incident makes no progress in this step. The reason must contain no changing numbers.
     pub(super) fn wait(&mut self, reason: impl Into<String>) {
         self.waits.insert(reason.into());
     }
 
-    /// Shows the gates an incident that has just been opened or changed.
+    /// Updates the gates' view of an incident that has just been opened or changed.
     pub(super) fn refresh(&mut self, incident: Option<&Incident>) {
         self.case.incident = incident.map(|incident| IncidentView {
             id: incident.id,
             failed_at: incident.failed_at,
             approval: incident.approval.clone(),
             has_forced_down: incident.has_forced_down,
-            // A late `off`, force-down or journalled evacuation cannot harm a failover, only a return to service.
+            // A previous leader's late `off`, force-down or journalled evacuation can harm only a return to service,
+            // not a failover.
             is_unsettled: self.is_inherited
                 && matches!(incident.phase, Phase::Recovering | Phase::Releasing),
             drill_level: incident.drill.as_ref().map(|drill| drill.level.clone()),
@@ -161,7 +163,7 @@ impl<'a> Turn<'a> {
         self.act_for(Some(incident.id), action, what)
     }
 
-    /// All effects pass through here.
+    /// Journals and sends an effect. Every effect passes through this function.
     pub(super) fn act_for(&mut self, incident: Option<u64>, action: Action, what: String) -> bool {
         if !self.may_act() || self.watch.attempts.get(&action) == Some(&Attempt::Pending) {
             return false;
@@ -188,7 +190,7 @@ impl<'a> Turn<'a> {
         self.need_for(NeedCode::Suspended, Some(cause), message);
     }
 
-    /// Like [`Turn::act`] for an effect that is safe to repeat, which it is `retry` after the last attempt ended.
+    /// Like [`Turn::act`], for an idempotent effect. It is sent again `retry` after the last attempt ended.
     pub(super) fn ensure(
         &mut self,
         incident: &Incident,
@@ -215,7 +217,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Sends a read unless this host has one of its kind pending, or too many others are.
+    /// Sends a read, unless this host already has one of the same kind pending or the concurrency limit is reached.
     pub(super) fn read(&mut self, action: Action, pace: Pace) {
         let limit = match pace {
             Pace::Routine(_) => ROUTINE_READS_MAX,
@@ -280,7 +282,7 @@ impl<'a> Turn<'a> {
         self.fresh(self.watch.blocked.as_ref(), POWER_AGE_MAX)
     }
 
-    /// Asks for a survey that includes the instances of `further` and, if `traced`, their actions.
+    /// Requests a survey that also includes `instances`, and the instance actions of `traced`.
     pub(super) fn poll_survey(&mut self, pace: Pace, instances: Vec<String>, traced: Vec<String>) {
         if let Some(service) = self.service()
             && self.is_due(self.watch.survey.as_ref(), pace)
@@ -335,7 +337,7 @@ impl<'a> Turn<'a> {
         Tenancy::new(name, &self.service()?.host, survey, self.surroundings)
     }
 
-    /// Keeps the test of the rights that the host's instances need up to date.
+    /// Periodically retests the rights that the host's instances need.
     pub(super) fn poll_rights(&mut self) {
         let mut rights = self
             .surroundings
@@ -352,7 +354,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Tests those rights, if there are instances. A drill tests further ones, and an empty host too.
+    /// Tests the rights that the host's instances need, if it has any. A drill tests additional rights, even on an
+    /// empty host.
     pub(super) fn check_rights(&mut self, is_drill: bool) {
         let survey = self.watch.survey();
         let tenancy = survey.and_then(|survey| self.tenancy(&self.case.name, survey));
@@ -381,10 +384,10 @@ impl<'a> Turn<'a> {
         self.services.listing.is_some() && self.service().is_none()
     }
 
-    /// The host's service, if the listing is recent and shows all our changes.
+    /// Returns the host's service, if the listing is recent and shows all of the decider's changes.
     pub(super) fn fresh_service(&self) -> Option<&'a Service> {
         let is_recent = self.services.listing?.is_recent(self.timer, NOVA_AGE_MAX);
         self.service()
-            .filter(|_| is_recent && self.services.shows_our_changes())
+            .filter(|_| is_recent && self.services.shows_own_changes())
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn lift(
         .then(|| format!("failed to remove {entries} from the blocklist; retrying every minute"))
 }
 
-/// The domains on the host, running or not, whose instances are no longer there. A stopped one could start on boot.
+/// Returns the domains on the host, running or not, whose instances have left it. A stopped domain could start on boot.
 fn leftovers<'a>(incident: &Incident, tenancy: Tenancy<'a>) -> Vec<&'a str> {
     let has_left = |id: &&str| match (tenancy.server(id), incident.instances.get(*id)) {
         (Some(server), _) => !tenancy.is_here(server),

@@ -65,7 +65,7 @@ fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
     Some((Verdict::NotEvaluated, reason))
 }
 
-/// Since when a host that reports has lost its storage, if enough polls have failed.
+/// Returns when a reporting host lost its storage, if enough polls have failed.
 fn lost_since(case: &Case) -> Option<UtcTime> {
     match case.host.storage {
         Storage::Lost { since, rounds, .. } if case.host.is_alive() => {
@@ -75,7 +75,7 @@ fn lost_since(case: &Case) -> Option<UtcTime> {
     }
 }
 
-/// Why failed rounds do not count as a loss, if they do not.
+/// Returns why the failed polls do not count as a storage loss; None if they do.
 fn suspicion(case: &Case, rounds: u32) -> Option<String> {
     if rounds < LOST_ROUNDS {
         return Some(format!("storage lost in {rounds} of {LOST_ROUNDS} polls"));
@@ -146,8 +146,9 @@ fn powered_off(case: &Case) -> Option<(Verdict, String)> {
     is_off.then(|| (Verdict::FailedPoweredOff, silence(case)))
 }
 
-/// One observer where two are required leaves the decision to an operator; see the operator gate. Without Nova credentials the row
-/// matches on the probes alone, so that `observe` records the failure; the self-check gate is then closed.
+/// Matches a host that is unreachable and whose Nova service is stale. If only one of two required observers confirms
+/// this, the operator gate asks for approval. Without Nova credentials the row matches on the probes alone, so that
+/// `observe` records the failure; the self-check gate is then closed.
 fn dead(case: &Case) -> Option<(Verdict, String)> {
     let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
     let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());
@@ -167,7 +168,7 @@ fn unknown(case: &Case) -> (Verdict, String) {
     (Verdict::Unknown, silence(case))
 }
 
-/// Whether its Nova service has reported since the host fell silent, and still does.
+/// Whether the host's Nova service has reported since its agent fell silent, and still reports.
 fn is_service_alive(case: &Case) -> bool {
     let report = case
         .nova
@@ -194,17 +195,21 @@ fn silence(case: &Case) -> String {
         case.power
             .map(|power| format!("its fence device reports power {power}")),
     );
-    let is_telling =
+    let is_significant =
         |still: &_| is_service_alive(case) || *still > case.policy.nova_report_interval;
-    parts.extend(case.service_still_for().filter(is_telling).map(|still| {
-        let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
-        if is_service_alive(case) {
-            format!("its Nova service reported about {seconds} s ago")
-        } else if is_stale && !case.is_service_stale(case.stale_period()) {
-            format!("no report to Nova for {seconds} s, but none from other hosts either")
-        } else {
-            format!("no report to Nova for {seconds} s")
-        }
-    }));
+    parts.extend(
+        case.service_still_for()
+            .filter(is_significant)
+            .map(|still| {
+                let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
+                if is_service_alive(case) {
+                    format!("its Nova service reported about {seconds} s ago")
+                } else if is_stale && !case.is_service_stale(case.stale_period()) {
+                    format!("no report to Nova for {seconds} s, but none from other hosts either")
+                } else {
+                    format!("no report to Nova for {seconds} s")
+                }
+            }),
+    );
     parts.join("; ")
 }

@@ -1,4 +1,4 @@
-//! Decides when the journal gets the reason why an incident waits: once per phase, if the wait lasts.
+//! Decides when to journal the reason why an incident waits: once per phase, if the wait persists.
 //!
 //! Pure: no I/O and no clock.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::timer::{between, seconds};
 use crate::model::UtcTime;
 
-/// A shorter wait is only the time that a reply takes.
+/// How long a wait must last to be journalled. Shorter waits are ordinary request latency.
 const LOG_AFTER: Duration = seconds(5);
 
 /// The waits of one phase, by their reasons.
@@ -19,7 +19,7 @@ pub(super) struct Waits {
 }
 
 impl Waits {
-    /// Takes the reasons of this step, and returns those to journal.
+    /// Records this step's wait reasons, and returns those to journal.
     pub(super) fn update(&mut self, reasons: BTreeSet<String>, now: UtcTime) -> Vec<String> {
         self.since.retain(|reason, _| reasons.contains(reason));
         let is_due = |reason: &String| {

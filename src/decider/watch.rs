@@ -1,4 +1,4 @@
-//! Holds what is known about a host that is not healthy. A new leader rebuilds it by asking again.
+//! Holds the volatile state of a host that is not healthy. A new leader rebuilds it by repeating the reads.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,15 +19,15 @@ use crate::model::UtcTime;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Watch {
     pub(super) since: UtcTime,
-    /// The boot ID when the trouble began.
+    /// The host's boot ID when the failure began.
     pub(super) boot_id: Option<String>,
-    /// When its current outage began. A gap in the evidence does not end one.
+    /// When the host's current outage began. A gap in the evidence does not end an outage.
     pub(super) down_since: Option<UtcTime>,
-    /// Whether a survey has shown that it has no instances.
+    /// Whether a survey has shown that the host has no instances.
     pub(super) is_empty: bool,
-    /// When it was first seen in a boot for which the guests to start are not known yet.
+    /// When a new boot was first seen, while the guests to restart are not known yet.
     pub(super) booted_at: Option<UtcTime>,
-    /// When a device, Ceph or an operator last showed this leader that the host is fenced.
+    /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.
     pub(super) confirmed_at: Option<UtcTime>,
     pub(super) waits: Waits,
     /// The latest verdict, and since when it has held.
@@ -57,9 +57,9 @@ pub(super) struct Watch {
     pub(super) settled_survey: Option<u64>,
     /// The number of target hosts in the previous step.
     pub(super) targets: Option<usize>,
-    /// Since when `explain` has waited for a survey.
+    /// When `explain` began to wait for a survey.
     pub(super) explaining_since: Option<UtcTime>,
-    /// Since when the checks of a drill have been running.
+    /// When the checks of a drill started.
     pub(super) drill_since: Option<UtcTime>,
     pub(super) rights: Option<Finished<Arc<Preflight>>>,
 }
@@ -68,7 +68,7 @@ pub(super) struct Watch {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Attempt {
     Pending,
-    /// With the last request ID at the time it ended.
+    /// The result, and the last request ID at the time the effect ended.
     Ended(Finished<()>, u64),
 }
 

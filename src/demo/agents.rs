@@ -25,7 +25,7 @@ pub(super) fn tags(host: &Host) -> Metadata {
     metadata([("cluster", "demo".into()), ("rack", rack.into())])
 }
 
-/// One round, with one list for each pollster.
+/// Returns the samples of one poll, with one list per pollster.
 pub(super) fn poll(cloud: &Cloud, host: &Host) -> [Vec<Sample>; 4] {
     [
         liveness(cloud, host),

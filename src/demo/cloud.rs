@@ -37,11 +37,11 @@ pub struct Cloud {
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) name: String,
-    /// From 1.
+    /// The host's number, starting at 1.
     pub(super) number: u8,
     pub(super) power: Power,
     pub(super) booted_at: UtcTime,
-    /// None while the agent is stopped.
+    /// When the agent started; None while it is stopped.
     pub(super) agent_started_at: Option<UtcTime>,
     pub(super) has_storage_link: bool,
     pub(super) service: Service,
@@ -86,7 +86,7 @@ pub(super) struct Migration {
     /// `accepted`, `done`, `completed` or `error`.
     pub(super) status: &'static str,
     pub(super) started_at: UtcTime,
-    /// From the request to the end, including the wait for earlier ones.
+    /// The duration from request to completion, including the wait for earlier evacuations.
     seconds: f64,
 }
 
@@ -185,7 +185,7 @@ impl Cloud {
         }
     }
 
-    /// Lets time pass: hosts boot, services report and evacuations end.
+    /// Advances the simulation to `now`: hosts boot, services report and evacuations complete.
     pub(super) fn advance(&mut self, now: UtcTime) {
         self.now = now;
         let mut booted = Vec::new();

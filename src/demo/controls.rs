@@ -27,7 +27,7 @@ pub(super) fn routes(cloud: SharedCloud, switches: Switches) -> Router {
     routes.with_state((cloud, switches))
 }
 
-/// States what is simulated, and offers the faults. `root` is the dashboard's URL.
+/// Renders the banner that explains the simulation and offers the fault buttons. `root` is the dashboard's URL.
 pub(super) fn banner(language: Language, root: &str) -> Markup {
     let seconds = FAIL_AFTER.as_secs();
     html! {

@@ -31,7 +31,7 @@ pub(super) struct Directory(PathBuf);
 pub(super) struct Switches(PathBuf);
 
 impl Directory {
-    /// Creates it below `TMPDIR`, for a dashboard at `listen` and the cloud in `clouds_yaml`.
+    /// Creates the directory under `TMPDIR`, for a dashboard at `listen` and the cloud in `clouds_yaml`.
     pub(super) fn create(listen: SocketAddr, clouds_yaml: &str) -> io::Result<Self> {
         let suffix = base16ct::lower::encode_string(&secret::random::<3>()?);
         let path = path::absolute(env::temp_dir())?.join(format!("ha-demo-{suffix}"));
@@ -67,7 +67,7 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // What remains is only a few megabytes of temporary files.
+        // A failure leaves only a few megabytes of temporary files.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -82,7 +82,8 @@ impl Switches {
     }
 }
 
-/// The grace period is the default. The waits before the first fence and for a host's return are shorter.
+/// Generates the demo's configuration. It keeps the default grace period, but shortens the waits before the first fence
+/// and for a host's recovery.
 fn configuration(listen: SocketAddr) -> io::Result<String> {
     let free_port = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?

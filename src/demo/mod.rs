@@ -51,7 +51,7 @@ impl SharedCloud {
         SharedCloud(Arc::new(Mutex::new(cloud)))
     }
 
-    /// The cloud as of now.
+    /// Locks the cloud and advances it to the current time.
     pub fn lock(&self) -> MutexGuard<'_, Cloud> {
         let mut cloud = self.0.lock();
         cloud.advance(clock::utc());

@@ -108,7 +108,8 @@ async fn update_service(
     Ok(Json(json!({"service": {"id": id}})))
 }
 
-/// Returns whether Nova now calls a nova-compute that counts as up but is dead.
+/// Applies a service update. Returns whether a real Nova would now block on a dead nova-compute that still counts as
+/// up.
 fn apply(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<bool, Refusal> {
     let host = cloud.hosts.iter().find(|host| host.service.id == id);
     let host = host.ok_or_else(|| Refusal::NotFound(format!("Service {id} not found.")))?;
@@ -229,7 +230,7 @@ fn parse<'a, T: Deserialize<'a>>(body: &'a str) -> Result<T, Refusal> {
     serde_json::from_str(body).map_err(|error| Refusal::BadRequest(error.to_string()))
 }
 
-/// Nova's format, which has whole seconds and no zone.
+/// Formats a time as Nova does, with whole seconds and no zone.
 fn time(at: UtcTime) -> String {
     format!("{}.000000", at.to_second_text().replace(' ', "T"))
 }

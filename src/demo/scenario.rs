@@ -17,10 +17,10 @@ pub(super) const HOSTS: [&str; 6] = [
     "compute-6",
 ];
 
-/// The host that loses its storage unprompted.
+/// The host whose storage fails automatically.
 pub(super) const FAILING_HOST: &str = "compute-4";
 
-/// How long the healthy fleet is shown first.
+/// How long the fleet stays healthy before the automatic failure.
 pub(super) const FAIL_AFTER: Duration = Duration::from_secs(15);
 
 /// The pause between two attempts to reach the decider.

@@ -1,4 +1,4 @@
-//! Speaks the fence agents' protocol: `name=value` lines on stdin, and the result in the exit code.
+//! Implements the fence agents' protocol: `name=value` lines on stdin, and the result in the exit code.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,8 @@ const IPMI_PREFIX: &str = "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" 
 /// How long an agent may take to print its metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One run of an agent. Some agents switch only the first of several outlets and still succeed, so each gets a run.
+/// One run of a fence agent. Some agents switch only the first of several outlets and still succeed, so each outlet
+/// gets its own run.
 #[derive(Clone, Copy)]
 struct Call<'a> {
     device: &'a Device,
@@ -27,7 +28,8 @@ struct Call<'a> {
     action: &'a str,
 }
 
-/// Reads the state of each outlet, with its description. Many PDUs allow only one session at a time.
+/// Reads the state of each outlet, with its description. The reads are sequential, because many PDUs allow only one
+/// session at a time.
 pub(super) async fn status(
     device: &Device,
     deadline: Deadline,
@@ -118,7 +120,8 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
         .collect()
 }
 
-/// Agents that leave the host running ask a cluster to send them `on` whenever that host starts.
+/// Whether the metadata describes a fabric fence agent, which leaves the host running. Such agents ask the cluster to
+/// send them `on` whenever the host starts.
 fn is_fabric(metadata: &str) -> bool {
     let mut actions = metadata
         .split('<')
@@ -166,7 +169,7 @@ fn invocation(
                 environment.push((IPMI_PASSWORD_VARIABLE, password));
                 input += IPMI_PREFIX;
             }
-            // The agents test only for its presence, so `false` would disable verification.
+            // The agents test only whether the option is present, so `false` would disable verification.
             ("ssl_insecure", _) if device.flag(name) == Some(false) => {}
             ("ip", ip) if device.is_redfish() && ip.contains(':') => {
                 input += &format!("ip=[{ip}]\n");

@@ -1,4 +1,5 @@
-//! Knows which fence agents cut the power. It covers all agents of Debian 12, and later ones that do not.
+//! Classifies fence agents by whether they cut the power. It covers all agents of Debian 12, and later agents that do
+//! not cut the power.
 //!
 //! Pure: no I/O and no clock.
 
@@ -41,10 +42,11 @@ const WITH_POWER: &str = "aliyun alom amt amt_ws apc apc_snmp aws azure_arm blad
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     CutsPower,
-    /// A level with it is never used. Earlier releases accepted it, so the file stays valid.
+    /// The agent leaves the host running, so its level is never used. Earlier releases accepted it, so the file stays
+    /// valid.
     LeavesRunning(&'static str),
     Refused(&'static str),
-    /// It is used once an operator has verified its level.
+    /// The agent is not in the catalog. It is used once an operator has verified its level.
     Unknown,
 }
 

@@ -20,17 +20,18 @@ use crate::status::text::printable;
 
 pub(super) const PROGRAM: &str = "ceph";
 
-/// Ceph has no entries without an expiry, and stores the time in 32 unsigned bits. This is 31 years.
+/// The lifetime of a blocklist entry: 31 years. Ceph has no entries without an expiry, and stores the time in 32
+/// unsigned bits.
 const EXPIRY_SECONDS: &str = "1000000000";
 
 /// An entry that no client has, in an address range that is reserved for documentation. Removing it changes nothing,
 /// but needs the same capability as a fence.
 const ABSENT_ENTRY: &str = "192.0.2.0:0/1";
 
-/// The most output of a command. An OSD map has about 1.5 KiB per OSD.
+/// Maximum output size of a command. An OSD map has about 1.5 KiB per OSD.
 const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 
-/// The longest message from the program, in characters.
+/// Maximum length of a quoted `ceph` error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
 
 /// How long the hourly checks of a cluster's hosts share one result.
@@ -41,7 +42,7 @@ const CHECK_REUSE: Duration = Duration::from_secs(60);
 pub(super) struct Cluster {
     pub(super) name: String,
     mon_host: String,
-    /// Such as `client.compute-ha`.
+    /// The Ceph user, such as `client.compute-ha`.
     user: String,
     key: Secret,
     last_check: Mutex<Option<(Instant, Result<CephCluster, Failure>)>>,

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_entries_for_a_whole_address_that_last_count() {
+    fn only_long_lived_whole_address_entries_count_as_blocked() {
         let output = r#"{"osds":[],"range_blocklist":{"10.0.1.0:0/24":"2058-09-03T04:13:20.1+0000"},"blocklist":{
             "10.0.0.1:0/0":"2058-09-03T04:13:20.1+0000","[fd00::1]:0/0":"2058-09-03 04:13:20",
             "10.0.0.2:0/0":"2027-01-01T00:30:00.0+0000","10.0.0.3:0/3271":"2058-09-03T04:13:20.1+0000",

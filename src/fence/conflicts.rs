@@ -8,10 +8,11 @@ use super::device::{Device, HostEntry};
 use super::problem::Problem;
 use crate::model::HostNames;
 
-/// The ports of SSH, Telnet, HTTP, SNMP, HTTPS and IPMI. One address with any of them is one device.
+/// The ports of SSH, Telnet, HTTP, SNMP, HTTPS and IPMI. Entries with the same address and any of these ports count as
+/// one device.
 const STANDARD_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
 
-/// One problem for each repetition.
+/// Returns one problem for each duplicate.
 pub(super) fn find(hosts: &[HostEntry]) -> Vec<Problem> {
     let mut problems = repeated_hosts(hosts);
     problems.extend(repeated_devices(hosts));
@@ -50,7 +51,7 @@ fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
     problems
 }
 
-/// A device under one host.
+/// One use of a device in a host's entry.
 struct Use<'a> {
     host: &'a HostEntry,
     device: &'a Device,
@@ -88,7 +89,8 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
 }
 
 impl Use<'_> {
-    /// A selector that only one side has does not tell them apart: the other side's default may be the same.
+    /// Whether both uses may address the same device. A selector that only one side has does not distinguish them: the
+    /// other side's default may be the same.
     fn conflicts_with(&self, other: &Use<'_>) -> bool {
         // A host may reach its own BMC over both Redfish and IPMI.
         if std::ptr::eq(self.host, other.host)
@@ -96,13 +98,16 @@ impl Use<'_> {
         {
             return false;
         }
-        self.selectors.iter().all(|(name, ours)| {
-            other.selectors.get(name).is_none_or(|theirs| match *name {
-                "plug" => ours
-                    .split(',')
-                    .any(|plug| theirs.split(',').any(|their| their == plug)),
-                _ => ours == theirs,
-            })
+        self.selectors.iter().all(|(name, value)| {
+            other
+                .selectors
+                .get(name)
+                .is_none_or(|other_value| match *name {
+                    "plug" => value
+                        .split(',')
+                        .any(|plug| other_value.split(',').any(|other_plug| other_plug == plug)),
+                    _ => value == other_value,
+                })
         })
     }
 }

@@ -24,10 +24,10 @@ const IPMI_AGENTS: [(&str, bool); 7] = [
     ("fence_ipmilanplus", true),
 ];
 
-/// The longest description in a level ID, in characters. The hash covers what is cut.
+/// Maximum length of the description in a level ID, in characters. The hash also covers the truncated part.
 const DESCRIPTION_CHARS_MAX: usize = 120;
 
-/// The longest message from an agent, in characters.
+/// Maximum length of a quoted fence agent message, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
 
 /// A host's entry in the devices file.
@@ -37,7 +37,7 @@ pub(super) struct HostEntry {
     pub(super) line: usize,
     pub(super) levels: Vec<Level>,
     pub(super) storage: Option<StorageEntry>,
-    /// The addresses or DNS names from which it sends kdump notices.
+    /// The addresses or DNS names from which the host sends kdump notices.
     pub(super) kdump: Vec<String>,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Device {
     pub(super) line: usize,
     /// A program name or an absolute path.
     pub(super) agent: String,
-    /// By canonical name.
+    /// The agent's options, by canonical name.
     pub(super) options: BTreeMap<String, Secret>,
 }
 
@@ -86,7 +86,7 @@ impl Level {
         Level { id, devices }
     }
 
-    /// Why its "off" is no power-off.
+    /// Returns why the level's "off" does not cut the power, if that is so.
     pub(super) fn defect(&self) -> Option<String> {
         self.devices.iter().find_map(Device::defect)
     }
@@ -116,7 +116,7 @@ impl Device {
         ))
     }
 
-    /// Why the agent would be killed before it sends `off`.
+    /// Returns a problem if `delay` is so long that the agent would be killed before it sends `off`.
     pub(super) fn late_start(&self, timeout: Duration) -> Option<String> {
         let delay: f64 = self.option("delay")?.trim().parse().ok()?;
         let timeout = timeout.as_secs_f64();
@@ -125,7 +125,7 @@ impl Device {
         })
     }
 
-    /// Each outlet that it switches. None stands for a device without outlets.
+    /// Returns each outlet that the device switches. None stands for a device without outlets.
     pub(super) fn plugs(&self) -> Vec<Option<&str>> {
         let plugs = self.option("plug");
         plugs.map_or(vec![None], |plugs| plugs.split(',').map(Some).collect())
@@ -153,12 +153,12 @@ impl Device {
         normal.collect()
     }
 
-    /// For messages, such as `fence_apc 10.0.1.1 plug 3`.
+    /// Describes the device for messages, such as `fence_apc 10.0.1.1 plug 3`.
     pub(super) fn describe(&self) -> String {
         self.describe_plug(None)
     }
 
-    /// The same for one of its outlets.
+    /// Describes one of the device's outlets for messages.
     pub(super) fn describe_plug(&self, plug: Option<&str>) -> String {
         let mut address = self.address();
         address.extend(plug.map(|plug| ("plug", normal("plug", plug))));
@@ -213,7 +213,7 @@ impl Device {
         problems
     }
 
-    /// Makes a line of an agent's output fit for the log and the journal.
+    /// Redacts secrets from a line of an agent's output, and truncates it for the log and the journal.
     pub(super) fn redact(&self, line: &str) -> String {
         let secrets = self.options.iter().filter(|(name, _)| is_secret(name));
         let mut hidden = Vec::new();

@@ -190,7 +190,8 @@ impl Fencer {
         entry.ok_or_else(|| not_sent(format!("{host} has no fence devices")))
     }
 
-    /// An earlier release may have switched a level off that cuts no power. That can only be switched on again.
+    /// Looks up a level that cuts the power. A level that does not may only be switched on, in case an earlier release
+    /// switched it off.
     fn power_level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
         let level = self.level(host, id)?;
         level.defect().map_or(Ok(level), |why| Err(not_sent(why)))
@@ -208,7 +209,8 @@ async fn status(level: &Level, deadline: Deadline) -> Result<Vec<(String, Power)
     Ok(states.concat())
 }
 
-/// The host is running, so a single outlet that is off may be a wrong one.
+/// Checks one level of a running host. It reports off if any outlet is off, since that outlet may belong to another
+/// machine.
 async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
     let check_device = async |device: &Device| {
         if let Some(why) = device.late_start(timeout) {
@@ -230,7 +232,7 @@ async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelChe
     } else {
         Power::Off
     };
-    // The level's ID names a single device already.
+    // For a single outlet, the level's ID already names the device.
     outlets_off.retain(|_| outlets.as_ref().is_ok_and(|it| it.len() > 1));
     let power = outlets.map(|_| state).map_err(|failure| failure.message);
     let mut uuids = Vec::new();

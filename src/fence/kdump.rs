@@ -20,10 +20,10 @@ use super::process::Deadline;
 /// A notice is this number and the version 1, as 32-bit integers in the sender's byte order.
 const MAGIC: u32 = 0x1b30_2a40;
 
-/// The most notices that a waiting call may lag behind. Senders repeat theirs every 10 s.
+/// Maximum number of notices that a waiting call may lag behind. Senders repeat their notices every 10 s.
 const BACKLOG_MAX: usize = 1024;
 
-/// Process-wide, because calls from before and after a reload need the same port.
+/// The open listeners. They are process-wide, because calls from before and after a reload need the same port.
 static LISTENERS: Mutex<BTreeMap<SocketAddr, Arc<Listener>>> = Mutex::new(BTreeMap::new());
 
 /// Whether a notice from one of the `senders` arrives within `wait`.
@@ -60,11 +60,11 @@ async fn resolve(names: &[String]) -> Result<Vec<IpAddr>, String> {
 
 struct Listener {
     socket: UdpSocket,
-    /// Whichever call reads a notice passes its source to all.
+    /// The call that reads a notice broadcasts its source address to all waiting calls.
     sources: broadcast::Sender<IpAddr>,
 }
 
-/// One call's use of a listener. The last one closes the socket.
+/// One call's handle on a shared listener. Dropping the last handle closes the socket.
 struct Share {
     address: SocketAddr,
     /// None only during `drop`.

@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-/// The longest value in bytes.
+/// Maximum length of an option value in bytes.
 const VALUE_BYTES_MAX: usize = 4096;
 
 /// The agents' old option names, and the current ones.
@@ -66,7 +66,7 @@ const TUNING: [&str; 20] = [
     "username",
 ];
 
-/// Likewise, by prefix.
+/// Prefixes of further options that do not select a device.
 const TUNING_PREFIXES: [&str; 4] = ["snmp_", "ssh", "ssl", "verbose"];
 
 /// An option's current name; None if the text cannot be an option name.
@@ -135,7 +135,7 @@ pub(super) fn validate(name: &str, value: &str) -> Result<(), String> {
     Err(format!("{name} must be {requirement}"))
 }
 
-/// Whether it is an IP address or a DNS name.
+/// Whether the text is an IP address or a DNS name.
 pub(super) fn is_network_address(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     // Resolvers read 10.0.0.010 as octal and 10.7 as 10.0.0.7.

@@ -22,10 +22,10 @@ use crate::model::{Secret, is_host_name};
 /// The default port of `fence_kdump_send`.
 const KDUMP_PORT: u16 = 7410;
 
-/// The most levels of a host, and the most devices of a level. Each device is a process during a check.
+/// Maximum number of levels per host, and of devices per level. Each device needs a process during a check.
 const LIST_MAX: usize = 8;
 
-/// Given a key and the file that it names, returns the file's contents, or why it cannot.
+/// A callback that takes an option name and a file name, and returns the file's contents or an error message.
 pub(super) type ReadSecret<'a> = &'a mut dyn FnMut(&str, &str) -> Result<Secret, String>;
 
 /// The contents of a devices file.
@@ -75,9 +75,9 @@ type Options = BTreeMap<String, Secret>;
 
 struct Parser<'a> {
     read_secret: ReadSecret<'a>,
-    /// None for an invalid cluster, whose problems are not repeated for each host.
+    /// The Ceph clusters by name; None for an invalid one, whose problems are not repeated for each host.
     clusters: BTreeMap<String, Option<Arc<Cluster>>>,
-    /// None for an invalid template, whose problems are not repeated for each host.
+    /// The templates by name; None for an invalid one, whose problems are not repeated for each host.
     templates: BTreeMap<String, Option<Options>>,
     /// The host that is being read.
     host: Option<String>,

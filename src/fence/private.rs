@@ -10,13 +10,13 @@ use nix::unistd::{Group, Uid, User};
 /// The user and group of the packaged decider.
 pub(crate) const DECIDER: &str = "compute-ha-decider";
 
-/// The largest file that is read; 10,000 hosts need about 2 MB.
+/// Maximum file size; 10,000 hosts need about 2 MB.
 const BYTES_MAX: u64 = 16 << 20;
 
 /// A file's contents.
 pub(crate) struct Contents {
     pub(crate) text: String,
-    /// How other users have access to it, and the fix.
+    /// If other users have access to the file, a description of the problem and its fix.
     pub(crate) exposure: Option<String>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Contents> {
     }
     let mut bytes = Vec::new();
     file.take(BYTES_MAX).read_to_end(&mut bytes)?;
-    // The YAML parser takes NUL for the end of the file.
+    // The YAML parser treats NUL as the end of the file.
     let text = String::from_utf8(bytes)
         .ok()
         .filter(|text| !text.contains('\0'));

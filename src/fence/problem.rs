@@ -17,7 +17,7 @@ pub enum LoadError {
         /// The system's error.
         source: io::Error,
     },
-    /// Its permissions or contents are wrong.
+    /// The file's permissions or contents are invalid.
     #[error("{}: {}", path.display(), summary(problems))]
     Invalid {
         /// The file.
@@ -32,9 +32,9 @@ pub enum LoadError {
 pub struct Problem {
     /// The line, from 1.
     pub line: Option<usize>,
-    /// The host whose entry contains it.
+    /// The host whose entry contains the mistake.
     pub host: Option<String>,
-    /// What is wrong.
+    /// The description of the mistake.
     pub message: String,
 }
 
@@ -67,7 +67,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The most problems in one error message; the rest are counted.
+/// Maximum number of problems listed in one error message; the rest are counted.
 const SHOWN_MAX: usize = 50;
 
 fn summary(problems: &[Problem]) -> String {

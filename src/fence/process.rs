@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::clock;
 
-/// The most output per stream, by default. A program that writes more is killed.
+/// The default maximum output per stream. A program that writes more is killed.
 const OUTPUT_BYTES_MAX: u64 = 256 << 10;
 
 /// Searched after `PATH`, which often lacks the `sbin` directories.
@@ -54,7 +54,7 @@ impl Deadline {
     }
 }
 
-/// What to run. It has no `Debug`, because the input and environment hold secrets.
+/// A program with its arguments and input. It has no `Debug`, because the input and environment hold secrets.
 #[derive(Default)]
 pub(super) struct Invocation<'a> {
     pub(super) program: &'a str,
@@ -67,18 +67,18 @@ pub(super) struct Invocation<'a> {
 
 /// What a program returned.
 pub(super) struct Output {
-    /// None if a signal ended it.
+    /// The exit code; None if a signal killed the program.
     pub(super) code: Option<i32>,
     pub(super) stdout: String,
     pub(super) stderr: String,
 }
 
-/// Why a program returned nothing.
+/// Why running a program failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunError {
     #[error("not installed")]
     NotInstalled,
-    /// It received no input.
+    /// The program could not be started, and so received no input.
     #[error("failed to start: {0}")]
     NotStarted(io::Error),
     #[error("timed out after {} s", .0.as_secs_f64())]
@@ -152,11 +152,11 @@ async fn exchange(
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let status = async {
         if let Some(mut stdin) = stdin {
-            // A program that exits without reading explains itself in its output.
+            // Ignore write errors: a program that exits without reading reports the cause in its output.
             let _ = stdin.write_all(invocation.input.as_bytes()).await;
         }
         let status = child.wait().await;
-        // Processes that it left behind would keep the pipes open.
+        // Kill leftover child processes, which would keep the pipes open.
         drop(group);
         status
     };
@@ -189,7 +189,8 @@ async fn read(stream: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> io::Res
 /// Kills a process group when dropped.
 struct Group {
     id: Pid,
-    /// As an unreaped member, it also keeps the group's ID from being reused.
+    /// The shell that kills the group if the daemon dies. As an unreaped member, it also keeps the group's ID from
+    /// being reused.
     _watcher: Child,
 }
 
@@ -218,6 +219,6 @@ impl Drop for Group {
 }
 
 fn kill_group(id: Pid) {
-    // It fails only if nothing is left to kill.
+    // `killpg` fails only if no process is left to kill.
     let _ = killpg(id, Signal::SIGKILL);
 }

@@ -13,10 +13,10 @@ use super::process::{self, Deadline, Invocation};
 use crate::log::Chain;
 use crate::model::{hyphenated, is_placeholder};
 
-/// The largest Redfish document that is read; a system has about 10 kB.
+/// Maximum size of a Redfish document; a system resource has about 10 kB.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// The most redirects that are followed, all within the BMC.
+/// Maximum number of redirects to follow, all within the BMC.
 const REDIRECTS_MAX: usize = 3;
 
 /// Why a Redfish request failed.
@@ -34,7 +34,7 @@ impl From<String> for RedfishError {
     }
 }
 
-/// Describes a Redfish service's refusal of the login, which `fence_redfish` answers with a traceback.
+/// Describes a login that a Redfish service refused, for which `fence_redfish` only prints a traceback.
 pub(super) async fn refusal(device: &Device, deadline: Deadline) -> Option<String> {
     if !device.is_redfish() {
         return None;
@@ -143,7 +143,7 @@ async fn default_system(client: &Client, device: &Device) -> Result<String, Redf
 
 /// A client that trusts what `fence_redfish` trusts.
 fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
-    // It fails only if a provider is installed already.
+    // This fails only if a crypto provider is already installed.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let redirects = Policy::custom(|attempt| {
         let origin = attempt.previous().first().map(reqwest::Url::origin);
@@ -162,7 +162,7 @@ fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + 
 }
 
 async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, RedfishError> {
-    // Anything else would change the URL's host, which receives the password.
+    // A link that is not a path could change the URL's host, which receives the password.
     if !path.starts_with('/') {
         return Err("the service returned a link that is not a path"
             .to_owned()

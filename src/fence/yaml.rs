@@ -11,13 +11,13 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError, StrInpu
 
 use super::problem::Problem;
 
-/// The deepest nesting that is read. The format needs six levels.
+/// Maximum nesting depth. The format needs six levels.
 const DEPTH_MAX: usize = 16;
 
-/// The largest document in bytes once aliases are expanded; 10,000 hosts need about 10 MB.
+/// Maximum document size in bytes after alias expansion; 10,000 hosts need about 10 MB.
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 
-/// What a node counts towards that limit, besides its text.
+/// The overhead per node that counts towards `EXPANDED_BYTES_MAX`, besides its text.
 const NODE_BYTES: usize = 32;
 
 /// A value and its line.
@@ -27,14 +27,14 @@ pub(super) struct Node {
     pub(super) value: Value,
 }
 
-/// Has no `Debug`, because any text may be a password.
+/// A YAML value. It has no `Debug`, because any text may be a password.
 #[derive(Clone)]
 pub(super) enum Value {
-    /// Nothing was written.
+    /// An empty value or `~`.
     Empty,
     Text(Rc<str>),
     List(Rc<[Node]>),
-    /// In the file's order, with duplicate keys.
+    /// A mapping in the file's order, including duplicate keys.
     Map(Rc<[Entry]>),
 }
 
@@ -174,7 +174,7 @@ fn merged_entries(node: &Node) -> Result<Vec<Entry>, Problem> {
 }
 
 fn syntax_problem(error: &ScanError) -> Problem {
-    // One of the parser's messages continues with a character of the file.
+    // One of the parser's messages quotes a character of the file, which may be part of a secret.
     let info = error.info();
     let reason = info.split(": `").next().unwrap_or_default();
     let column = error.marker().col() + 1;

@@ -56,7 +56,7 @@ impl Channel {
         }
     }
 
-    /// Its name in logs and in the database, which is not secret.
+    /// Returns the channel's name for logs and the database. It contains no secret.
     pub(crate) fn name(&self) -> String {
         match &self.target {
             Target::Mail(_, recipient) => format!("mail:{recipient}"),

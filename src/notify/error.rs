@@ -13,7 +13,7 @@ use crate::status::text::printable;
 #[error("{message}")]
 pub(crate) struct SendError {
     message: String,
-    /// The server has refused this notification for good.
+    /// Whether the server has permanently rejected this notification.
     pub(crate) is_permanent: bool,
 }
 

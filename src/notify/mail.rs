@@ -21,10 +21,10 @@ use crate::config::{NotifySettings as Options, Problem, SmtpTls, host_in, is_dns
 use crate::log::Chain;
 use crate::model::Secret;
 
-/// The most recipients, each of which has its own task and connection. More are a configuration error.
+/// Maximum number of recipients, each of which has its own task and connection. More are a configuration error.
 const RECIPIENTS_MAX: usize = 20;
 
-/// The longest address. With its prefix, it must fit the name of a published document.
+/// Maximum length of a mail address. With its prefix, it must fit the name of a published document.
 const ADDRESS_BYTES_MAX: usize = 250;
 
 /// How long the server has to answer `QUIT`.
@@ -38,7 +38,8 @@ pub(super) struct Relay {
     login: Option<Credentials>,
     hello: ClientId,
     from: Address,
-    /// A little less than an attempt may take, so that the cause can be named.
+    /// The timeout for the server's greeting. It is slightly shorter than the attempt's timeout, so that the error can
+    /// name the cause.
     greeting_limit: Duration,
 }
 
@@ -109,7 +110,8 @@ impl Relay {
         Ok(())
     }
 
-    /// A failure here is never permanent: it would hit every later notification too, and can be repaired.
+    /// Connects and logs in. A failure here never counts as permanent: it would affect every later notification too,
+    /// and can be repaired.
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
         let refused = |why: String| {
             let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);
@@ -158,7 +160,7 @@ impl Relay {
     }
 }
 
-/// The server's text is left out, because it may repeat the credentials.
+/// Describes a failed login. The server's text is omitted, because it may repeat the credentials.
 fn login_failure(error: &smtp::Error) -> SendError {
     let why = match error.status() {
         Some(code) => format!("the server answered {code}"),

@@ -1,7 +1,7 @@
 //! Verifies an SMTP server by the same rules as an HTTPS server.
 //!
-//! lettre takes no verifier. So it checks only that the server holds its certificate's key, and the certificate is
-//! verified after the handshake, before any credential or mail is sent.
+//! lettre accepts no custom verifier. So it checks only that the server holds its certificate's key, and the
+//! certificate is verified after the handshake, before any credential or mail is sent.
 
 use std::error::Error;
 use std::io;
@@ -40,7 +40,7 @@ impl MailTls {
         })
     }
 
-    /// A connection with these is not to be used before [`MailTls::verify`].
+    /// Returns TLS parameters that skip certificate checks. The connection must not be used before [`MailTls::verify`].
     pub(super) fn parameters(&self) -> TlsParameters {
         self.parameters.clone()
     }

@@ -10,10 +10,11 @@ use crate::decider::{Mode, Verdict};
 use crate::model::{UtcTime, as_text};
 use crate::status::text::harmless;
 
-/// The most characters of a name that are shown. Longer text is cut and ends in an ellipsis.
+/// Maximum displayed length of a name, in characters. Longer text is truncated with an ellipsis.
 const NAME_CHARS_MAX: usize = 100;
 
-/// The same for a journal message, which can list five instance names of 255 characters before its advice.
+/// Maximum displayed length of a journal message, which can list five instance names of 255 characters before its
+/// advice.
 const MESSAGE_CHARS_MAX: usize = 2000;
 
 /// What happened to an incident, or to the decider's ability to act.
@@ -36,12 +37,12 @@ pub(crate) struct Event {
     #[serde(serialize_with = "as_text")]
     pub(crate) at: UtcTime,
     pub(crate) kind: Kind,
-    /// 0, with an empty host, for an event about the decider.
+    /// The incident ID; 0, with an empty host, for an event about the decider itself.
     pub(crate) incident: u64,
     pub(crate) host: String,
     pub(crate) message: String,
     pub(crate) mode: Mode,
-    /// This and the next two are None if the incident's record is gone or unreadable.
+    /// `cluster`, `verdict` and `state` are None if the incident's record is deleted or unreadable.
     pub(crate) cluster: Option<String>,
     pub(crate) verdict: Option<Verdict>,
     pub(crate) state: Option<&'static str>,
@@ -51,7 +52,7 @@ pub(crate) struct Event {
 /// The command for a decision that is still pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Remedy {
-    /// When to run it.
+    /// When to run the command.
     pub(crate) condition: &'static str,
     pub(crate) command: String,
 }
@@ -59,19 +60,19 @@ pub(crate) struct Remedy {
 /// One mail or webhook request.
 #[derive(Debug, Clone)]
 pub(crate) struct Notification {
-    /// The same in every attempt.
+    /// The notification ID, which is the same in every attempt.
     pub(crate) id: String,
     /// The sender's host name.
     pub(crate) decider: String,
-    /// In journal order. A test has none.
+    /// The events in journal order; empty for a test notification.
     pub(crate) events: Vec<Event>,
 }
 
 impl Notification {
-    /// None without events.
+    /// Creates a notification, or returns None if there are no events.
     pub(crate) fn new(decider: &str, events: Vec<Event>) -> Option<Self> {
         let (first, last) = events.first().zip(events.last())?;
-        // The time keeps IDs apart between clouds, and after a database is restored.
+        // The timestamp keeps IDs unique across clouds, and after a database is restored.
         let id = format!("{}-{}-{}", first.at.unix_micros(), first.id, last.id);
         let decider = decider.to_owned();
         Some(Notification {

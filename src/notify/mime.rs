@@ -12,10 +12,10 @@ use crate::model::UtcTime;
 /// The longest line that SMTP allows. A body with a longer one is encoded.
 const LINE_BYTES_MAX: usize = 998;
 
-/// The bytes that give a base64 line of 76 characters.
+/// The number of input bytes per base64 line of 76 characters.
 const BODY_CHUNK_BYTES: usize = 57;
 
-/// The bytes that keep a line with `Subject: ` and one encoded word within 76 characters.
+/// The number of input bytes per encoded word, so that a line with `Subject: ` stays within 76 characters.
 const WORD_CHUNK_BYTES: usize = 39;
 
 pub(super) fn encode(

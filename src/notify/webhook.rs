@@ -13,13 +13,13 @@ use crate::log::Chain;
 use crate::model::Secret;
 use crate::openstack::{TlsFiles, http, tls};
 
-/// How much of a refusal is read.
+/// Maximum number of bytes read from an error response.
 const REFUSAL_BYTES_MAX: usize = 16 << 10;
 
-/// How much of it is quoted.
+/// Maximum number of characters quoted from an error response.
 const QUOTED_CHARS_MAX: usize = 200;
 
-/// Shorter parts of the URL are words, such as `hooks`, and no secrets.
+/// Minimum length of a URL part that is redacted. Shorter parts are ordinary words, such as `hooks`.
 const SECRET_CHARS_MIN: usize = 6;
 
 pub(super) struct Webhook {
@@ -69,7 +69,7 @@ impl Webhook {
         Err(SendError::new(&message, is_permanent(status)))
     }
 
-    /// The server's explanation, without anything that it repeats of the URL. An HTML page explains nothing.
+    /// Extracts the server's error message, with any parts of the URL redacted. An HTML page yields None.
     fn reason(&self, body: &[u8]) -> Option<String> {
         let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
         let places = ["/error/message", "/message", "/error"];

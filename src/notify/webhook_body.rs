@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::message::Notification;
 
-/// The size at which the text takes no further events, and counts them instead. Chat servers cut or refuse long messages.
+/// Maximum size of the text; further events are only counted. Chat servers truncate or refuse long messages.
 const TEXT_BYTES_MAX: usize = 3500;
 
 pub(super) fn body(url: &Url, notification: &Notification) -> Value {
@@ -68,7 +68,7 @@ fn paragraphs(notification: &Notification, escape: fn(&str) -> String) -> Vec<St
     shown
 }
 
-/// Disarms Slack's `<!channel>` and `<URL|label>`, other servers' `@all`, and Markdown's `[label](URL)`.
+/// Escapes Slack's `<!channel>` and `<URL|label>`, other servers' `@all`, and Markdown's `[label](URL)`.
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
@@ -77,7 +77,7 @@ fn escape(text: &str) -> String {
         .replace("](", "] (")
 }
 
-/// Disarms `<users/all>` and `<URL|label>`. Google Chat has no entities.
+/// Escapes `<users/all>` and `<URL|label>` with full-width brackets, because Google Chat has no HTML entities.
 fn escape_for_google(text: &str) -> String {
     text.replace('<', "\u{ff1c}").replace('>', "\u{ff1e}")
 }

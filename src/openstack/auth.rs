@@ -131,7 +131,7 @@ pub(super) fn project(token: &Value) -> Option<Project> {
     })
 }
 
-/// How long to use a token. Both times are Keystone's, so our clock may differ from its.
+/// Returns how long to use a token. Both timestamps come from Keystone, so local clock skew does not matter.
 pub(super) fn usable_for(token: &Value) -> Duration {
     let time = |path| UtcTime::parse(token.pointer(path)?.as_str()?).ok();
     let times = time("/token/expires_at").zip(time("/token/issued_at"));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// How many endpoints an error lists.
+/// Maximum number of endpoints listed in an error.
 const LISTED_MAX: usize = 12;
 
 /// Which endpoint to use.
@@ -18,7 +18,7 @@ pub(crate) struct Endpoint {
     pub(crate) version: &'static str,
     pub(crate) interface: String,
     pub(crate) region: Option<String>,
-    /// Used instead of the catalog.
+    /// A configured URL that overrides the catalog.
     pub(crate) url: Option<String>,
     /// The option that sets `url`, for errors.
     pub(crate) url_option: &'static str,

@@ -34,7 +34,7 @@ pub(crate) struct Call<'a> {
     pub(crate) path: &'a [&'a str],
     pub(crate) query: &'a [(&'a str, &'a str)],
     pub(crate) body: Option<&'a Value>,
-    /// Replaces the client's.
+    /// Overrides the client's default microversion.
     pub(crate) microversion: Option<&'static str>,
 }
 
@@ -42,13 +42,13 @@ pub(crate) struct Call<'a> {
 pub(crate) struct Client {
     settings: Settings,
     timeout: Duration,
-    /// Sent with every call.
+    /// The headers sent with every call.
     headers: HeaderMap,
-    /// Locked during a login, so that concurrent calls share one.
+    /// The current session. It is locked during a login, so that concurrent calls share one login.
     session: Mutex<Option<Arc<Session>>>,
 }
 
-/// The result of a login. TLS files and the catalog are read again with each.
+/// The result of a login. Each login rereads the TLS files and the catalog.
 struct Session {
     keystone: Api,
     service: Api,
@@ -91,7 +91,7 @@ impl<'a> Call<'a> {
 }
 
 impl Client {
-    /// Does no I/O.
+    /// Creates a client without doing any I/O.
     pub(crate) fn new(settings: Settings, timeout: Duration) -> Self {
         Client {
             settings,
@@ -108,7 +108,7 @@ impl Client {
         self
     }
 
-    /// The same client with a session of its own.
+    /// Returns a copy of the client with its own session.
     #[cfg(feature = "decider")]
     pub(super) fn detached(&self) -> Self {
         Client {
@@ -131,7 +131,7 @@ impl Client {
         Client::new(settings, self.timeout)
     }
 
-    /// When an operation that starts now has to end, however many requests it makes.
+    /// Returns the deadline for an operation that starts now, however many requests it makes.
     pub(crate) fn deadline(&self) -> Instant {
         clock::now() + self.timeout
     }
@@ -238,7 +238,8 @@ impl Client {
             tls,
         } = &self.settings;
         let started_at = clock::now();
-        // Shorter than what a login leaves, so that an unreachable server is known not to have got the request.
+        // The connect timeout is shorter than the time left after a login, so that a request to an unreachable server
+        // is known not to have been sent.
         let connect_timeout = self.timeout / 3;
         let root = with_version(parse_url(auth_url, "auth_url")?, "v3");
         let keystone = Api::open(root, tls, connect_timeout).await?;
@@ -270,7 +271,7 @@ impl Client {
     }
 }
 
-/// Omits the response's body, which might repeat the secret.
+/// Converts a login failure. The response body is omitted, because it might repeat the secret.
 fn login_error(error: Error) -> Error {
     let Error::Status { url, status, .. } = error else {
         return Error::Login(error.into());

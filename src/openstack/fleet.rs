@@ -17,10 +17,11 @@ use crate::decider::{Failure, Migration};
 /// Instances per page: Nova's default maximum, and what is tried after such a page was too large or too slow.
 const PAGE_SIZES: [&str; 2] = ["1000", "100"];
 
-/// The most pages of instances. A longer listing fails.
+/// Maximum number of pages of instances. A longer listing fails.
 const PAGES_MAX: usize = 2000;
 
-/// For how many instances with an open migration the later ones are read. Any further one counts as migrating.
+/// Maximum number of instances with an open migration whose migration history is read. Any further instance counts as
+/// migrating.
 const HISTORIES_MAX: usize = 100;
 
 /// The statuses of an open migration. Nova filters by one at a time, and its whole history would be long.
@@ -37,7 +38,8 @@ const OPEN_STATUSES: [&str; 10] = [
     "reverting",
 ];
 
-/// Most of a page is not needed, and skipping it is several times faster than building a `Value`.
+/// One page of instances. Most fields are not needed, and skipping them is several times faster than building a
+/// `Value`.
 #[derive(Deserialize)]
 struct Page {
     servers: Vec<ServerFields>,
@@ -48,7 +50,8 @@ struct Page {
 impl Nova {
     /// Lists all services, instances and open migrations, and the free capacity. Each request has the timeout.
     ///
-    /// It logs in separately, so that it shares nothing with a failover. Placement's errors only lose the capacity.
+    /// It logs in separately, so that it shares nothing with a failover. A Placement error only makes the capacity
+    /// unknown.
     pub async fn cloud(&self) -> Result<Cloud, Failure> {
         let nova = self.detached();
         let services = nova.services().await?;
@@ -113,7 +116,7 @@ impl Nova {
     }
 }
 
-/// A load balancer reports its own timeout as a 5xx.
+/// Whether a smaller page might succeed. A load balancer reports its own timeout as a 5xx.
 fn may_be_too_large(error: &Error) -> bool {
     matches!(error, Error::NoResponse { .. })
         || error.status().is_some_and(|it| it.is_server_error())

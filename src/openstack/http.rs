@@ -22,7 +22,7 @@ const BODY_BYTES_MAX: usize = 16 << 20;
 /// A 2xx response.
 pub(super) struct Response<Body = Value> {
     pub(super) headers: HeaderMap,
-    /// As a `Value`, it is null unless it is JSON.
+    /// The body. A `Value` is null unless the body is JSON.
     pub(super) body: Body,
 }
 
@@ -159,7 +159,7 @@ impl Api {
     }
 }
 
-/// Null unless the body is JSON.
+/// Parses a body as JSON; returns null if it is not JSON.
 pub(super) fn to_json(body: &[u8]) -> Value {
     serde_json::from_slice(body).unwrap_or_default()
 }

@@ -14,13 +14,13 @@ use super::records;
 use crate::clock;
 use crate::decider::{Failure, FailureKind, MARK_KEY, MarkSource, Server};
 
-/// How old the marks that a failover uses may be.
+/// Maximum age of the cached marks that a failover uses.
 const AGE_MAX: Duration = Duration::from_secs(600);
 
-/// How soon a read that an outage has failed is repeated.
+/// The retry interval after a read failed because of an outage.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// The longest that a failover waits for them.
+/// Maximum time that a failover waits for the marks.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Glance's default maximum. Further marked images are reported as unread.
@@ -54,7 +54,8 @@ impl Marks {
                     let values = values.get(&key).into_iter().flatten();
                     server.marks.extend(values.map(|it| (source, it.clone())));
                 }
-                // A credential without the right never reads them, which the coverage report shows.
+                // A refusal does not count: a credential without the right can never read the marks, and the coverage
+                // report shows that.
                 None => {
                     server.has_unread_marks |= self
                         .failures
@@ -78,7 +79,7 @@ impl MarkCache {
         }
     }
 
-    /// A source that cannot be read keeps its earlier values.
+    /// Reads the marks and updates the cache. A source that cannot be read keeps its earlier values.
     pub(super) async fn read(&self, client: &Client, deadline: Instant) -> Arc<Marks> {
         let (aggregates, images) =
             tokio::join!(of_aggregates(client, deadline), of_images(client, deadline));

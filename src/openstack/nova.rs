@@ -29,10 +29,10 @@ const EVENT_DETAILS_MICROVERSION: &str = "compute 2.84";
 /// Instances per page. Each can carry 64 kB of user data and as much metadata.
 const SERVERS_PER_PAGE: &str = "100";
 
-/// The most pages of one listing. A longer one fails.
+/// Maximum number of pages in one listing. A longer listing fails.
 const PAGES_MAX: usize = 200;
 
-/// The most concurrent requests of one inventory. Further ones wait.
+/// Maximum number of concurrent requests for one inventory. Further requests wait.
 const CONCURRENT_REQUESTS_MAX: usize = 4;
 
 /// The longest `disabled_reason` that Nova accepts. A longer one is truncated.
@@ -67,12 +67,12 @@ impl Nova {
         })
     }
 
-    /// What the file contains that has no effect.
+    /// Returns warnings about the file's settings that have no effect.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// The same with a login of its own.
+    /// Returns a copy of the client with its own Keystone session.
     pub fn detached(&self) -> Nova {
         Nova {
             client: self.client.detached(),
@@ -82,7 +82,7 @@ impl Nova {
         }
     }
 
-    /// When a listing that asks every cell has to end.
+    /// Returns the deadline for a listing that queries every cell.
     pub(super) fn listing_deadline(&self) -> Instant {
         self.client.deadline() + self.cell_wait()
     }
@@ -117,8 +117,8 @@ impl Nova {
     /// Reads the host's instances and migrations, the further `instances` wherever they are, and the newest
     /// evacuation of each `traced` instance.
     ///
-    /// An instance that seems to have no task despite an open migration is read again, so that it is not older than
-    /// that migration. All others are. Actions are read last.
+    /// An instance that seems to have no task despite an open migration is read again, so that its record is not older
+    /// than the migration's. All other instance records predate the migrations. Actions are read last.
     pub async fn inventory(
         &self,
         host: &str,
@@ -156,7 +156,7 @@ impl Nova {
 
     /// Stops scheduling to a service.
     ///
-    /// If the host is dead but still counts as up, Nova applies the change and then blocks until our timeout.
+    /// If the host is dead but still counts as up, Nova applies the change and then blocks until the client's timeout.
     pub async fn disable(&self, service: &str, reason: &str) -> Result<(), Failure> {
         let reason = format!("{:.REASON_CHARS_MAX$}", harmless(reason));
         let change = json!({"status": "disabled", "disabled_reason": reason});
@@ -229,7 +229,7 @@ impl Nova {
             .await
     }
 
-    /// Those that have not been deleted, by ID.
+    /// Reads these instances, omitting deleted ones, and returns them with their IDs.
     async fn servers(
         &self,
         ids: BTreeSet<&String>,
@@ -240,7 +240,7 @@ impl Nova {
         Ok(found.map(|server| (server.id.clone(), server)).collect())
     }
 
-    /// None if the instance was deleted.
+    /// Reads one instance; returns None if it was deleted.
     pub(super) async fn server(
         &self,
         id: &str,
@@ -258,7 +258,7 @@ impl Nova {
         let path = ["servers", &server.id, "os-instance-actions"];
         let actions = self.list(&path, &[], "instanceActions", records::action, deadline);
         let actions = match actions.await {
-            // The coverage report names the missing right. It must not hide the instances.
+            // A missing right to read actions must not fail the whole inventory. The coverage report names that right.
             Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
             actions => actions?,
         };
@@ -272,7 +272,7 @@ impl Nova {
         if let Some(request) = newest.and_then(|it| it.failed_request.clone()) {
             let path = ["servers", &server.id, "os-instance-actions", &request];
             let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
-            // An older Nova or a narrower policy loses only the message.
+            // With an older Nova or a narrower policy, only the error message is missing.
             let details = self.client.call(&call, deadline).await.unwrap_or_default();
             let error = records::action_error(&details, &request, server.fault.as_deref());
             server.evacuation_error = Some(error);
@@ -318,7 +318,7 @@ pub(super) fn is_not_found(error: &Error) -> bool {
     matches!(error, Error::Status { status: StatusCode::NOT_FOUND, body, .. } if body.get("itemNotFound").is_some())
 }
 
-/// Loose, but enough to keep an ID from naming another route.
+/// A loose UUID check, sufficient to keep an ID from selecting another API route.
 fn is_uuid(id: &str) -> bool {
     !id.is_empty() && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
 }

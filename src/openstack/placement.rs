@@ -25,7 +25,7 @@ struct Provider {
 
 #[derive(Deserialize)]
 struct Candidates {
-    /// By provider UUID.
+    /// The summaries by provider UUID.
     provider_summaries: BTreeMap<String, ProviderSummary>,
 }
 
@@ -47,7 +47,8 @@ pub(super) async fn free(nova: &Client) -> Result<BTreeMap<String, Resources>, F
         .for_service("placement", "")
         .with_microversion(MICROVERSION);
     let providers: Providers = get(&client, "resource_providers", &[]).await?;
-    // Inventories and usages take a request per provider. This answer has both, for all with any memory left.
+    // Inventories and usages would take one request per provider. This query returns both, for all providers with free
+    // memory.
     let query = [("resources", "MEMORY_MB:1")];
     let candidates: Candidates = get(&client, "allocation_candidates", &query).await?;
     let entry = |provider: Provider| {

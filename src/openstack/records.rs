@@ -55,7 +55,7 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
 pub(super) struct ServerFields {
     id: String,
     name: Option<String>,
-    /// None if Nova hides it.
+    /// The instance's host. The outer None means that Nova hides the attribute.
     #[serde(rename = "OS-EXT-SRV-ATTR:host", default, deserialize_with = "present")]
     host: Option<Option<String>>,
     #[serde(rename = "OS-EXT-STS:vm_state")]
@@ -72,13 +72,13 @@ pub(super) struct ServerFields {
     image: Option<Image>,
     #[serde(rename = "os-extended-volumes:volumes_attached", default)]
     volumes: Vec<Reference>,
-    /// By network.
+    /// The instance's addresses by network.
     #[serde(default)]
     addresses: BTreeMap<String, IgnoredAny>,
     fault: Option<Fault>,
 }
 
-/// Empty if the instance has lost its flavor.
+/// An instance's flavor; empty if Nova no longer has it.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Flavor {
@@ -87,7 +87,7 @@ pub(super) struct Flavor {
     extra_specs: Option<Value>,
 }
 
-/// An empty string for an instance that boots from a volume.
+/// An instance's image. Nova sends an empty string for an instance that boots from a volume.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Image {
@@ -221,7 +221,7 @@ pub(super) struct InstanceAction {
     pub(super) started_at: UtcTime,
     /// False for an action of Nova's own periodic tasks.
     pub(super) has_user: bool,
-    /// The ID of its request, if one of its steps has failed.
+    /// The action's request ID, if one of its steps has failed.
     pub(super) failed_request: Option<String>,
 }
 
@@ -266,7 +266,7 @@ pub(super) fn action_error(details: &Value, request: &str, fault: Option<&str>) 
     )
 }
 
-/// A server group, once for each member.
+/// Converts a server group into one entry per member.
 pub(super) fn memberships(value: &Value) -> Result<Vec<(String, Group)>, RecordError> {
     #[derive(Deserialize)]
     struct Fields {

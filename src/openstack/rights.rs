@@ -18,7 +18,7 @@ use super::records;
 use crate::clock;
 use crate::decider::{Access, Failure, Group, Preflight, Right, Sample, Samples};
 
-/// The longest that the whole check takes, so that one hung service does not delay instances that do not need it.
+/// The timeout of the whole check, so that one hung service does not delay instances that do not need it.
 const DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// The last version with Nova's proxies to Cinder and Glance.
@@ -47,10 +47,10 @@ impl Nova {
         }
     }
 
-    /// One success proves a right, since a failure may be the instance's own. Keys have access lists of their own, so
-    /// for them one refusal disproves it.
+    /// Tests a right on the samples. One success proves the right, since a failure may be specific to an instance. Keys
+    /// have their own access lists, so for keys one refusal disproves it.
     async fn test_all(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
-        // What is allowed in the decider's own project says nothing about the others.
+        // A right in the decider's own project implies nothing about other projects.
         let own = self.client.project(deadline).await.ok().flatten();
         let is_foreign = |it: &&Sample| own.as_ref().is_none_or(|own| own.id != it.project);
         let has_foreign = samples.iter().any(|it| is_foreign(&it));
@@ -196,14 +196,14 @@ async fn test_key(barbican: &Client, key: &str, deadline: Instant) -> Access {
     let (metadata, payload) = (["secrets", key], ["secrets", key, "payload"]);
     let result = match barbican.call(&Call::get(&metadata, &[]), deadline).await {
         Ok(_) => barbican.call(&Call::get(&payload, &[]), deadline).await,
-        // Its owner may have deleted it.
+        // The key's owner may have deleted it.
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return unverified(error),
         failed => failed,
     };
     rejection(result, StatusCode::NOT_ACCEPTABLE)
 }
 
-/// Interprets the answer to a request that an authorized user gets `expected` for.
+/// Interprets the response to a request that fails with status `expected` if the user is authorized.
 fn rejection(result: Result<Value, Error>, expected: StatusCode) -> Access {
     match result {
         Err(error) if error.status() == Some(expected) => Access::Granted,

@@ -14,7 +14,7 @@ use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::error::{Cause, Error};
 use super::trust::Trust;
 
-/// How much of a PEM file is read. A system's whole CA bundle has a quarter of this.
+/// Maximum number of bytes read from a PEM file. A system's whole CA bundle has a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const SYSTEM_CAS: &str = "the system's CA certificates";
@@ -22,7 +22,7 @@ const SYSTEM_CAS: &str = "the system's CA certificates";
 /// The PEM files for HTTPS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TlsFiles {
-    /// Replaces the system's CAs.
+    /// The CA file, which replaces the system's CAs.
     pub(crate) ca: Option<PathBuf>,
     /// The client certificate and its key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,

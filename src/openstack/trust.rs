@@ -17,23 +17,24 @@ use rustls_connector::webpki;
 /// The DER encoding of the object identifier of a common name.
 const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
 
-/// The usual verification, and what OpenSSL allows beyond it for a certificate that is itself among the trusted ones:
-/// it may be marked as a CA, and have its name only in its subject. Its dates and its name are still checked.
+/// Standard WebPKI verification, plus what OpenSSL allows for a server certificate that is itself trusted: it may have
+/// the CA flag, and have its name only in its subject. Its dates and its name are still checked.
 #[derive(Debug)]
 pub(crate) struct Trust {
-    usual: Arc<WebPkiServerVerifier>,
+    webpki_verifier: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
 }
 
 impl Trust {
-    /// None if no certificate is valid.
+    /// Creates a verifier, or returns None if no certificate is valid.
     pub(super) fn new(trusted: Vec<CertificateDer<'static>>) -> Option<Trust> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let provider = Arc::new(ring::default_provider());
-        let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+        let webpki_verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         Some(Trust {
-            usual: usual.build().ok()?,
+            webpki_verifier: webpki_verifier.build().ok()?,
             trusted,
         })
     }
@@ -48,17 +49,21 @@ impl ServerCertVerifier for Trust {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let usual = &self.usual;
-        let result = usual.verify_server_cert(certificate, intermediates, name, ocsp_response, now);
+        let webpki_verifier = &self.webpki_verifier;
+        let result = webpki_verifier.verify_server_cert(
+            certificate,
+            intermediates,
+            name,
+            ocsp_response,
+            now,
+        );
         let is_trusted = self.trusted.iter().any(|it| it == certificate);
-        // The dates are checked before the CA mark, and the name after it.
+        // webpki checks the dates before the CA flag, and the name after it.
         let result = match result {
-            Err(error) if is_about_the_ca_mark(&error) && is_trusted => {
+            Err(error) if is_ca_flag_error(&error) && is_trusted => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
             }
-            Err(error) if is_about_the_ca_mark(&error) => {
-                Err(CertificateError::UnknownIssuer.into())
-            }
+            Err(error) if is_ca_flag_error(&error) => Err(CertificateError::UnknownIssuer.into()),
             result => result.map(drop),
         };
         match result {
@@ -77,7 +82,7 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual
+        self.webpki_verifier
             .verify_tls12_signature(message, certificate, signature)
     }
 
@@ -87,16 +92,16 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual
+        self.webpki_verifier
             .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
+        self.webpki_verifier.supported_verify_schemes()
     }
 }
 
-fn is_about_the_ca_mark(error: &Error) -> bool {
+fn is_ca_flag_error(error: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(other)) = error else {
         return false;
     };

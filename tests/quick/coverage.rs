@@ -1,4 +1,4 @@
-//! The coverage report: one planted gap at a time in a healthy cloud of four hosts.
+//! Tests the coverage report by injecting one gap at a time into a healthy cloud of four hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ const SIZE: Resources = Resources {
     memory_mb: 4096,
 };
 
-/// Each host runs two instances, such as `a1` and `a2`. Gaps are planted in `a` and `a1`.
+/// A test cloud in which each host runs two instances, such as `a1` and `a2`. Gaps are injected into `a` and `a1`.
 struct Site {
     input: Input,
     stored: Stored,
@@ -276,7 +276,8 @@ impl Site {
         devices.levels.push("pdu".to_owned());
     }
 
-    /// Leaves room for this many instances on `b`, and none on `c` and `d`. That on `a` must not count.
+    /// Leaves capacity for this many instances on `b`, and none on `c` and `d`. The free capacity of `a` itself must
+    /// not count.
     fn leave_room(&mut self, instances: u64) {
         let room = |count| Resources {
             cpus: SIZE.cpus * count,
@@ -301,9 +302,9 @@ impl Site {
     }
 }
 
-fn report(plant: impl FnOnce(&mut Site)) -> Coverage {
+fn report(inject: impl FnOnce(&mut Site)) -> Coverage {
     let mut site = Site::healthy();
-    plant(&mut site);
+    inject(&mut site);
     site.input.state = State::restore(site.stored);
     let input = &mut site.input;
     for right in samples(&input.cloud, &input.guests, &input.policy).into_keys() {
@@ -334,10 +335,10 @@ fn outcome(coverage: &Coverage) -> (Protection, String) {
     (instance.protection, reasons)
 }
 
-type Plant = fn(&mut Site);
+type Inject = fn(&mut Site);
 
 #[rustfmt::skip]
-const GAPS: &[(Protection, &str, Plant)] = &[
+const GAPS: &[(Protection, &str, Inject)] = &[
     (Protected, ":", |_| {}),
     (Unprotected, "stop_file:", |site| site.input.facts.decider.is_stopped = true),
     (Unprotected, "no_agent:unknown_disk", |site| { site.input.facts.hosts.remove("a"); site.input.guests.clear(); }),
@@ -485,10 +486,10 @@ const GAPS: &[(Protection, &str, Plant)] = &[
 ];
 
 #[test]
-fn each_gap_has_its_reason_and_effect() {
+fn each_coverage_gap_reports_its_reason_and_protection() {
     let mut wrong = Vec::new();
-    for (number, (protection, reasons, plant)) in GAPS.iter().enumerate() {
-        let found = outcome(&report(plant));
+    for (number, (protection, reasons, inject)) in GAPS.iter().enumerate() {
+        let found = outcome(&report(inject));
         if found != (*protection, (*reasons).to_owned()) {
             wrong.push(format!("{number}: {found:?}, not {protection} {reasons}"));
         }
@@ -542,7 +543,7 @@ fn a_gap_leaves_other_instances_and_hosts_protected() {
 }
 
 #[test]
-fn an_empty_host_is_no_gap_and_an_observer_has_no_row() {
+fn empty_host_has_no_findings_and_observer_has_no_row() {
     let coverage = report(|site| {
         site.input.cloud.workloads.drain(..2);
         let mut observer = healthy_host("ctl-1");
@@ -554,7 +555,7 @@ fn an_empty_host_is_no_gap_and_an_observer_has_no_row() {
 }
 
 #[test]
-fn observe_mode_is_stated_once_and_shows_what_auto_would_do() {
+fn observe_mode_warns_once_and_shows_what_auto_would_do() {
     let coverage = report(|site| site.input.policy.mode = Mode::Observe);
     assert_eq!(codes(&coverage.summary.findings), "observe_mode");
     assert_eq!(outcome(&coverage), (Protected, ":".to_owned()));
@@ -562,8 +563,8 @@ fn observe_mode_is_stated_once_and_shows_what_auto_would_do() {
 }
 
 #[test]
-fn missing_data_loses_only_its_own_check() {
-    let plants: [(&str, Plant); 10] = [
+fn missing_data_adds_a_warning_and_leaves_instances_protected() {
+    let cases: [(&str, Inject); 10] = [
         ("limited_rights", |site| site.deny(Right::Start)),
         ("unused_setting", |site| {
             site.input
@@ -609,8 +610,8 @@ fn missing_data_loses_only_its_own_check() {
             site.input.cloud.workloads[0].server.has_vtpm = None;
         }),
     ];
-    for (reason, plant) in plants {
-        let summary = report(plant).summary;
+    for (reason, inject) in cases {
+        let summary = report(inject).summary;
         assert_eq!(codes(&summary.findings), reason);
         assert_eq!(
             (summary.instances.protected, summary.instances.unprotected),
@@ -619,7 +620,7 @@ fn missing_data_loses_only_its_own_check() {
     }
 }
 
-/// A search of the host's lists for each instance would take minutes, and run into the test runner's timeout.
+/// Searching the host's lists for each instance would take minutes, and exceed the test runner's timeout.
 #[test]
 fn one_host_with_very_many_instances_takes_linear_time() {
     let ids = || (0..50_000).map(|number| format!("{number:036}"));

@@ -1,4 +1,4 @@
-//! Selects the journal entries that are sent, and records how far a channel has come.
+//! Selects the journal entries to send, and tracks each channel's position in the journal.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,16 +14,18 @@ use crate::storage::journal::Entry;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Cursor {
-    /// The last entry that was dealt with.
+    /// The ID of the last processed entry.
     pub(super) after: u64,
-    /// The last entry of the notification being sent. Retries end here too, so its ID and events stay the same.
+    /// The last entry of the notification being sent. Retries stop at the same entry, so the notification's ID and
+    /// events stay the same.
     pub(super) sending_through: Option<u64>,
     /// The incidents that opened in `observe` mode and are still within their grace period.
     pub(super) unannounced: BTreeSet<u64>,
 }
 
 impl Cursor {
-    /// Moves past an entry, and returns what to report it as. `mode` matters only for an entry that opens an incident.
+    /// Advances past an entry, and returns the kind of event to send, if any. `mode` matters only for an entry that
+    /// opens an incident.
     ///
     /// In `observe` mode nothing happens to a host that returns within the grace period, so its incident is not
     /// reported at all. Any other is reported as opened by the first entry that shows the grace period to be over.
@@ -50,7 +52,7 @@ impl Cursor {
             EventKind::Phase if code_of(entry) == Phase::Evacuated.as_str() => {
                 Some(Kind::Evacuated)
             }
-            // The last two follow a change of mode, or `confirm-off`.
+            // `Action` and `Phase` entries occur here after a change of mode or after `confirm-off`.
             EventKind::WouldFence | EventKind::Held | EventKind::Action | EventKind::Phase => {
                 self.unannounced.remove(&incident).then_some(Kind::Opened)
             }
@@ -59,13 +61,13 @@ impl Cursor {
     }
 }
 
-/// None for a kind that only a newer version knows.
+/// Parses the entry's kind. Returns None for a kind that only a newer version knows.
 pub(super) fn kind_of(entry: &Entry) -> Option<EventKind> {
     let mut kinds = EventKind::ALL.into_iter();
     kinds.find(|kind| kind.as_str() == entry.kind)
 }
 
-/// The phase or need with which an entry's message begins.
+/// Returns the phase or `NeedCode` prefix of an entry's message.
 pub(super) fn code_of(entry: &Entry) -> &str {
     entry.message.split(':').next().unwrap_or_default()
 }

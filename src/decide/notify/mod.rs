@@ -5,8 +5,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `cursor` | which entries are sent, and how far a channel has come |
-//! | `event` | what is said about an entry |
+//! | `cursor` | which entries are sent, and a channel's position |
+//! | `event` | the content of an entry's notification |
 //! | `queue` | reads of the journal, and writes of cursors |
 //! | `worker` | one channel's loop: batching, retries and metrics |
 //! | `trial` | `compute-ha test-notification` |
@@ -40,11 +40,11 @@ const LOAD_PAUSE: Duration = Duration::from_secs(1);
 /// Keeps the channels' tasks running while this decider is the leader.
 pub(super) struct Notifier {
     host: String,
-    /// A handle of its own, so that a step never waits for a channel's reads.
+    /// A separate journal handle, so that a step never waits for a channel's reads.
     reader: Arc<Journal>,
     /// The lease token and the settings with which the tasks were started.
     started: Option<(u64, Arc<Setup>)>,
-    /// Dropping it cancels the tasks.
+    /// The channel tasks. Dropping the set cancels them.
     tasks: JoinSet<()>,
 }
 
@@ -60,7 +60,7 @@ impl Notifier {
 
     /// Restarts the tasks for a new term or after a reload, and stops them when a term ends.
     ///
-    /// It must precede each step, so that a new channel misses none of that step's entries.
+    /// Call this before each step, so that a new channel misses none of that step's entries.
     pub(super) async fn follow(&mut self, leadership: &Leadership, setup: &Arc<Setup>) {
         let token = leadership.term.as_ref().map(|term| term.token);
         let is_current = |(old, with): &(u64, _)| Some(*old) == token && Arc::ptr_eq(with, setup);

@@ -14,10 +14,10 @@ use crate::storage::journal::{Entry, Journal, JournalError};
 /// The kind of the published documents that hold the cursors, which are named after their channels.
 const CURSORS: &str = "notification_cursor";
 
-/// The most events in one notification, about 150 kB. The rest go into the next.
+/// Maximum number of events in one notification, about 150 kB. The rest go into the next notification.
 const EVENTS_MAX: usize = 500;
 
-/// The entries per query.
+/// The number of journal entries read per query.
 const PAGE_ENTRIES: u32 = 1000;
 
 /// The journal, as the channels of one term and one configuration see it.
@@ -40,7 +40,7 @@ impl Queue {
         for channel in &self.setup.files.channels {
             let json = stored.remove(&channel.name());
             let cursor = json.and_then(|json| serde_json::from_value::<Cursor>(json).ok());
-            // A cursor is ahead only if the journal was emptied by hand.
+            // A cursor is ahead of the journal only if the journal was emptied manually.
             let cursor = cursor.filter(|it| it.sending_through.unwrap_or(it.after) <= newest);
             let cursor = cursor.unwrap_or_else(|| {
                 let cursor = Cursor {
@@ -101,7 +101,7 @@ impl Queue {
         Ok(Some(describe(entry, kind, incident.as_ref(), policy)))
     }
 
-    /// An unreadable record counts as missing, so that it cannot block the channel.
+    /// Loads the entry's incident. An unreadable record counts as missing, so that it cannot block the channel.
     async fn incident(&self, entry: &Entry) -> Result<Option<Incident>, JournalError> {
         let id = entry.incident.unwrap_or_default();
         match self.reader.incident(id).await {

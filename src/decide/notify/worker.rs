@@ -13,10 +13,10 @@ use crate::storage::journal::JournalError;
 /// How often an idle channel reads the journal.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
-/// The pause after the first failure. Each further one doubles it.
+/// The pause after the first failure. Each further failure doubles the pause.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
-/// The longest pause, which bounds the delay after a server has returned.
+/// The maximum backoff, which bounds the delivery delay after a server recovers.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 const DELIVERED: &str = "delivered";
@@ -34,7 +34,7 @@ metrics! {
         .last_label_is(|| Medium::ALL.map(Medium::as_str).into());
 }
 
-/// Starts the series at 0.
+/// Initializes the metric series to 0.
 pub(in crate::decide) fn begin() {
     for medium in Medium::ALL.map(Medium::as_str) {
         ATTEMPTS.begin(&[("channel", medium)]);
@@ -42,7 +42,7 @@ pub(in crate::decide) fn begin() {
     }
 }
 
-/// Why a round must be repeated.
+/// Why a delivery attempt must be retried.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub(super) struct Worker {
     cursor: Cursor,
     /// The cursor in the database, which lags while the database is unavailable.
     saved: Cursor,
-    /// The latest pause, while rounds fail.
+    /// The current backoff; None unless the latest attempt failed.
     backoff: Option<Duration>,
 }
 
@@ -135,7 +135,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether even its newest event is older than the retry period, by the database's clock.
+    /// Whether the notification's newest event is older than the retry period, by the database's clock.
     async fn has_expired(&self, notification: &Notification) -> bool {
         let period = self.queue.setup.notifications.notification_retry_period;
         let now = self.queue.reader.now().await.ok();

@@ -1,4 +1,4 @@
-//! Picks the findings that stop a failover, as opposed to the properties of single instances and an operator's choices.
+//! Selects the findings that block a failover, as opposed to properties of single instances and an operator's choices.
 //!
 //! Pure: no I/O and no clock.
 
@@ -13,7 +13,7 @@ use crate::decider::Mode;
 /// The reasons that concern the decider's access to the cloud.
 const OF_CLOUD: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
 
-/// Those that keep single hosts from being fenced.
+/// The reasons that prevent fencing of individual hosts.
 const OF_HOSTS: [Reason; 10] = [
     Reason::NoAgent,
     Reason::NoNovaService,
@@ -27,7 +27,7 @@ const OF_HOSTS: [Reason; 10] = [
     Reason::PowerOffLimit,
 ];
 
-/// How many hosts a message names.
+/// Maximum number of hosts named in a message.
 const NAMED_MAX: usize = 3;
 
 /// Something that would stop a failover now.
@@ -35,21 +35,21 @@ const NAMED_MAX: usize = 3;
 pub struct Blocker {
     /// A coverage reason, `openstack_unavailable` or `cloud_unlisted`.
     pub code: String,
-    /// Whether it lies in the decider's access to OpenStack.
+    /// Whether the cause is the decider's access to OpenStack.
     pub is_of_cloud: bool,
-    /// It may quote names and errors from other systems.
+    /// The description, which may quote names and errors from other systems.
     pub message: String,
     pub remedy: String,
 }
 
 impl Blocker {
-    /// The reasons of a report that make one.
+    /// Returns the coverage reasons that count as blockers.
     pub(crate) fn reasons() -> impl Iterator<Item = Reason> {
         OF_CLOUD.into_iter().chain(OF_HOSTS)
     }
 }
 
-/// One for each reason, counting the hosts that have instances and are not in `observe` mode.
+/// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
 pub(crate) fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
     let mut found: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
     for row in rows

@@ -20,7 +20,7 @@ const TARGETS_MAX: usize = 256;
 pub(super) struct Spare<'a>(Vec<(&'a str, Resources)>);
 
 impl<'a> Spare<'a> {
-    /// Also returns why there is no estimate, or what it leaves out.
+    /// Collects the free capacity. Also returns a finding if the estimate is unavailable or omits hosts.
     pub(super) fn new(
         cloud: &Cloud,
         services: &'a BTreeMap<String, Service>,
@@ -90,7 +90,7 @@ impl<'a> Spare<'a> {
 }
 
 impl Resources {
-    /// Subtracts a size if it fits.
+    /// Subtracts `size` if it fits, and returns whether it did.
     fn take(&mut self, size: Resources) -> bool {
         let fits = self.cpus >= size.cpus && self.memory_mb >= size.memory_mb;
         if fits {

@@ -104,7 +104,8 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
     })
 }
 
-/// The identity gate is open once one level is verified. The fence then fails unless such a level still works.
+/// Reports unusable fence levels. The identity gate opens once one level is verified, but the fence fails unless a
+/// verified level still works.
 fn unusable_levels(case: &Case) -> Vec<Finding> {
     let problems = &case.record.device_problems;
     if case.levels().next().is_none() {

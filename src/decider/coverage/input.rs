@@ -32,27 +32,27 @@ pub struct Cloud {
     pub unread_marks: BTreeMap<MarkSource, String>,
     /// The service types in Keystone's catalog.
     pub catalog: BTreeSet<String>,
-    /// The open migrations, and the others of their instances.
+    /// The unfinished migrations, and all other migrations of the same instances.
     pub migrations: Vec<Migration>,
     /// The free resources by provider name, or why they are unknown.
     pub free: Result<BTreeMap<String, Resources>, String>,
 }
 
-/// An instance, with what only the report needs to know about it.
+/// An instance, with the additional details that only the coverage report needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
     pub server: Server,
     pub size: Resources,
-    /// Whether its flavor is one of Ironic's.
+    /// Whether the instance has an Ironic flavor.
     pub is_bare_metal: bool,
-    /// Whether it has ever started.
+    /// Whether the instance has ever started.
     pub has_launched: bool,
 }
 
 /// An amount of the resources that the estimate considers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Shared and dedicated ones together.
+    /// The number of shared and dedicated CPUs combined.
     pub cpus: u64,
     pub memory_mb: u64,
 }

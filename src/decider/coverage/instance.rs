@@ -27,7 +27,7 @@ pub(super) struct Reports<'a> {
     input: &'a Input,
     policy: &'a Policy,
     targets: &'a Targets,
-    /// The report assumes that a storage failure takes all shared disks.
+    /// The report assumes that a storage failure affects all shared disks.
     lost: LostDisks<'a>,
     by_instance: HashMap<&'a str, Vec<&'a Guest>>,
     by_host: HashMap<&'a str, Vec<&'a Guest>>,
@@ -93,7 +93,7 @@ impl<'a> Reports<'a> {
         (residents, stakes)
     }
 
-    /// A failover lists only the migrations from or to the instance's host.
+    /// Returns the migrations from or to the instance's host, which are the only ones that a failover lists.
     fn migrations_of(&self, server: &Server) -> Vec<Migration> {
         let is_host = |name: &Option<String>| {
             let names = name.as_ref().zip(server.host.as_ref());
@@ -111,7 +111,7 @@ impl<'a> Reports<'a> {
                 return vec![Reason::OptedOut.because(why.to_string())];
             }
             Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
-            None => self.doubts(server, tenancy),
+            None => self.risks(server, tenancy),
         };
         let blocked =
             blocker(server, tenancy, 0, None).map(|why| Reason::InstanceBlocked.because(why));
@@ -131,8 +131,8 @@ impl<'a> Reports<'a> {
         findings
     }
 
-    /// What might go wrong with an evacuation that would be requested.
-    fn doubts(&self, server: &Server, tenancy: Tenancy<'_>) -> Vec<Finding> {
+    /// Returns the risks of evacuating an eligible instance.
+    fn risks(&self, server: &Server, tenancy: Tenancy<'_>) -> Vec<Finding> {
         let (preflight, guest) = (&self.input.preflight, tenancy.own_guest(&server.id));
         let rebuilt = disks::obstacle(server, guest).map(|obstacle| {
             let message = format!("{obstacle}; a local disk would be rebuilt from the image");
@@ -192,11 +192,11 @@ fn autostart(server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
     (guest.starts_on_boot).then(|| Reason::StartsOnBoot.because(message))
 }
 
-/// A failover would learn this only from Nova's answer to its request.
+/// Reports an instance that has never started. A real failover would learn this only when Nova refuses the evacuation.
 fn never_started(workload: &Workload) -> Option<Finding> {
     let message = "Nova does not evacuate an instance that has never started";
-    let is_unborn = !workload.has_launched && workload.server.vm_state != "building";
-    is_unborn.then(|| Reason::InstanceState.because(message))
+    let never_launched = !workload.has_launched && workload.server.vm_state != "building";
+    never_launched.then(|| Reason::InstanceState.because(message))
 }
 
 fn add(total: &mut Stakes, part: Stakes) {
@@ -210,7 +210,7 @@ fn add(total: &mut Stakes, part: Stakes) {
         without_rights,
         is_unchecked,
         stopped,
-        // A rehearsal assumes a failure of its own, which no evacuation has approved.
+        // The rehearsal simulates its own failure, so no external evacuation counts as approval.
         duplicates: _,
     } = part;
     total.instances += instances;

@@ -1,7 +1,7 @@
 //! Predicts, for every host and instance, whether it would be recovered if the host died now.
 //!
-//! The prediction asks the rules of a real failover: it builds the [`Case`](super::Case) of each host as if it had
-//! died but stayed powered, and runs the verdict table, the gates and the eligibility rules on it.
+//! The prediction uses the rules of a real failover: it builds the [`Case`](super::Case) of each host as if it had died
+//! but stayed powered, and runs the verdict table, the gates and the eligibility rules on that case.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -60,7 +60,7 @@ pub fn assess(input: &Input) -> Coverage {
     let computes = facts.hosts.iter().filter(|(_, host)| host.is_compute);
     let names = computes.map(|(name, _)| name).chain(services.keys());
     let mut names = BTreeSet::from_iter(names.chain(workloads.keys()).cloned());
-    // Ironic's services have no agent, and their instances do not depend on them.
+    // Omit Ironic's services: they have no agent, and their instances do not depend on them.
     names.retain(|name| {
         let mut instances = workloads.get(name).into_iter().flatten();
         facts.hosts.contains_key(name)
@@ -88,7 +88,7 @@ pub fn assess(input: &Input) -> Coverage {
     }
 }
 
-/// Brings a published report up to date with the incidents that are open now. None is made during a failover.
+/// Updates a published report with the currently open incidents, since no new report is made during a failover.
 pub(crate) fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
     let open = BTreeMap::from_iter(open.iter().map(|it| (&it.host, it)));
     for row in rows.iter_mut() {
@@ -124,7 +124,7 @@ fn by_host<'a>(
         let group = by_nova_name.remove(&service.host.to_ascii_lowercase());
         groups.insert(name.clone(), group.unwrap_or_default());
     }
-    // These hosts have lost their service.
+    // The remaining hosts have instances but no Nova service.
     let agents = HostNames::from_iter(input.facts.hosts.keys().map(String::as_str));
     for (name, group) in by_nova_name {
         let name = match agents.resolve(&name) {

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::decider::codes::codes;
 
 codes! {
-    /// What would become of an instance if its host died now, from best to worst.
+    /// The predicted outcome for an instance if its host died now, from best to worst.
     Protection {
         Protected = "protected",
-        /// Something that its recovery depends on could not be checked.
+        /// A precondition of the instance's recovery could not be checked.
         Unverified = "unverified",
         NeedsApproval = "needs_approval",
         Unprotected = "unprotected",
@@ -78,15 +78,15 @@ codes! {
     }
 }
 
-/// One gap or warning. Its text holds no time, so that it changes only with its cause.
+/// One gap or warning. Its text contains no timestamp, so that it changes only with its cause.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Finding {
     pub reason: Reason,
-    /// The best protection that it leaves. `protected` marks a warning.
+    /// The best protection possible with this finding. `protected` marks a warning.
     pub effect: Protection,
-    /// One sentence. It may quote names and errors from other systems.
+    /// A one-sentence description, which may quote names and errors from other systems.
     pub message: String,
-    /// What to do.
+    /// What the operator should do.
     pub remedy: String,
 }
 
@@ -101,7 +101,7 @@ impl Reason {
         }
     }
 
-    /// The best protection that it leaves.
+    /// Returns the best protection possible with this reason.
     pub fn effect(self) -> Protection {
         self.consequence().0
     }
@@ -171,7 +171,7 @@ impl Reason {
     }
 }
 
-/// The protection that these findings leave.
+/// Returns the worst effect among these findings.
 pub(super) fn worst(findings: &[Finding]) -> Protection {
     let effects = findings.iter().map(|finding| finding.effect);
     effects.max().unwrap_or(Protection::Protected)

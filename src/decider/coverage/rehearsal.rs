@@ -1,6 +1,7 @@
 //! Builds the case that the decider would face if a host died now and stayed powered.
 //!
-//! That failure needs the most evidence. What waiting alone resolves, such as the startup period, is taken as over.
+//! That failure needs the most evidence. Conditions that end with time, such as the startup period, are assumed to have
+//! ended.
 //!
 //! Pure: no I/O and no clock.
 
@@ -17,7 +18,7 @@ use crate::decider::{
 };
 use crate::model::{UtcTime, is_same_host};
 
-/// What the cases of all hosts share.
+/// The data shared by the simulated cases of all hosts.
 pub(super) struct Rehearsal<'a> {
     pub(super) input: &'a Input,
     pub(super) services: &'a BTreeMap<String, Service>,
@@ -131,7 +132,7 @@ impl<'a> Rehearsal<'a> {
     }
 }
 
-/// A time before every waiting period.
+/// Returns a time so early that every waiting period has elapsed.
 fn long_ago() -> UtcTime {
     UtcTime::from_unix_micros(0)
 }

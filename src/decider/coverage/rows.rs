@@ -30,9 +30,9 @@ pub const UNCHECKED: [&str; 4] = [
 pub struct Latest {
     /// When the attempt began.
     pub attempted_at: UtcTime,
-    /// Why it failed. The summary and the rows are then those of an earlier attempt.
+    /// Why the attempt failed. The summary and the rows are then those of an earlier attempt.
     pub error: Option<String>,
-    /// None if no attempt has succeeded.
+    /// The summary of the latest successful attempt; None if there has been none.
     pub summary: Option<Summary>,
 }
 
@@ -40,22 +40,22 @@ pub struct Latest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Coverage {
     pub summary: Summary,
-    /// Ordered by name.
+    /// The host rows, sorted by name.
     pub hosts: Vec<HostRow>,
 }
 
-/// The totals, and what concerns no particular host.
+/// The totals, and the findings that concern no particular host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The time of the evidence. Nova was read after it.
     pub at: UtcTime,
     pub hosts: Counts,
     pub instances: Counts,
-    /// The instances that are on no host, such as shelved ones. They are in no row.
+    /// The number of instances without a host, such as shelved ones. No host row lists them.
     pub instances_without_host: usize,
     /// Warnings about the whole report, such as observe mode.
     pub findings: Vec<Finding>,
-    /// The rights that some instance needs.
+    /// The test result of each right that some instance needs.
     #[serde(default)]
     pub rights: BTreeMap<Right, Access>,
 }
@@ -70,7 +70,7 @@ pub struct Counts {
     pub unprotected: usize,
 }
 
-/// One compute host.
+/// The coverage of one compute host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HostRow {
     /// The agent's name, or Nova's if it has no agent.
@@ -80,21 +80,21 @@ pub struct HostRow {
     pub mode: Mode,
     /// The protection of an instance that has no finding of its own.
     pub protection: Protection,
-    /// Worst first. They apply to all its instances.
+    /// The host's findings, worst first. They apply to all its instances.
     pub findings: Vec<Finding>,
-    /// Worst first, then by name.
+    /// The host's instances, worst protection first, then by name.
     pub instances: Vec<InstanceRow>,
 }
 
-/// One instance.
+/// The coverage of one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InstanceRow {
     pub id: String,
-    /// Chosen by a tenant.
+    /// The instance name, which a tenant controls.
     pub name: String,
-    /// The worst effect of its own findings and its host's.
+    /// The worst effect among the findings of the instance and of its host.
     pub protection: Protection,
-    /// Its own, worst first.
+    /// The instance's own findings, worst first.
     pub findings: Vec<Finding>,
 }
 
@@ -125,7 +125,7 @@ impl FromIterator<Protection> for Counts {
 }
 
 impl HostRow {
-    /// Counts its instances.
+    /// Counts the host's instances by protection.
     pub fn counts(&self) -> Counts {
         self.instances.iter().map(|one| one.protection).collect()
     }

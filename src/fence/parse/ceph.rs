@@ -13,7 +13,7 @@ use crate::fence::device::StorageEntry;
 use crate::fence::yaml::{Entry, Node, Value};
 use crate::model::Secret;
 
-/// The most addresses in one list. Blocklisting each takes a process.
+/// Maximum number of addresses in one list. Blocklisting each address takes a process.
 const ADDRESSES_MAX: usize = 16;
 
 /// Whether a level names a Ceph cluster instead of a fence agent.
@@ -107,7 +107,7 @@ fn monitors(node: &Node) -> Option<String> {
     is_valid.then_some(joined)
 }
 
-/// The name and key of a keyring's only user. The error quotes nothing.
+/// Parses the name and key of a keyring's only user. The error never quotes the keyring.
 fn user(keyring: &str) -> Result<(String, Secret), String> {
     let lines = || keyring.lines().map(str::trim);
     let names = lines().filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));

@@ -26,7 +26,7 @@ const UNUSED_KEYS: &str = "cloud cloudname name description default_interface de
     log_file log_level operation_log metrics cache timing split_loggers vendor_hook private auth_version auth_plugin \
     auth_strategy collect_timing volume_type";
 
-/// How the keys of single services end.
+/// The suffixes of service-specific keys.
 const SERVICE_SUFFIXES: &str = "_api_version _endpoint _endpoint_override _endpoint_type _interface _service_type \
     _service_name _region_name _default_microversion _retries _retry_delay rate_limit concurrency";
 
@@ -34,7 +34,7 @@ const SERVICE_SUFFIXES: &str = "_api_version _endpoint _endpoint_override _endpo
 #[derive(Default, Clone)]
 pub(super) struct Cloud {
     values: BTreeMap<String, String>,
-    /// Each with the values that apply only there.
+    /// The regions, each with its region-specific values.
     pub(super) regions: Vec<(String, Cloud)>,
     unknown_keys: BTreeSet<String>,
 }
@@ -44,7 +44,7 @@ impl Cloud {
         KEYS.split(' ').any(|known| known == key)
     }
 
-    /// Stores a value. That of a key which is not read is not needed.
+    /// Stores a value. For a key that the decider does not read, the value may be None and is ignored.
     pub(super) fn set(&mut self, key: String, value: Option<String>) {
         let is_of_a_service = SERVICE_SUFFIXES.split(' ').any(|it| key.ends_with(it));
         if Cloud::reads(&key) {
@@ -55,7 +55,7 @@ impl Cloud {
         }
     }
 
-    /// Adds the keys of another, which take precedence.
+    /// Merges the keys of `other`, which take precedence.
     pub(super) fn merge(&mut self, other: Cloud) {
         self.values.extend(other.values);
         self.unknown_keys.extend(other.unknown_keys);
@@ -192,7 +192,7 @@ impl Cloud {
         })
     }
 
-    /// Also checks the files, so that a wrong path is reported at startup.
+    /// Returns the TLS file paths. The files are also checked, so that a wrong path is reported at startup.
     fn tls(&self, directory: &Path) -> Result<TlsFiles, String> {
         let is = |key, words: [&str; 3]| {
             let value = self.get(&[key]).unwrap_or_default();

@@ -15,7 +15,7 @@ use self::cloud::Cloud;
 use super::client::Settings;
 use crate::status::text::paste_hint;
 
-/// The largest file. One cloud takes a few hundred bytes.
+/// Maximum file size. One cloud takes a few hundred bytes.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// How many cloud names an error lists, and how many unknown keys are reported.
@@ -82,7 +82,7 @@ fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
     read(&path, None).map_err(|problem| CloudsError { path, problem })
 }
 
-/// The only cloud of an `openrc` file gets this name.
+/// Reads the clouds of one file. The only cloud of an `openrc` file is called `name`.
 fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
     let mut bytes = Vec::new();
     let mut reading = || -> io::Result<u32> {

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// The longest value. It keeps variables that repeat each other from filling the memory.
+/// Maximum length of a value. It keeps repeated variable expansion from exhausting memory.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// Each with the line that set it last, and its value if that is certain.
+/// The variables by name, each with the line that last set it and its value, if that is certain.
 pub(super) type Variables = BTreeMap<String, (usize, Option<String>)>;
 
 pub(super) fn variables(script: &str) -> Result<Variables, String> {
@@ -152,7 +152,7 @@ impl Reader<'_> {
         Some(word)
     }
 
-    /// What follows a dollar sign stands for, if that is certain.
+    /// Returns the value of the expansion after a dollar sign, if that is certain.
     fn expansion(&mut self, is_quoted: bool) -> Option<Option<String>> {
         let name = match self.chars.next_if(|it| "({".contains(*it)) {
             Some('(') => return self.until('(', ')').map(|_| None),

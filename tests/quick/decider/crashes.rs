@@ -34,12 +34,12 @@ const IN_SERVICE: [&str; 4] = [
 ];
 
 #[test]
-fn storage_failure() {
+fn storage_failover_survives_decider_crashes() {
     crash_everywhere(&[(1, "n1 storage-cut")], &EVACUATED);
 }
 
 #[test]
-fn power_loss_and_automatic_recovery() {
+fn power_loss_and_auto_recovery_survive_decider_crashes() {
     crash_everywhere(
         &[(0, "policy auto_recover_after 5s"), (1, "n1 power-loss")],
         &IN_SERVICE,
@@ -47,13 +47,13 @@ fn power_loss_and_automatic_recovery() {
 }
 
 #[test]
-fn dead_power_feed_and_second_level() {
+fn fallback_to_second_fence_level_survives_decider_crashes() {
     let timeline = [(0, "operator confirm-identity n1"), (1, "n1 feed-dead")];
     crash_everywhere_in(&["n1 levels bmc,pdu"], &timeline, &EVACUATED);
 }
 
 #[test]
-fn dead_power_feed_and_storage_fence() {
+fn storage_fence_survives_decider_crashes() {
     let timeline = [(1, "n1 feed-dead for 250")];
     let cloud = [
         "n1 ceph-level",
@@ -65,7 +65,7 @@ fn dead_power_feed_and_storage_fence() {
 }
 
 #[test]
-fn approval_and_lost_reply() {
+fn approved_failover_with_lost_reply_survives_decider_crashes() {
     let timeline = [(1, "n1 frozen"), (100, "operator approve 1")];
     crash_everywhere_in(
         &["policy mode approve", "vm1 reply-lost"],
@@ -75,18 +75,18 @@ fn approval_and_lost_reply() {
 }
 
 #[test]
-fn returning_power() {
+fn failover_with_returning_power_survives_decider_crashes() {
     let timeline = [(1, "n1 power-loss"), (14, "n1 power-on")];
     crash_everywhere_in(&["n1 guests-start-on-boot"], &timeline, &EVACUATED);
 }
 
 #[test]
-fn short_outage() {
+fn cancelled_incident_survives_decider_crashes() {
     crash_everywhere(&[(1, "n1 storage-cut for 20")], &IN_SERVICE);
 }
 
 #[test]
-fn reboot_during_the_grace_period() {
+fn reboot_during_grace_period_survives_decider_crashes() {
     crash_everywhere(
         &[(1, "n1 storage-cut for 30"), (25, "n1 resets 10")],
         &IN_SERVICE,
@@ -94,12 +94,12 @@ fn reboot_during_the_grace_period() {
 }
 
 #[test]
-fn drill() {
+fn drill_survives_decider_crashes() {
     crash_everywhere(&[(1, "operator drill n1 vm1,vm2 1")], &IN_SERVICE);
 }
 
 #[test]
-fn drill_with_a_miswired_device() {
+fn drill_with_miswired_bmc_survives_decider_crashes() {
     let cloud = ["n1 bmc-without-uuid", "n1 bmc-miswired"];
     let outcome = [&IN_SERVICE[..], &["n1 device on"]].concat();
     crash_everywhere_in(&cloud, &[(1, "operator drill n1 vm1,vm2 1")], &outcome);
@@ -146,7 +146,7 @@ fn crash_everywhere_in(cloud: &[&str], timeline: &[(Seconds, &str)], outcome: &[
 fn crash(mut world: World, mut trace: Trace, point: CrashPoint, outcome: &[&str]) {
     let mut actions = world.pending().unwrap().actions.iter();
     let is_evacuating = actions.any(|request| matches!(request.action, Action::Evacuate { .. }));
-    // The journal then shows a request that was never sent, which nobody can tell from a lost one.
+    // The journal then shows a request that was never sent, which is indistinguishable from a lost one.
     let outcome = match (point, is_evacuating) {
         (CrashPoint::AfterCommit, true) => &[
             "n1 off disabled forced-down",

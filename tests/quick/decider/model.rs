@@ -1,8 +1,8 @@
 //! Model-checks the real `step` with two deciders and one failed host.
 //!
-//! A state is the whole simulated world in the middle of a step that journals something or asks about the failed host.
-//! From each state the run either proceeds or suffers a mishap. The search covers every placement of up to
-//! `Check::mishaps` mishaps; between them, time and the cloud advance deterministically.
+//! A state is the whole simulated world in the middle of a step that journals something or queries the failed host.
+//! From each state the run either proceeds or suffers an injected fault (a mishap). The search covers every placement
+//! of up to `Check::mishaps` mishaps; between them, time and the cloud advance deterministically.
 
 use ceilometer_ha::decider::{Action, InstanceState, NeedCode, Phase};
 use stateright::{Checker, Model, Property};
@@ -28,12 +28,12 @@ const CLOUD: [&str; 12] = [
     "policy parallel_evacuations 1",
     "policy hung_after 20s",
 ];
-/// A run that has not ended by then counts as stuck.
+/// A run that has not ended by this time counts as stuck.
 const HORIZON: Seconds = 600;
-/// Longer than the lease, so the other decider takes over.
+/// The crash lasts longer than the lease, so the other decider takes over.
 const CRASH: &str = "decider crashes 15";
 const STALL: &str = "decider stalls 15";
-/// Longer than any timeout.
+/// The delay of a late reply or effect, longer than any timeout.
 const LATE: Seconds = 40;
 const CHANGES: [&str; 4] = [
     "n1 power-on",
@@ -43,14 +43,14 @@ const CHANGES: [&str; 4] = [
 ];
 
 #[test]
-fn one_mishap_in_each_kind_of_failure() {
+fn invariants_hold_with_one_fault_in_each_kind_of_failure() {
     for failure in ["n1 storage-cut", "n1 isolated", "n1 power-loss"] {
         Check::new(&["vm2 on n1"], failure, 1).run();
     }
 }
 
 #[test]
-fn one_mishap_in_a_storage_fence_of_a_running_host() {
+fn invariants_hold_with_one_fault_in_a_storage_fence() {
     Check::new(&["n1 ceph-level"], "n1 bmc-dead; n1 storage-cut", 1).run();
 }
 
@@ -58,12 +58,12 @@ mod long {
     use super::Check;
 
     #[test]
-    fn two_mishaps_in_a_storage_failure() {
+    fn invariants_hold_with_two_faults_in_a_storage_failure() {
         Check::new(&[], "n1 storage-cut", 2).run();
     }
 
     #[test]
-    fn two_mishaps_in_a_power_loss() {
+    fn invariants_hold_with_two_faults_in_a_power_loss() {
         Check::new(&[], "n1 power-loss", 2).run();
     }
 }
@@ -85,7 +85,7 @@ enum Move {
     Proceed,
     /// The leader crashes or stalls, or the cloud changes.
     Interrupt(CrashPoint, &'static str),
-    /// Something happens to the step's action with this ID.
+    /// A fault hits the step's action with this ID.
     Call(u64, CallMishap),
 }
 
@@ -94,7 +94,7 @@ enum CallMishap {
     RequestLost,
     ReplyLost,
     ReplyLate,
-    /// It takes effect just before the executor's timeout.
+    /// The action takes effect just before the executor's timeout.
     EffectSlow,
     /// The executor times out, and Nova starts the evacuation later.
     EffectLate,
@@ -142,7 +142,7 @@ impl Check {
         }
     }
 
-    /// The log of a counterexample.
+    /// Replays a counterexample and returns its log.
     fn replay(&self, moves: Vec<Move>) -> String {
         let (mut world, mut trace) = (self.start.clone(), Trace::default());
         run_to_choice(&mut world, &mut trace);

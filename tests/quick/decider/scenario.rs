@@ -10,7 +10,7 @@ use super::world::{Seconds, World};
 
 pub(crate) struct Scenario {
     pub path: PathBuf,
-    /// Everything before the log.
+    /// The file's text before the log section.
     pub head: String,
     pub log: String,
 }
@@ -18,8 +18,12 @@ pub(crate) struct Scenario {
 impl Scenario {
     /// All scenarios whose file name starts with this text.
     pub(crate) fn named(prefix: &str) -> Vec<Scenario> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/scenarios");
-        let mut paths = Vec::from_iter(fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()));
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/scenarios");
+        let mut paths = Vec::from_iter(
+            fs::read_dir(directory)
+                .unwrap()
+                .map(|it| it.unwrap().path()),
+        );
         paths.retain(|path| {
             let name = path.file_name().unwrap().to_str().unwrap();
             name.starts_with(prefix) && name.ends_with(".txt")
@@ -62,7 +66,7 @@ impl Scenario {
         lines
     }
 
-    /// The cloud just before time 0, and the time at which the scenario ends.
+    /// Returns the world just before time 0, and the time at which the scenario ends.
     pub(crate) fn start(&self, trace: &mut Trace) -> (World, Seconds) {
         let mut world = World::new(self.section("cloud"), trace);
         let mut end = None;

@@ -46,7 +46,7 @@ fn check(prefix: &str) {
 }
 
 #[test]
-fn every_file_belongs_to_a_group() {
+fn every_scenario_file_belongs_to_a_test_group() {
     for scenario in Scenario::named("") {
         let group = scenario.name().split('-').next().unwrap();
         assert!(GROUPS.contains(&group), "{} is never run", scenario.name());
@@ -54,7 +54,7 @@ fn every_file_belongs_to_a_group() {
 }
 
 #[test]
-fn every_row_gate_and_state_is_expected_somewhere() {
+fn scenarios_cover_every_verdict_row_gate_and_state() {
     let scenarios = Scenario::named("");
     let lines = scenarios
         .iter()

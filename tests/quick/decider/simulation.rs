@@ -7,25 +7,25 @@ use super::world::World;
 use super::world::trace::Trace;
 
 #[test]
-fn ordinary_years_fence_no_healthy_host() {
+fn ordinary_fault_mix_fences_no_healthy_host() {
     let tally = run(Mix::ORDINARY, 7.0);
     assert!(tally.faults.values().sum::<u64>() > 100);
 }
 
 #[test]
-fn hostile_years_leave_no_failure_unattended() {
+fn hostile_fault_mix_recovers_or_escalates_every_failure() {
     let tally = run(Mix::HOSTILE, 1.0);
     assert!(!tally.recovered.is_empty());
 }
 
 #[test]
-fn a_seed_reproduces_its_run() {
+fn same_seed_reproduces_the_simulation() {
     let run = || simulate(7, Mix::HOSTILE, 0.2).to_string();
     assert_eq!(run(), run());
 }
 
 #[test]
-fn a_mass_outage_keeps_every_verdict_and_hides_no_failure() {
+fn mass_outage_keeps_all_verdicts_and_detects_a_host_failure() {
     let hosts = Vec::from_iter((0..1100).map(|number| format!("n{number:04}")));
     let computes = format!("{} compute", hosts.join(","));
     let lines = ["c1,c2 controller", "c1 decider", &computes, "vm1 on n0000"];

@@ -32,7 +32,7 @@ fn wait_for_end(site: &Site) {
 }
 
 #[tokio::test]
-async fn a_state_needs_both_the_exit_code_and_the_status_line() {
+async fn power_state_needs_both_exit_code_and_status_line() {
     let site = Site::new();
     for (body, expected) in [
         ("echo Status: ON", Some(Power::On)),
@@ -57,7 +57,7 @@ async fn a_state_needs_both_the_exit_code_and_the_status_line() {
 }
 
 #[tokio::test]
-async fn values_reach_the_agents_library_unchanged() {
+async fn option_values_reach_the_fence_agent_unchanged() {
     let site = Site::new();
     let python = "import sys; sys.path.append('/usr/share/fence'); import fencing; \
                   print(fencing.process_input(['passwd'])['--password'], end='')";
@@ -116,7 +116,7 @@ async fn errors_are_one_short_line_without_secrets() {
 }
 
 #[tokio::test]
-async fn a_request_is_unsent_only_if_no_agent_ran() {
+async fn request_counts_as_not_sent_only_if_no_agent_ran() {
     let site = Site::new();
     let works = site.script("agent", "touch ran");
     let (fencer, ids) = site.fencer(&format!(

@@ -31,7 +31,7 @@ async fn switches_and_identifies(protocol: Protocol) {
     assert_eq!(fencer.check("n").await, Ok(vec![expected]));
     assert_eq!(bmc.off_commands(), 0);
 
-    // The second call finds it already off.
+    // The second call finds the host already off.
     for _ in 0..2 {
         assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(()));
         assert_eq!(
@@ -100,7 +100,7 @@ async fn the_ipmi_password_is_never_an_argument() {
 }
 
 #[tokio::test]
-async fn a_level_is_off_only_when_all_its_devices_are() {
+async fn fence_level_is_off_only_when_all_its_devices_are() {
     let site = Site::new();
     let [left, right] = [UUID, OTHER_UUID].map(|uuid| SimulatedBmc::start(Protocol::Ipmi, uuid));
     let [one, other] = [&left, &right].map(|bmc| device(bmc, "power_timeout: 2"));
@@ -154,9 +154,9 @@ async fn a_hanging_bmc_fails_only_its_own_level_within_one_timeout() {
     );
 }
 
-/// Only heartbeats and pings can expose these, which is the decider's job.
+/// Only heartbeats and pings can expose a false power report, which is the decider's job.
 #[tokio::test]
-async fn a_lying_bmc_is_reported_as_it_answers() {
+async fn false_bmc_power_reports_are_returned_unchanged() {
     let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));
     let (fencer, ids) = site.fencer(&device(&bmc, ""));
     for (behaviour, off_commands) in [(Behaviour::AlwaysReportsOff, 0), (Behaviour::FakesOff, 1)] {

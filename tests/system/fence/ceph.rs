@@ -25,7 +25,7 @@ fn documented_capabilities() -> &'static str {
     rest.split_once('\'').unwrap().0
 }
 
-/// A fencer for the host `n`, whose key is returned too. It runs its programs on the lab's controller.
+/// Returns a fencer for the host `n`, and its Ceph user's key. The fencer runs its programs on the lab's controller.
 fn fencer(
     site: &Site,
     lab: &Lab,
@@ -86,7 +86,7 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        // Waiting closes its input, which ends it.
+        // Waiting closes the child's stdin, which makes it exit.
         let _ = self.0.wait();
     }
 }
@@ -95,7 +95,7 @@ async fn old_client_is_fenced(family: Family) {
     let (site, lab) = (Site::new(), Lab::new());
     let ceph = Ceph::start(&[(lab.network("gw1"), family.gateways()[0])]);
     let image = ceph.create_image("disk");
-    // Otherwise the new client would blocklist the old one itself when it takes the lock.
+    // Disable the exclusive lock, or the new client would blocklist the old one itself when it takes the lock.
     ceph.rbd(&[
         "feature",
         "disable",
@@ -161,17 +161,17 @@ async fn old_client_is_fenced(family: Family) {
 }
 
 #[tokio::test]
-async fn after_a_blocklist_fence_the_old_client_cannot_write_and_a_new_one_can() {
+async fn blocklist_stops_the_old_client_but_not_a_new_one() {
     old_client_is_fenced(Family::V4).await;
 }
 
 #[tokio::test]
-async fn the_fence_works_over_ipv6() {
+async fn blocklist_fence_works_over_ipv6() {
     old_client_is_fenced(Family::V6).await;
 }
 
 #[tokio::test]
-async fn short_entries_missing_rights_and_a_frozen_monitor_are_not_a_fence() {
+async fn expiring_entries_missing_rights_or_hung_monitor_confirm_no_fence() {
     let (site, lab) = (Site::new(), Lab::new());
     let ceph = Ceph::monitors_only(&[(lab.network("gw1"), "10.77.1.11")]);
     let addresses = BTreeSet::from(["10.77.1.2".parse().unwrap()]);
@@ -197,13 +197,13 @@ async fn short_entries_missing_rights_and_a_frozen_monitor_are_not_a_fence() {
 
     let user = ("compute-ha", documented_capabilities());
     let (working, _) = fencer(&site, &lab, &ceph, user, LIMIT);
-    // It replaces the entry that would expire in an hour.
+    // The fence replaces the entry that would expire in an hour.
     working.blocklist("main", &addresses).await.unwrap();
     assert_eq!(working.blocked("main").await.unwrap(), addresses);
 
-    let (hasty, key) = fencer(&site, &lab, &ceph, user, Duration::from_secs(3));
+    let (short_timeout, key) = fencer(&site, &lab, &ceph, user, Duration::from_secs(3));
     ceph.monitors[0].process.signal(Signal::SIGSTOP);
-    let read = hasty.blocked("main");
+    let read = short_timeout.blocked("main");
     tokio::pin!(read);
     assert!(
         tokio::time::timeout(Duration::ZERO, &mut read)
@@ -221,5 +221,5 @@ async fn short_entries_missing_rights_and_a_frozen_monitor_are_not_a_fence() {
     );
     let failure = read.await.unwrap_err();
     assert_eq!(failure.message, "ceph main: osd dump: timed out after 3 s");
-    assert!(!format!("{hasty:?}").contains(&key));
+    assert!(!format!("{short_timeout:?}").contains(&key));
 }

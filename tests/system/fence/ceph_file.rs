@@ -38,7 +38,7 @@ fn level(site: &Site, text: &str, host: &str) -> StorageLevel {
 }
 
 #[test]
-fn the_commented_lines_of_the_sample_load() {
+fn commented_ceph_lines_of_the_sample_file_load() {
     let site = site();
     write_private(&site.path("bmc.password"), "hunter2");
     let sample = include_str!("../../../packaging/fence_devices.yaml");
@@ -48,7 +48,7 @@ fn the_commented_lines_of_the_sample_load() {
 }
 
 #[test]
-fn a_level_id_follows_its_addresses_but_not_the_monitors() {
+fn ceph_level_id_depends_on_addresses_but_not_monitors() {
     let site = site();
     let id = |mon_host: &str, keys: &str| {
         let clusters = CLUSTERS.replace("10.0.0.1", mon_host);

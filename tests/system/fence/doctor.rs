@@ -48,37 +48,37 @@ fn the_devices_file_is_checked_against_agents_and_hosts() {
             .any(|subject| subject == FILE.1 || subject == DECIDER.1),
         "{report:#}"
     );
-    let told = doctor(&config, "auto");
-    told.expect(
+    let result = doctor(&config, "auto");
+    result.expect(
         DECIDER,
         "fail",
         "no decider is running",
         "compute-ha-decider",
     );
-    told.expect(FILE, "warn", "No such file", "needs it to fence");
+    result.expect(FILE, "warn", "No such file", "needs it to fence");
 
     fs::create_dir(site.path("decider")).unwrap();
     let path = site.path("decider/fence_devices.yaml");
     write_private(&path, "hosts:\n a: {levels: []}\n b: {levels: [{ip: x}]}");
-    let told = doctor(&config, "observe");
-    told.expect(
+    let result = doctor(&config, "observe");
+    result.expect(
         FILE,
         "fail",
         "line 2: host a: levels must be",
         "cannot start",
     );
-    told.expect(FILE, "fail", "line 3: host b: a device needs agent", "");
+    result.expect(FILE, "fail", "line 3: host b: a device needs agent", "");
 
     write_private(&path, "hosts: {node-2: {levels: [{agent: fence_absent}]}}");
-    let told = doctor(&config, "observe");
-    told.expect(
+    let result = doctor(&config, "observe");
+    result.expect(
         ("host", "fence agents"),
         "fail",
         "fence_absent: not installed",
         "install",
     );
-    told.expect(FILE, "warn", "no entry for node-1", "confirm-off");
-    told.expect(
+    result.expect(FILE, "warn", "no entry for node-1", "confirm-off");
+    result.expect(
         FILE,
         "warn",
         "no single agent matches node-2",
@@ -90,20 +90,20 @@ fn the_devices_file_is_checked_against_agents_and_hosts() {
         "hosts: {NODE-1.example: {levels: [{agent: fence_ipmilan, ip: bmc}]}}",
     );
     fs::write(site.path("decider/stop"), "").unwrap();
-    let told = doctor(&config, "observe");
-    told.expect(FILE, "pass", "lists 1 host", "");
-    told.expect(("host", "fence agents"), "pass", "", "");
-    told.expect(DECIDER, "warn", "no decider is running", "");
-    told.expect(
+    let result = doctor(&config, "observe");
+    result.expect(FILE, "pass", "lists 1 host", "");
+    result.expect(("host", "fence agents"), "pass", "", "");
+    result.expect(DECIDER, "warn", "no decider is running", "");
+    result.expect(
         ("host", "stop file"),
         "warn",
         "decider/stop exists",
         "to resume",
     );
     assert!(
-        !told.json.to_string().contains("no entry"),
+        !result.json.to_string().contains("no entry"),
         "{:#}",
-        told.json
+        result.json
     );
 
     std::os::unix::fs::chown(&path, Some(12345), None).unwrap();
@@ -128,10 +128,10 @@ async fn the_lease_incidents_and_stored_checks_are_reported() {
     fs::create_dir(site.path("decider")).unwrap();
     write_private(&site.path("decider/fence_devices.yaml"), "hosts:");
     journal.announce("ctl-1", &status).await.unwrap();
-    let told = doctor(&config, "observe");
-    told.expect(DECIDER, "warn", "none holds the lease", "takeover");
-    told.expect(("host", "incidents"), "pass", "0 open incidents", "");
-    told.expect(
+    let result = doctor(&config, "observe");
+    result.expect(DECIDER, "warn", "none holds the lease", "takeover");
+    result.expect(("host", "incidents"), "pass", "0 open incidents", "");
+    result.expect(
         ("host", "fence devices"),
         "warn",
         "none was checked",
@@ -174,44 +174,44 @@ async fn the_lease_incidents_and_stored_checks_are_reported() {
         .await
         .unwrap();
     journal.announce("ctl-1", &status).await.unwrap();
-    let told = doctor(&config, "observe");
-    told.expect(
+    let result = doctor(&config, "observe");
+    result.expect(
         DECIDER,
         "pass",
         "ctl-1 holds the lease in auto mode, with 0 standbys",
         "",
     );
-    told.expect(
+    result.expect(
         ("host", "stop file"),
         "warn",
         "the decider on ctl-1 is stopped",
         "",
     );
-    told.expect(
+    result.expect(
         ("host", "incidents"),
         "fail",
         "incident 7 on down (approval)",
         "compute-ha incidents",
     );
     let (devices, identity) = (("host", "fence devices"), ("identity", "fence devices"));
-    told.expect(devices, "warn", "fallback: bmc #000001: why", "credentials");
-    told.expect(
+    result.expect(devices, "warn", "fallback: bmc #000001: why", "credentials");
+    result.expect(
         devices,
         "fail",
         "unprotected: bmc #000001: why",
         "credentials",
     );
-    assert!(!told.json.to_string().contains("old: bmc"));
-    told.expect(identity, "fail", "wrong: bmc #000001: why", "correct");
-    let unverified = told.expect(identity, "warn", "unverified levels", "confirm-identity");
+    assert!(!result.json.to_string().contains("old: bmc"));
+    result.expect(identity, "fail", "wrong: bmc #000001: why", "correct");
+    let unverified = result.expect(identity, "warn", "unverified levels", "confirm-identity");
     assert_eq!(
         unverified["hosts"]["named"],
         json!(["unprotected", "wrong"])
     );
 
-    // What a removed decider leaves behind is no failure.
+    // The records that a removed decider leaves behind do not fail the checks.
     journal.retire().await.unwrap();
-    let told = doctor(&config, "observe");
-    told.expect(("host", "incidents"), "warn", "incident 7", "");
-    assert!(!told.with("fail").contains(&"identity"));
+    let result = doctor(&config, "observe");
+    result.expect(("host", "incidents"), "warn", "incident 7", "");
+    assert!(!result.with("fail").contains(&"identity"));
 }

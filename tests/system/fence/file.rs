@@ -24,7 +24,7 @@ fn level_id(device: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_sample_loads_however_it_is_saved_and_suits_the_agents() {
+async fn sample_file_loads_in_any_format_and_passes_agent_checks() {
     let site = Site::new();
     write_private(&site.path("bmc.password"), "hunter2\r\n");
     let windows = format!("\u{feff}{}", SAMPLE.replace('\n', "\r\n"));
@@ -151,7 +151,7 @@ fn mistyped_and_injected_secrets_are_refused_without_being_quoted() {
 }
 
 #[test]
-fn a_device_belongs_to_one_host() {
+fn device_listed_under_two_hosts_is_refused() {
     let site = Site::new();
     for (one, other, is_shared) in [
         (
@@ -205,7 +205,7 @@ fn a_device_belongs_to_one_host() {
 }
 
 #[test]
-fn level_ids_follow_the_address_and_nothing_else() {
+fn level_ids_depend_only_on_the_device_address() {
     let id = level_id("{agent: fence_x, ip: pdu, plug: 1, password: a}");
     for same in [
         "{agent: /opt/fence_x, ipaddr: PDU, port: 01, passwd: b, community: c, snmp_priv_passwd: d}",
@@ -225,7 +225,7 @@ fn level_ids_follow_the_address_and_nothing_else() {
 }
 
 #[test]
-fn names_resolve_to_agents_unless_ambiguous() {
+fn host_names_resolve_to_agents_unless_ambiguous() {
     let entry = |name| format!(" {name}: {{levels: [{{agent: fence_x, plug: {name}}}]}}\n");
     let entries = ["A", "b.east", "b.west", "c", "d", "e"].map(entry).concat();
     let file = Site::new().load(&format!("hosts:\n{entries}")).unwrap();

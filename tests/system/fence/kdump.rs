@@ -12,7 +12,7 @@ use crate::support::LIMIT;
 use crate::support::fence_devices::free_udp_port;
 use crate::support::process::Process;
 
-/// The hosts `n1` to `n3`, which send from 127.0.0.1 to 127.0.0.3.
+/// Returns a fencer for the hosts `n1` to `n3`, which send from 127.0.0.1 to 127.0.0.3.
 fn fencer(site: &Site, port: u16) -> Fencer {
     let entry =
         |n| format!(" n{n}: {{kdump: [127.0.0.{n}], levels: [{{agent: fence_x, plug: {n}}}]}}\n");
@@ -24,7 +24,7 @@ fn fencer(site: &Site, port: u16) -> Fencer {
 }
 
 #[tokio::test]
-async fn several_hosts_wait_on_one_port_across_a_reload() {
+async fn kdump_waits_share_one_port_across_a_reload() {
     let (site, port) = (Site::new(), free_udp_port());
     let (old, new) = (fencer(&site, port), fencer(&site, port));
     let _n1 = Process::start(

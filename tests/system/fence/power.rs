@@ -32,7 +32,7 @@ async fn each_outlet_of_a_pdu_is_switched_and_read() {
 }
 
 #[tokio::test]
-async fn a_check_notices_one_device_that_is_off() {
+async fn level_check_reports_a_single_device_that_is_off() {
     let site = Site::new();
     let on = site.script("left", "echo Status: ON");
     let off = site.script("right", "echo Status: OFF; exit 2");
@@ -80,7 +80,7 @@ fn a_level_that_cuts_no_power_loads_but_is_not_used() {
 }
 
 #[tokio::test]
-async fn an_unknown_agent_is_judged_by_its_metadata() {
+async fn unknown_agent_is_classified_by_its_metadata() {
     let site = Site::new();
     let agent = site.script("fence_wrapper", "exec fence_ifmib");
     let file = site.load(&format!("hosts: {{n: {{levels: [{{agent: {agent}}}]}}}}"));

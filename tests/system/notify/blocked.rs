@@ -1,4 +1,4 @@
-//! A decider that cannot act says so before any host fails.
+//! Tests that a decider that cannot act reports this before any host fails.
 
 use super::server::Server;
 use super::{both_channels, compute_ha, start, text};
@@ -7,7 +7,7 @@ use crate::support::store::Scratch;
 use crate::support::{LIMIT, run_unchecked, wait_for_value, wait_within};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unusable_keystone_fails_every_check_and_is_notified() {
+async fn keystone_outage_fails_health_checks_and_sends_a_notification() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =\napi_timeout = 1";

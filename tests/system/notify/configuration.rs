@@ -41,7 +41,7 @@ fn encrypted_channels(site: &Site, security: &str) -> String {
 }
 
 #[test]
-fn check_config_names_each_unusable_option_and_no_secret() {
+fn check_config_reports_invalid_options_without_secrets() {
     let site = Site::new();
     let (check, valid) = ("decide --check-config", both_channels(&site));
     assert_run(&site, check, &valid, 0, "notifications to webhook");
@@ -78,7 +78,7 @@ fn check_config_names_each_unusable_option_and_no_secret() {
 }
 
 #[test]
-fn a_test_notification_uses_tls_and_the_login_and_reports_their_failures() {
+fn test_notification_uses_tls_and_login_and_reports_failures() {
     let site = Site::new();
     make_certificates(&site);
     let http = Server::http(&site, "implicit");
@@ -129,7 +129,7 @@ fn a_webhook_can_time_out_and_obeys_the_proxy_variables() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mail_that_failed_to_log_in_is_sent_after_the_password_is_reloaded() {
+async fn mail_is_retried_after_a_corrected_password_is_reloaded() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     make_certificates(&site);
     let smtp = Server::smtp(&site, "starttls");
@@ -189,7 +189,7 @@ fn a_self_signed_certificate_is_trusted_only_for_its_name_and_lifetime() {
 }
 
 #[test]
-fn the_wrong_kind_of_smtp_port_is_named() {
+fn smtp_tls_mode_mismatch_is_reported_with_the_fix() {
     let site = Site::new();
     make_certificates(&site);
     for (offered, configured, expected) in [
@@ -203,7 +203,7 @@ fn the_wrong_kind_of_smtp_port_is_named() {
 }
 
 #[test]
-fn each_chat_service_gets_its_format_and_a_refusal_is_quoted() {
+fn each_chat_service_gets_its_format_and_errors_are_quoted() {
     let site = Site::new();
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =";
@@ -232,7 +232,7 @@ fn each_chat_service_gets_its_format_and_a_refusal_is_quoted() {
             && google["events"].is_null()
             && google["id"].is_null()
     );
-    // The server explains a refusal with the request's path.
+    // The server's error response contains the request's path.
     http.reply("404");
     post("/gone/s3cret", 1, "404 Not Found: /gone/***");
 }

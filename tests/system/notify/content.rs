@@ -1,4 +1,4 @@
-//! Which entries are sent, and what the messages say.
+//! Tests which journal entries are sent, and the content of the messages.
 
 use ceilometer_ha::clock;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
     }
 }
 
-/// These fields of each event in a webhook's body.
+/// Extracts these fields from each event in a webhook's body.
 fn fields(body: &Value, pointers: &[&str]) -> Value {
     let events = body["events"].as_array().unwrap().iter();
     let values =
@@ -26,7 +26,7 @@ fn fields(body: &Value, pointers: &[&str]) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_real_failure_is_reported_when_it_would_be_fenced_and_when_it_ends() {
+async fn observed_failure_is_notified_when_fence_is_due_and_on_close() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let lines = both_channels(&site)
@@ -58,7 +58,7 @@ async fn a_real_failure_is_reported_when_it_would_be_fenced_and_when_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pending_decisions_have_commands_and_short_observed_outages_are_left_out() {
+async fn pending_decisions_include_commands_and_short_outages_are_omitted() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let _decider = start(&site, &scratch, &both_channels(&site)).await;
@@ -129,7 +129,7 @@ async fn pending_decisions_have_commands_and_short_observed_outages_are_left_out
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_stay_text_in_headers_bodies_and_chat() {
+async fn names_are_escaped_in_headers_bodies_and_chat() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let _decider = start(&site, &scratch, &both_channels(&site)).await;
@@ -170,7 +170,7 @@ async fn names_stay_text_in_headers_bodies_and_chat() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mass_outage_is_sent_in_batches() {
+async fn mass_outage_notifications_are_sent_in_batches() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let _decider = start(&site, &scratch, &both_channels(&site)).await;

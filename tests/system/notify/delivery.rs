@@ -20,7 +20,7 @@ fn batches(messages: &[Value]) -> Vec<Vec<u64>> {
 }
 
 on_each_engine! {
-    async fn a_notification_outlasts_a_server_outage_and_its_leader(scratch: Scratch) {
+    async fn notification_survives_server_outage_and_leader_change(scratch: Scratch) {
         let site = Site::new();
         let http = Server::http(&site, "none");
         let first = start(&site, &scratch, &both_channels(&site)).await;
@@ -56,7 +56,7 @@ on_each_engine! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hanging_server_delays_nothing_else_and_a_restart_repeats_the_same_mail() {
+async fn hung_smtp_server_blocks_nothing_and_restart_resends_the_mail() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let lines = both_channels(&site) + "notification_timeout = 600";
@@ -118,7 +118,7 @@ async fn a_refused_notification_is_dropped_and_blocks_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reload_starts_a_new_channel_from_now_and_forgets_a_removed_one() {
+async fn reload_starts_new_channel_at_journal_end_and_drops_removed_one() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let no_mail = both_channels(&site) + "mail_to =\nsmtp_host =";

@@ -20,7 +20,7 @@ use crate::support::site::{Daemon, Site};
 use crate::support::store::Scratch;
 use crate::support::{program, wait_for_value, write_private};
 
-/// Part of every password and webhook URL.
+/// A string that is part of every password and webhook URL.
 const SECRET: &str = "s3cret";
 
 /// The options for mail to one recipient and for the webhook, both without TLS.
@@ -39,7 +39,7 @@ fn configure(site: &Site, database: &str, lines: &str) {
     let clouds = format!(
         "clouds: {{one: {{auth: {{auth_url: 'http://{ip}:15000', username: a, password: b, project_name: c}}}}}}"
     );
-    // A refused connection would soon be notified too. The socket lasts as long as the test.
+    // Bind Keystone's port for the whole test, because a refused connection would soon cause a notification of its own.
     std::mem::forget(TcpListener::bind((ip, 15000)));
     write_private(&site.path("clouds.yaml"), &clouds);
     let text = format!(
@@ -72,7 +72,7 @@ async fn start(site: &Site, scratch: &Scratch, lines: &str) -> Process {
     decider
 }
 
-/// Any text as an SQL expression of both engines.
+/// Encodes any text as an SQL expression that both database engines accept.
 fn literal(text: &str) -> String {
     let hex = base16ct::lower::encode_string(text.as_bytes());
     format!("CAST(X'{hex}' AS CHAR)")

@@ -33,7 +33,7 @@ impl Server {
         command.args(["-c", include_str!("servers.py"), protocol, security]);
         command.args([site.ip.to_string(), port.to_string()]);
         let log = site.path(&format!("{protocol}-{security}.log"));
-        // An earlier server may have left one.
+        // Truncate the log that an earlier server may have left.
         fs::write(&log, "").unwrap();
         let process = Process::start(command.current_dir(site.folder.path()), &log);
         process.wait_for_log("listening");
@@ -48,7 +48,7 @@ impl Server {
         fs::rename(draft, &self.reply).unwrap();
     }
 
-    /// Every message so far, whatever the reply was.
+    /// Returns every message received so far, regardless of the reply.
     pub(super) fn received(&self) -> Vec<Value> {
         let log = self.process.log();
         let lines = log.lines().map(serde_json::from_str::<Value>);

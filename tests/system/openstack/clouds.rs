@@ -1,4 +1,4 @@
-//! Reading `clouds.yaml` and `secure.yaml`, judged by the login that results.
+//! Tests the reading of `clouds.yaml` and `secure.yaml` by inspecting the resulting login request.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,17 +10,17 @@ use serde_json::{Value as Json, json};
 use crate::support::openstack::{HttpServer, Response, clouds_yaml};
 use crate::support::{LIMIT, write_private};
 
-/// The `auth` object that these files log in with. `URL` stands for Keystone's.
+/// Returns the `auth` object of the login that these files produce. `URL` stands for Keystone's URL.
 async fn login(clouds: &str, secure: Option<&str>, name: Option<&str>) -> Json {
     let keystone = HttpServer::start(None, |_| Response::json(401, "", &Json::Null));
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("clouds.yaml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("clouds.yaml");
     let parts = clouds
         .split("_URL")
         .map(|it| it.replace("URL", &keystone.url));
     write_private(&path, Vec::from_iter(parts).join("_URL"));
     if let Some(secure) = secure {
-        write_private(&folder.path().join("secure.yaml"), secure);
+        write_private(&directory.path().join("secure.yaml"), secure);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
     }
     let nova = Nova::from_clouds_yaml(&path, name, LIMIT).unwrap();
@@ -50,7 +50,7 @@ async fn a_file_from_horizon_works_with_its_password_in_secure_yaml() {
 }
 
 #[tokio::test]
-async fn anchors_hyphens_and_shared_domains_are_understood() {
+async fn yaml_anchors_hyphenated_keys_and_shared_domains_are_parsed() {
     let clouds = "base: &base {auth-url: 'URL', domain_name: corp, password: true}\n\
         clouds:\n  a:\n    project_name: p\n    auth:\n      <<: *base\n      user_id: u\n";
     let auth = login(clouds, None, None).await;
@@ -62,8 +62,8 @@ async fn anchors_hyphens_and_shared_domains_are_understood() {
 
 #[test]
 fn errors_name_the_cause_and_never_the_password() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("clouds.yaml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("clouds.yaml");
     assert!(error(&path, None).contains("clouds.yaml: cannot read the file"));
     let with = |line| clouds_yaml("http://127.0.0.1:1", "hunter2", line);
     let changed = |from, to| with("").replace(from, to);
@@ -103,8 +103,8 @@ fn errors_name_the_cause_and_never_the_password() {
 
 #[tokio::test]
 async fn an_openrc_file_is_read_and_never_run() {
-    let folder = tempfile::tempdir().unwrap();
-    let trace = folder.path().join("ran");
+    let directory = tempfile::tempdir().unwrap();
+    let trace = directory.path().join("ran");
     let script = format!(
         "\u{feff}#!/usr/bin/env bash\r\ntouch {}\r\n\
          for key in $( set | awk '{{FS=\"=\"}} /^OS_/ {{print $1}}' ); do unset $key ; done\n\
@@ -123,9 +123,9 @@ async fn an_openrc_file_is_read_and_never_run() {
 }
 
 #[test]
-fn an_openrc_value_that_is_not_certain_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("openrc");
+fn openrc_values_that_need_execution_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("openrc");
     let uncertain = "line 3: OS_PASSWORD depends on";
     for (lines, expected) in [
         ("read -sr INPUT\nexport OS_PASSWORD=$INPUT", uncertain),
@@ -166,9 +166,9 @@ async fn the_first_region_and_its_values_apply() {
 }
 
 #[test]
-fn unknown_keys_are_reported_and_the_files_beside_it_are_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| write_private(&folder.path().join(name), text);
+fn unknown_keys_are_reported_and_sibling_files_are_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| write_private(&directory.path().join(name), text);
     write(
         "clouds-public.yaml",
         "public-clouds: {vendor: {auth: {auth_url: 'http://127.0.0.1:1'}}}",
@@ -179,7 +179,7 @@ fn unknown_keys_are_reported_and_the_files_beside_it_are_read() {
         "clouds: {a: {profile: vendor, regoin_name: r, volume_api_version: 3, image_interface: public, \
          auth: {username: u, project_name: x, user_domian_name: d}}}",
     );
-    let nova = Nova::from_clouds_yaml(&folder.path().join("clouds.yaml"), None, LIMIT).unwrap();
+    let nova = Nova::from_clouds_yaml(&directory.path().join("clouds.yaml"), None, LIMIT).unwrap();
     let meant = nova
         .warnings()
         .iter()
@@ -188,9 +188,9 @@ fn unknown_keys_are_reported_and_the_files_beside_it_are_read() {
 }
 
 #[test]
-fn what_a_web_page_left_in_a_file_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("clouds.yaml");
+fn copy_paste_artifacts_in_clouds_yaml_are_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("clouds.yaml");
     for (text, expected) in [
         (
             "```yaml\nclouds: {}\n```\n",

@@ -1,6 +1,6 @@
 //! The client and the shipped policy against a real Keystone and Nova. The checks share one lab.
 //!
-//! The demo's stand-in must pass those in `failover` too.
+//! The demo's simulated Nova must also pass the checks in `failover`.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,8 +18,8 @@ use crate::support::openstack::{OpenStack, Request};
 const PLACEMENT_POLICY: &str = include_str!("../../../packaging/placement-policy.yaml");
 
 #[tokio::test]
-async fn the_evacuator_role_can_fail_over_and_nothing_else() {
-    // Three instances need two pages, and a killed service stays up.
+async fn evacuator_role_allows_failover_and_nothing_else() {
+    // With these settings, three instances need two pages, and a killed service still counts as up.
     let lab = OpenStack::start("[api]\nmax_limit = 2\n[DEFAULT]\nservice_down_time = 600\n");
     let nova = client(&lab.clouds_yaml("evacuator", ""), LIMIT);
     let [a, b, c, other] = lab.create_servers("small", ["node-1", "node-1", "node-1", "node-2"]);
@@ -54,7 +54,7 @@ async fn the_evacuator_role_can_fail_over_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn the_demos_nova_meets_the_same_contract() {
+async fn demo_nova_meets_the_same_contract_as_real_nova() {
     let instance = |(host, id): (&str, u8)| Instance {
         id: format!("{}{id}", &UNUSED_ID[..35]),
         metadata: [("born".to_owned(), host.to_owned())].into(),
@@ -114,10 +114,10 @@ async fn logs_in(lab: &OpenStack) {
 }
 
 async fn renews_a_rejected_token(lab: &OpenStack) {
-    static SPOIL: AtomicBool = AtomicBool::new(false);
+    static CORRUPT_TOKEN: AtomicBool = AtomicBool::new(false);
     let proxy = lab.proxy(|request, forward| {
         let mut head = request.head.clone();
-        if SPOIL.swap(false, Ordering::SeqCst) {
+        if CORRUPT_TOKEN.swap(false, Ordering::SeqCst) {
             head = head.replace("x-auth-token: ", "x-auth-token: x");
         }
         forward(&Request {
@@ -128,7 +128,7 @@ async fn renews_a_rejected_token(lab: &OpenStack) {
     let further = format!("compute_endpoint_override: {}", proxy.url);
     let nova = client(&lab.clouds_yaml("evacuator", &further), LIMIT);
     nova.services().await.unwrap();
-    SPOIL.store(true, Ordering::SeqCst);
+    CORRUPT_TOKEN.store(true, Ordering::SeqCst);
     nova.services().await.unwrap();
     let token = |request: &Request| {
         let mut lines = request.head.lines();

@@ -1,4 +1,4 @@
-//! The contract that a failover relies on, which both a real Nova and the demo's stand-in must meet.
+//! The contract that a failover relies on, which both a real Nova and the demo's simulated Nova must meet.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::support::LIMIT;
 /// A cloud of `node-1` to `node-3`. Each instance is named `from HOST` and has the metadata `born=HOST`.
 pub(super) struct Subject<'a> {
     pub(super) clouds_yaml: String,
-    /// Active on `node-1`.
+    /// The IDs of three active instances on `node-1`.
     pub(super) instances: [String; 3],
-    /// Stopped on `node-2`.
+    /// The ID of a stopped instance on `node-2`.
     pub(super) stopped: String,
     /// Kills or starts the nova-compute of `node-1`.
     pub(super) set_running: &'a dyn Fn(bool),
@@ -94,8 +94,12 @@ impl Subject<'_> {
         let refusal = nova.evacuate(&self.instances[0], None).await;
         assert_fails(refusal, Refused, "still in use");
         // Nova stores the change, and then waits for the dead host.
-        let impatient = client(&self.clouds_yaml, Duration::from_secs(4));
-        assert_fails(impatient.disable(&id, "dead").await, Unknown, "timed out");
+        let short_timeout = client(&self.clouds_yaml, Duration::from_secs(4));
+        assert_fails(
+            short_timeout.disable(&id, "dead").await,
+            Unknown,
+            "timed out",
+        );
         nova.force_down(&id, true).await.unwrap();
         let dead = service(nova).await;
         assert!(!dead.is_enabled && !dead.is_up && dead.is_forced_down);
@@ -146,18 +150,18 @@ fn statuses(inventory: &Inventory) -> Vec<&str> {
     migrations.map(|row| row.status.as_str()).collect()
 }
 
-/// Waits for an inventory of a host and further instances, of which the first is traced.
+/// Polls the inventory of a host and the `further` instances until it matches. The first of `further` is traced.
 async fn wait_for(
     nova: &Nova,
     host: &str,
     further: &[String],
-    is_it: impl Fn(&Inventory) -> bool,
+    is_expected: impl Fn(&Inventory) -> bool,
 ) -> Inventory {
     let (deadline, traced) = (clock::now() + 3 * LIMIT, further.get(..1));
     loop {
         let inventory = nova.inventory(host, further, traced.unwrap_or_default());
         let inventory = inventory.await.unwrap();
-        if is_it(&inventory) {
+        if is_expected(&inventory) {
             return inventory;
         }
         assert!(clock::now() < deadline, "timed out: {inventory:#?}");

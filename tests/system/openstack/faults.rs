@@ -80,7 +80,7 @@ async fn an_evacuation_is_sent_once_and_its_failure_is_classified() {
 }
 
 #[tokio::test]
-async fn a_failure_before_the_request_means_not_sent() {
+async fn failure_before_the_request_is_classified_as_not_sent() {
     let timeout = Duration::from_secs(3);
     let hung = HttpServer::start(None, |_| Response::Hang);
     let started_at = clock::now();
@@ -178,19 +178,21 @@ async fn a_404_from_a_proxy_does_not_mean_that_the_instance_was_deleted() {
 }
 
 /// Creates `ca.pem`, and `leaf.pem` with `leaf.key` for both server and client.
-fn mutual_tls(folder: &Path) -> ServerConfig {
+fn mutual_tls(directory: &Path) -> ServerConfig {
     let openssl = |arguments: &str| {
         let common = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256";
         let arguments = common.split(' ').chain(arguments.split_whitespace());
-        run(Command::new("openssl").current_dir(folder).args(arguments));
+        run(Command::new("openssl")
+            .current_dir(directory)
+            .args(arguments));
     };
     openssl("-subj /CN=ca -keyout ca.key -out ca.pem");
     openssl(
         "-subj /CN=leaf -keyout leaf.key -out leaf.pem -CA ca.pem -CAkey ca.key \
          -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
     );
-    let certificate = |name| CertificateDer::from_pem_file(folder.join(name)).unwrap();
-    let key = PrivateKeyDer::from_pem_file(folder.join("leaf.key")).unwrap();
+    let certificate = |name| CertificateDer::from_pem_file(directory.join(name)).unwrap();
+    let key = PrivateKeyDer::from_pem_file(directory.join("leaf.key")).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(certificate("ca.pem")).unwrap();
     let provider = Arc::new(ring::default_provider());
@@ -204,12 +206,12 @@ fn mutual_tls(folder: &Path) -> ServerConfig {
 
 #[tokio::test]
 async fn https_needs_a_trusted_server_and_presents_the_client_certificate() {
-    let folder = tempfile::tempdir().unwrap();
-    let server = server(Some(mutual_tls(folder.path())), 59, |_| status(202));
+    let directory = tempfile::tempdir().unwrap();
+    let server = server(Some(mutual_tls(directory.path())), 59, |_| status(202));
     let start = async |files: &[(&str, &str)]| {
         let mut text = cloud(&server);
         for (key, name) in files {
-            text += &format!("    {key}: {}\n", folder.path().join(name).display());
+            text += &format!("    {key}: {}\n", directory.path().join(name).display());
         }
         client(&text, LIMIT).start(UNUSED_ID).await
     };

@@ -17,8 +17,8 @@ use crate::support::write_private;
 const UNUSED_ID: &str = "00000000-0000-4000-8000-000000000000";
 
 fn client(clouds_yaml: &str, timeout: Duration) -> Nova {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("clouds.yaml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("clouds.yaml");
     write_private(&path, clouds_yaml);
     Nova::from_clouds_yaml(&path, None, timeout).unwrap()
 }

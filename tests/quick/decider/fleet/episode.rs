@@ -11,11 +11,11 @@ use super::mix::Fault;
 use super::operator::{self, Operator};
 use super::tally::Tally;
 
-/// How long after the last fault every guest must run, or an operator have been called about it.
+/// The deadline after the last fault by which every guest must run, or an operator must have been alerted.
 const RECOVERY_DEADLINE: Seconds = 1800;
 /// How long the operator tries to repair the cloud.
 const REPAIR_DEADLINE: Seconds = 4 * 3600;
-/// The evidence cannot show the end of an outage sooner than this.
+/// The minimum delay before the evidence shows the end of an outage.
 const DETECTION_LAG: Seconds = 3;
 
 pub(super) struct Episode<'a> {
@@ -23,7 +23,7 @@ pub(super) struct Episode<'a> {
     trace: Trace,
     faults: Vec<(Seconds, Fault)>,
     operator: Operator,
-    /// Each host's latest stretch in which its guests could not work.
+    /// The start and end of each host's latest outage, in which its guests could not work.
     outages: BTreeMap<String, (Seconds, Seconds)>,
     /// The instances of each host that really failed, until they all run again.
     victims: BTreeMap<String, Vec<String>>,
@@ -59,7 +59,7 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Returns whether the cloud is whole again, without a problem.
+    /// Runs the episode. Returns whether the cloud was fully repaired and no problem was found.
     pub(super) fn run(mut self, rng: &mut Rng, tally: &mut Tally) -> bool {
         self.known_problems = tally.problems.len();
         self.await_recovery(tally);
@@ -88,7 +88,8 @@ impl<'a> Episode<'a> {
         self.operator.answer(self.world);
     }
 
-    /// Runs until the faults are over and every guest runs. One that does not must have caused a call.
+    /// Runs until the faults have ended and every guest runs. A guest that stays down must have caused an operator
+    /// alert.
     fn await_recovery(&mut self, tally: &mut Tally) {
         let mut deadline = Seconds::MAX;
         while self.world.now() < deadline {
@@ -117,10 +118,10 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Runs until the cloud is whole, and returns false if the operator gives up.
+    /// Runs until the cloud is fully repaired. Returns false if the operator gives up.
     fn await_repair(&mut self, tally: &mut Tally) -> bool {
         let began = self.world.now();
-        while !self.is_whole() {
+        while !self.is_fully_repaired() {
             let age = self.world.now() - began;
             let has_problem = !self.world.auditor.violations.is_empty()
                 || tally.problems.len() > self.known_problems;
@@ -168,7 +169,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Whether every host is in service, every instance runs once, and the decider is idle.
-    fn is_whole(&self) -> bool {
+    fn is_fully_repaired(&self) -> bool {
         let World {
             cloud,
             database,
@@ -196,7 +197,7 @@ impl<'a> Episode<'a> {
             && guests().count() == cloud.nova.instances.len()
     }
 
-    /// The failure that a host has suffered by now, and when.
+    /// Returns the real failure that has hit a host so far, and its time.
     fn failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
         let has_hit = |(at, fault): &&(Seconds, Fault)| {
             at + fault.lines[0].0 <= self.world.now() && fault.failed.contains(host)
@@ -214,7 +215,7 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Checks each incident's first `off` against the grace period that its host's outage deserves.
+    /// Checks each incident's first `off` against the grace period that applies to its host's outage.
     fn judge_fences(&mut self, tally: &mut Tally) {
         let (world, now) = (&*self.world, self.world.now());
         for (host, incident) in &world.database.stored.incidents {

@@ -1,4 +1,4 @@
-//! Draws outages and failures. The rates are assumptions, not measurements.
+//! Generates random outages and failures. The rates are assumptions, not measurements.
 
 use fastrand::Rng;
 
@@ -7,12 +7,12 @@ use super::super::world::cloud::Cloud;
 
 /// Hosts per rack. A rack shares a switch, and two neighbours share a power feed.
 pub(super) const RACK: usize = 4;
-/// No transient outage lasts longer.
+/// Maximum duration of a transient outage, in seconds.
 const OUTAGE_MAX: f64 = 3600.0;
 /// The shape of the Pareto distribution of outage durations: the mean is five times the minimum.
 const TAIL: f64 = 1.25;
 
-/// How hostile a simulation is.
+/// The fault rates and durations of a simulation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mix {
     pub name: &'static str,
@@ -41,11 +41,11 @@ impl Mix {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rate {
-    /// Transient, per host and year.
+    /// A transient outage, with its rate per host and year.
     Host(u32),
-    /// Transient, per cloud and year.
+    /// A transient outage, with its rate per cloud and year.
     Cloud(u32),
-    /// A real failure, per 100 hosts and year.
+    /// A real failure, with its rate per 100 hosts and year.
     Failure(u32),
 }
 
@@ -108,10 +108,10 @@ pub(super) const KINDS: &[Kind] = &[
         &["+10 HOST power-loss", "GUEST strays-to OTHER", "+120 OTHER agent-stopped for 40"]),
 ];
 
-/// One drawn fault.
+/// One randomly generated fault.
 pub(super) struct Fault {
     pub kind: &'static Kind,
-    /// Each with its delay.
+    /// The fault's script lines, each with its delay.
     pub lines: Vec<(Seconds, String)>,
     /// The hosts that really fail.
     pub failed: Vec<String>,
@@ -180,13 +180,13 @@ impl Mix {
     }
 }
 
-/// A heavy-tailed duration.
+/// Returns a random duration from a heavy-tailed distribution.
 fn duration(rng: &mut Rng, mean: f64) -> Seconds {
     let minimum = mean * (TAIL - 1.0) / TAIL;
     whole_seconds((minimum / (1.0 - rng.f64()).powf(1.0 / TAIL)).min(OUTAGE_MAX))
 }
 
-/// Rounds up, so that every outage hits at least one round.
+/// Rounds up, so that every outage affects at least one poll.
 #[allow(clippy::cast_possible_truncation)] // Durations are far below 2^63 s.
 pub(super) fn whole_seconds(seconds: f64) -> Seconds {
     seconds.ceil() as Seconds

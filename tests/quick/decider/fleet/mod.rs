@@ -1,4 +1,4 @@
-//! Simulates clouds of 40 hosts that live through years of outages and failures, with the default policy in `auto` mode.
+//! Simulates years of outages and failures in clouds of 40 hosts, with the default policy in `auto` mode.
 //!
 //! Faults arrive in bursts. Each burst runs second by second until an operator has repaired the cloud, and the time
 //! until the next one is skipped. Each cloud keeps its records through about a hundred failures.
@@ -23,7 +23,7 @@ const YEAR: f64 = 365.25 * 86_400.0;
 /// The number of compute hosts. Two controllers probe them, and run a decider each.
 const HOSTS: usize = 40;
 /// A cloud is replaced after the failures of this many ordinary years, since Nova's records slow the simulation down.
-const LIFE_YEARS: f64 = 10.0;
+const CLOUD_LIFETIME_YEARS: f64 = 10.0;
 /// How long a cloud runs before a burst, so that the burst meets every phase of the decider's polling of Nova.
 const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 
@@ -43,7 +43,7 @@ pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
         let mut at = world.now() + rng.i64(LEAD_IN);
         let mut faults = vec![(at, mix.draw(&mut rng, &hosts, &world.cloud))];
         while rng.f64() < mix.coincidence {
-            // Half of them come while an incident may be waiting.
+            // Half of the coinciding faults arrive while an incident may be waiting.
             let span = if rng.bool() { 60 } else { 600 };
             at += rng.i64(0..=span);
             faults.push((at, mix.draw(&mut rng, &hosts, &world.cloud)));
@@ -52,14 +52,14 @@ pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
             *tally.faults.entry(fault.kind.name).or_default() += 1;
         }
         let is_repaired = Episode::new(&mut world, faults).run(&mut rng, &mut tally);
-        if !is_repaired || age >= LIFE_YEARS {
+        if !is_repaired || age >= CLOUD_LIFETIME_YEARS {
             (world, age) = (new.clone(), 0.0);
         }
     }
     tally
 }
 
-/// No host has a tag. Every fifth has a guest with a local disk, and every seventh a slow BMC.
+/// Builds a cloud without host tags. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
 fn new_cloud(hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
     for (index, host) in hosts.iter().enumerate() {

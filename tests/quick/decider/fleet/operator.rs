@@ -1,4 +1,5 @@
-//! Plays the operator, who follows the runbooks ten minutes after a call, and repairs the hardware after a burst.
+//! Simulates the operator, who follows the runbooks ten minutes after an alert, and repairs the hardware after a burst
+//! of faults.
 
 use std::collections::BTreeMap;
 
@@ -21,16 +22,16 @@ const DEFECTS: [(HostFault, &str); 3] = [
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// What each incident needs, and since when.
+    /// When each incident raised each of its needs, or when the operator last responded to it.
     calls: BTreeMap<(u64, NeedCode), Seconds>,
-    /// The first call about each host.
+    /// The first alert about each host.
     pub called: BTreeMap<String, NeedCode>,
-    /// A backup is waiting to be restored.
+    /// Whether a backup is waiting to be restored.
     has_backup: bool,
 }
 
 impl Operator {
-    /// Follows the runbooks of the calls that are due.
+    /// Follows the runbooks of the alerts that are due.
     pub(super) fn answer(&mut self, world: &mut World) {
         let (now, mut lines) = (world.now(), Vec::new());
         for (host, incident) in &world.database.stored.incidents {
@@ -48,7 +49,8 @@ impl Operator {
         }
     }
 
-    /// Ends the defects. Sometimes it takes a backup first, or returns the evacuated hosts without the decider.
+    /// Repairs the hardware defects. Sometimes the operator takes a backup first, or returns the evacuated hosts to
+    /// service without the decider.
     pub(super) fn repair(&mut self, world: &mut World, rng: &mut Rng) {
         let (now, incidents) = (world.now(), &world.database.stored.incidents);
         let is_evacuated =
@@ -133,7 +135,7 @@ fn strays(world: &World, source: Option<&String>) -> Vec<String> {
     world.auditor.strays.iter().filter_map(stray).collect()
 }
 
-/// The script lines that answer a call, with their delays.
+/// Returns the script lines that respond to an alert, with their delays.
 fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, String)> {
     let (id, host) = (incident.id, &incident.host);
     let machine = &world.cloud.machines[host];

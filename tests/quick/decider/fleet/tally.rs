@@ -9,7 +9,7 @@ use super::super::world::Seconds;
 use super::super::world::trace::Trace;
 use super::mix::KINDS;
 
-/// Only the first problems keep their logs.
+/// Maximum number of problems that keep their logs.
 const LOGS_MAX: usize = 20;
 
 #[derive(Debug, Default)]
@@ -24,13 +24,13 @@ pub(crate) struct Tally {
     pub fences_of_duplicates: u64,
     /// By kind of failure, the seconds until all instances ran again without an operator.
     pub recovered: BTreeMap<&'static str, Vec<Seconds>>,
-    /// By kind of failure and the first call, the hosts whose instances ran again after a call for an operator.
+    /// By kind of failure and first alert, the number of hosts whose instances ran again after an operator was alerted.
     pub referred: BTreeMap<(&'static str, NeedCode), u64>,
     /// Backups with an open incident that were restored after it had ended.
     pub restores: u64,
-    /// Bursts without a real failure in which an operator was called.
+    /// The number of fault bursts without a real failure in which an operator was alerted.
     pub outages_referred: u64,
-    /// Bursts that ended with a call that the simulated operator could not resolve.
+    /// The number of fault bursts that ended with an alert that the simulated operator could not resolve.
     pub left_with_operator: u64,
     pub problems: Vec<String>,
 }

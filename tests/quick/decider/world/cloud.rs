@@ -28,7 +28,7 @@ pub(crate) struct Cloud {
     /// The crashes of guests that agents have reported.
     pub crashes: Vec<Crash>,
     pub blocklist: BTreeSet<IpAddr>,
-    /// Whether the blocklist has ever had an entry. From then on, a guest can start to write at any time.
+    /// Whether the blocklist has ever had an entry. After that, a guest can start to write at any time.
     pub has_blocklisted: bool,
 }
 
@@ -244,7 +244,7 @@ impl Cloud {
             if instance.is_some_and(|it| it.rebuilt_on.as_ref() == Some(&guest.host)) {
                 guest.disks = Some(self.machines[&guest.host].hosting.nova_storage.clone());
             }
-            // A LUN is a volume.
+            // An iSCSI LUN counts as a volume, so it is not part of `nova_storage`.
             let others = guest
                 .disks
                 .as_ref()

@@ -28,20 +28,21 @@ pub(crate) struct Collector {
 pub(crate) struct Record {
     pub evidence: Host,
     received_at: Seconds,
-    /// The later of its last reading and the last second in which no collector listened.
+    /// The later of the host's last reading and the last second in which no collector was receiving.
     quiet_since: Seconds,
     boots: u32,
-    /// The announcement stands until a reading shows that the host is back.
+    /// The announced reboot or power-off, which applies until a reading shows that the host is back.
     announced: Option<(Excuse, Seconds)>,
-    /// For each entry of `evidence.probes`, the consecutive witnessed polls without a reply.
+    /// For each entry of `evidence.probes`, the number of consecutive polls without a reply while other addresses
+    /// replied.
     missed: Vec<Seconds>,
     guests: BTreeMap<String, (GuestState, UtcTime)>,
     are_guests_current: bool,
-    /// When the agent was last heard before the current boot.
+    /// When the agent was last seen before the current boot.
     previous_run_ended: UtcTime,
 }
 
-/// One second as the collector experiences it.
+/// The collector's inputs for one simulated second.
 struct Moment {
     now: Seconds,
     clock: UtcTime,

@@ -31,20 +31,20 @@ pub(crate) struct Database {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Daemon {
     pub facts: Facts,
-    /// None until it has been loaded from the database.
+    /// The core's state; None until it has been loaded from the database.
     pub state: Option<State>,
     /// Counts discarded states, whose replies are dropped.
     pub generation: u32,
     pub token: Option<u64>,
     pub pending: Option<Pending>,
-    /// It is not running, or not being scheduled, before this time.
+    /// The daemon is crashed or stalled until this time.
     pub idle_until: Seconds,
-    /// After a handover, it leaves the lease to the others until this time.
+    /// After a hand-over, the daemon does not acquire the lease until this time.
     pub abstains_until: Seconds,
     pub relied_on: BTreeSet<String>,
     /// When this process last powered each host off.
     pub powered_off: BTreeMap<String, Seconds>,
-    /// The time and clock offset of its last read of the evidence.
+    /// The time and clock offset of the daemon's last read of the evidence.
     last_read: Option<(Seconds, Seconds)>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Daemon {
 #[derive(Debug, Clone)]
 pub(crate) struct Pending {
     pub actions: Vec<Request>,
-    /// None once it has been committed.
+    /// The step's report; None once it has been committed.
     pub report: Option<Report>,
 }
 
@@ -64,7 +64,7 @@ impl Pending {
         )
     }
 
-    /// Whether it has anything to commit.
+    /// Whether the step has anything to commit.
     pub(crate) fn is_journalled(&self) -> bool {
         let is_empty =
             |it: &Report| it.events.is_empty() && it.writes.is_empty() && it.answers.is_empty();
@@ -129,13 +129,13 @@ impl Daemon {
         &self.facts.decider.host
     }
 
-    /// Whether it runs and reaches the database.
+    /// Whether the daemon runs and reaches the database.
     pub(crate) fn is_working(&self, cloud: &Cloud) -> bool {
         let has_database = !cloud.faults.has(CloudFault::DatabaseDown);
         cloud.now >= self.idle_until && has_database && cloud.machines[self.host()].is_connected()
     }
 
-    /// Loses everything that it has in memory.
+    /// Crashes the daemon, which loses all its in-memory state.
     pub(crate) fn crash(&mut self, until: Seconds) {
         self.discard();
         self.powered_off.clear();
@@ -156,13 +156,13 @@ impl Daemon {
         }
     }
 
-    /// Renews the lease or takes it if it is free, and returns whether it took it.
+    /// Renews the lease, or acquires it if it is free. Returns whether it was newly acquired.
     pub(crate) fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
         if self.token != Some(database.token) {
             self.token = None;
         }
-        let takes = self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
-        if takes {
+        let acquires = self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
+        if acquires {
             if database.token > 0 {
                 database.settled_at = database.expires_at + seconds(policy.longest_effect());
             }
@@ -173,7 +173,7 @@ impl Daemon {
         if self.token.is_some() {
             database.expires_at = now + LEASE_TIME;
         }
-        takes
+        acquires
     }
 
     /// Updates the facts. Like the real daemon, it reads only the hosts that changed or that the core relies on.

@@ -38,7 +38,7 @@ faults! {
         /// The deciders cannot reach the monitors; the hosts can.
         CephUnreachable = "ceph-unreachable",
         CephDeniesChanges = "ceph-denies-changes",
-        /// It accepts a change of the blocklist that has no effect.
+        /// Ceph accepts a change of the blocklist but does not apply it.
         CephIgnoresChanges = "ceph-ignores-changes",
         /// Cinder hides other projects' volumes from the decider's token.
         CinderDenies = "cinder-denies",
@@ -60,7 +60,7 @@ faults! {
         StorageUnmeasured = "storage-unmeasured",
         /// A firewall drops the observers' pings, and the collector has not noticed that.
         ProbesBlocked = "probes-blocked",
-        /// The collector knows that it ignores pings.
+        /// The collector knows that the host ignores pings.
         IgnoresPings = "ignores-pings",
         AgentCrashed = "agent-crashed",
         AgentStopped = "agent-stopped",
@@ -68,7 +68,7 @@ faults! {
         LibvirtHung = "libvirt-hung",
         /// The kernel answers pings and guests may write, but no daemon runs.
         Hung = "hung",
-        /// Powered, but it answers nothing.
+        /// The host is powered but does not respond.
         Frozen = "frozen",
         /// The host and its BMC have no power. The host boots when power returns.
         FeedDead = "feed-dead",
@@ -76,30 +76,30 @@ faults! {
         Maintenance = "maintenance",
         IdentityConflict = "identity-conflict",
         ClockOff = "clock-off",
-        /// The deciders go on reading the other hosts, but keep an old copy of this one.
+        /// The deciders keep reading the other hosts, but use a stale copy of this host's evidence.
         NotRead = "not-read",
-        /// The scheduler places nothing here.
+        /// The scheduler places no instance on this host.
         Full = "full",
-        /// Its agent cannot tell where Nova keeps disks.
+        /// The agent cannot determine where Nova keeps disks.
         StorageUnreported = "nova-storage-unreported",
         GuestsStartOnBoot = "guests-start-on-boot",
         /// The crash kernel answers pings.
         KdumpAnswersPings = "kdump-answers-pings",
         BmcDead = "bmc-dead",
         BmcHangs = "bmc-hangs",
-        /// Each request takes 15 s.
+        /// Each BMC request takes 15 s.
         BmcSlow = "bmc-slow",
-        /// It accepts `off` and then reports off, while the host keeps running.
+        /// The BMC accepts `off` and then reports off, while the host keeps running.
         BmcLies = "bmc-lies",
-        /// It accepts `off` and goes on reporting on.
+        /// The BMC accepts `off` but keeps reporting on.
         BmcIgnoresOff = "bmc-ignores-off",
         BmcAlwaysReportsOff = "bmc-always-reports-off",
-        /// It belongs to another machine.
+        /// The BMC belongs to another machine.
         BmcMiswired = "bmc-miswired",
-        /// It has a UUID that is no host's, as on some Supermicro boards.
+        /// The BMC reports a UUID that matches no host, as on some Supermicro boards.
         BmcOwnUuid = "bmc-own-uuid",
         BmcWithoutUuid = "bmc-without-uuid",
-        /// It reports the first three fields of the UUID in the other byte order.
+        /// The BMC reports the first three fields of the UUID in the other byte order.
         BmcSwapsUuid = "bmc-swaps-uuid",
         PduDead = "pdu-dead",
     }
@@ -125,7 +125,7 @@ faults! {
         Unrecognised = "migration-unrecognised",
         /// The guest pauses with an I/O error on its target.
         TargetIoError = "target-io-error",
-        /// A listing by host omits it.
+        /// A listing by host omits the instance.
         Unlisted = "unlisted",
     }
 }

@@ -53,13 +53,13 @@ pub(crate) struct Auditor {
     opened_under: BTreeMap<u64, u64>,
     /// The boot in which each host was first blocklisted.
     blocklisted_in: BTreeMap<String, u32>,
-    /// The instances of which a test started a second copy itself.
+    /// The instances of which the test itself started a second copy.
     pub duplicated: BTreeSet<String>,
     /// The instances that run on another host than Nova believes.
     pub strays: BTreeSet<String>,
 }
 
-/// The value as the database returns it.
+/// Round-trips a value through JSON, as the database does.
 pub(crate) fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> T {
     serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap()
 }
@@ -89,7 +89,7 @@ impl Auditor {
             opened.filter_map(|event| event.incident.zip(decider.lease.map(|it| it.token))),
         );
         for request in effects(actions) {
-            // A previous leader can only be acting on an incident that it knew.
+            // A previous leader can only be acting on an incident that existed during its term.
             let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
             let is_settled = decider.lease.is_some_and(|it| {
                 let returns_host = matches!(
@@ -143,7 +143,7 @@ impl Auditor {
             });
         }
         for command in &facts.commands {
-            // The operator answers for the requests that got no answer.
+            // With an approval, the operator takes responsibility for repeating unanswered requests.
             if matches!(command.order, Order::Approve { .. }) {
                 self.requested.clear();
             }
@@ -162,7 +162,7 @@ impl Auditor {
         }
     }
 
-    /// Repeats a step that had effects without each of its permissions, and expects none.
+    /// Repeats a step that had effects, with each permission removed in turn, and expects no effects.
     pub(crate) fn without_permission(
         &mut self,
         policy: &Policy,
@@ -304,7 +304,7 @@ impl Auditor {
         });
     }
 
-    /// Notes the true result of an action, whether or not the decider receives it.
+    /// Records the true result of an action, whether or not the decider receives it.
     pub(crate) fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
         if let (Action::Evacuate { instance, .. }, Err(failure)) = (&request.action, result)
             && failure.kind != FailureKind::Unknown

@@ -26,7 +26,7 @@ pub(crate) enum Run {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Machine {
-    /// Determines its system UUID, and when it reports to Nova.
+    /// The host's index, which determines its system UUID and when it reports to Nova.
     pub index: u32,
     pub cluster: String,
     pub is_compute: bool,
@@ -34,29 +34,30 @@ pub(crate) struct Machine {
     pub is_on_storage_network: bool,
     pub domains: Vec<String>,
     pub roles: Vec<String>,
-    /// As `ADDRESS/PREFIX`. Its Ceph clients use the first, and its agent omits those with the prefix 32.
+    /// The host's addresses as `ADDRESS/PREFIX`. Its Ceph clients use the first, and its agent omits those with the
+    /// prefix 32.
     pub addresses: Vec<String>,
     pub devices: Devices,
     pub faults: Faults<HostFault>,
     pub storage_probes: StorageProbes,
-    /// Without an entry in `nova_storage`, it has every instance's storage.
+    /// The host's cell and storage. If `nova_storage` is empty, the host has every instance's storage.
     pub hosting: Hosting,
     pub run: Run,
     pub boots: u32,
-    /// The last second in which it had no power.
+    /// The last second in which the host had no power.
     pub was_off_at: Option<Seconds>,
-    /// The last second in which its guests could not have worked.
+    /// The last second in which the host's guests could not have worked.
     pub troubled_at: Seconds,
-    /// How many guests the scheduler lets it have.
+    /// Maximum number of guests that the scheduler places on the host.
     pub slots: usize,
-    /// What its agent announced before the current downtime, and when.
+    /// What the agent announced before the current downtime, and when.
     pub announced: Option<(Excuse, Seconds)>,
     /// The libvirt domains by instance.
     pub guests: BTreeMap<String, GuestState>,
     /// Whether nova-compute has yet to run its start-up code.
     pub is_nova_compute_starting: bool,
     is_outlet_off: bool,
-    was_told_off: bool,
+    was_switched_off: bool,
 }
 
 impl Machine {
@@ -88,7 +89,7 @@ impl Machine {
             guests: BTreeMap::new(),
             is_nova_compute_starting: false,
             is_outlet_off: false,
-            was_told_off: false,
+            was_switched_off: false,
         }
     }
 
@@ -120,12 +121,12 @@ impl Machine {
         matches!(self.run, Run::Up { .. }) && !self.faults.has_any(&[Hung, Frozen])
     }
 
-    /// Whether it runs and its own path to the storage works, so that its guests can.
+    /// Whether the host runs and its own path to the storage works, so that its guests can work.
     pub(crate) fn is_working(&self) -> bool {
         self.runs_daemons() && !self.faults.has(StorageCut)
     }
 
-    /// Whether its daemons reach the control plane.
+    /// Whether the host's daemons reach the control plane.
     pub(crate) fn is_connected(&self) -> bool {
         self.runs_daemons() && !self.faults.has(ManagementCut)
     }
@@ -219,7 +220,7 @@ impl Machine {
         } else if !self.has_mains() || self.faults.has_any(&[BmcDead, BmcHangs]) {
             return None;
         } else if self.faults.has_any(&[BmcLies, BmcMiswired]) {
-            self.was_told_off
+            self.was_switched_off
         } else {
             self.run == Run::Off || self.faults.has(BmcAlwaysReportsOff)
         };
@@ -232,7 +233,7 @@ impl Machine {
         if level != "bmc" {
             self.is_outlet_off = is_off;
         } else {
-            self.was_told_off = is_off;
+            self.was_switched_off = is_off;
             let useless = [BmcLies, BmcIgnoresOff, BmcAlwaysReportsOff, BmcMiswired];
             if self.faults.has_any(&useless) {
                 return;

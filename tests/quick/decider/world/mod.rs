@@ -62,7 +62,7 @@ pub(crate) struct Call {
     /// The index and generation of the daemon that waits for the reply; None if the reply is lost.
     pub sender: Option<(usize, u32)>,
     pub sent_at: Seconds,
-    /// When it takes effect or, once it has a result, when that arrives.
+    /// When the action takes effect or, once it has a result, when the result arrives.
     pub due_at: Seconds,
     pub reply_delay: Seconds,
     pub result: Option<Result<Outcome, Failure>>,
@@ -133,7 +133,7 @@ impl World {
         self.act(trace);
     }
 
-    /// Finishes the second after [`World::decide`], and runs a script line at one point of it.
+    /// Finishes the second after [`World::decide`], and runs a script line at the given point in it.
     pub(crate) fn interrupt(&mut self, point: CrashPoint, line: &str, trace: &mut Trace) {
         if point != CrashPoint::BeforeCommit {
             self.commit(trace);

@@ -12,12 +12,13 @@ use super::{Machines, Seconds, failure, utc};
 
 const REPORT_INTERVAL: Seconds = 10;
 const SERVICE_DOWN_TIME: Seconds = 60;
-/// From boot until nova-compute starts, and until it has synchronised the guests' power states.
+/// The delay from boot until nova-compute starts. `POWER_SYNC` is the delay until it has synchronised the guests' power
+/// states.
 const COMPUTE_START: Seconds = 5;
 const POWER_SYNC: Seconds = 15;
-/// From scheduling an evacuation until the guest runs.
+/// The time from scheduling an evacuation until the guest runs.
 const SPAWN_TIME: Seconds = 4;
-/// No more evacuations than this are in progress at once.
+/// An upper bound on the number of concurrent evacuations.
 const RECENT_MIGRATIONS: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -31,11 +32,11 @@ pub(crate) struct Nova {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ComputeService {
-    /// Why it is disabled; None if it is enabled.
+    /// The reason why the service is disabled; None if it is enabled.
     pub disabled: Option<String>,
     pub is_forced_down: bool,
     pub reported_at: Seconds,
-    /// Changes through the API move it too.
+    /// The time of the last report or change through the API.
     pub updated_at: Seconds,
 }
 
@@ -43,13 +44,13 @@ pub(crate) struct ComputeService {
 pub(crate) struct Instance {
     pub server: Server,
     pub disks: Option<Vec<String>>,
-    /// Empty if the agent does not report them.
+    /// The Ceph monitors of the instance's disks; empty if the agent does not report them.
     pub rbd_monitors: Vec<String>,
     pub faults: Faults<InstanceFault>,
     pub group: Option<Group>,
-    /// The host that the latest request named.
+    /// The target host of the latest evacuation request.
     pub target: Option<String>,
-    /// The host that lacked its storage, and gave it a new disk.
+    /// The host that lacked the instance's storage and gave it a new disk.
     pub rebuilt_on: Option<String>,
 }
 
@@ -97,7 +98,7 @@ impl Nova {
         self.moving.is_empty()
     }
 
-    /// Whether Nova is working on an evacuation of this instance, whatever its records say.
+    /// Whether Nova is working on an evacuation of this instance, regardless of its records.
     pub(crate) fn is_moving(&self, id: &str) -> bool {
         let mut rows = self
             .moving
@@ -107,7 +108,7 @@ impl Nova {
     }
 
     /// Whether another member of the instance's server group is being built, which fails the target's late check.
-    fn has_rival(&self, id: &str) -> bool {
+    fn is_group_member_building(&self, id: &str) -> bool {
         let group = |id: &str| self.instances.get(id).and_then(|it| it.group.as_ref());
         let mut building = self
             .migrations
@@ -191,7 +192,8 @@ impl Nova {
         let is_unscheduled = self.migrations[index].status == "accepted";
         let target = is_unscheduled.then(|| self.schedule(&self.migrations[index], machines, now));
         let target = target.flatten();
-        let has_rival = self.has_rival(&self.migrations[index].instance);
+        let is_group_member_building =
+            self.is_group_member_building(&self.migrations[index].instance);
         let migration = &mut self.migrations[index];
         let Some(Instance {
             server,
@@ -238,7 +240,7 @@ impl Nova {
         }
         let machine = machines.get_mut(&destination).unwrap();
         if !matches!(machine.run, Run::Up { .. })
-            || has_rival
+            || is_group_member_building
             || faults.has(InstanceFault::FailsEarly)
         {
             return end_in_error(migration, "failed");

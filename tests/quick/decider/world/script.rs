@@ -387,7 +387,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
     }
 }
 
-/// A fault, and whether it begins.
+/// Parses a fault, and whether it begins or ends.
 fn fault<F>(words: &[&str], parse: fn(&str) -> Option<F>) -> (F, bool) {
     let parsed = match words {
         [name] => parse(name).zip(Some(true)),

@@ -8,14 +8,14 @@ use ceilometer_ha::model::UtcTime;
 /// The probes that a host has besides its pinged gateway.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct StorageProbes {
-    /// Their names, and what each path is stored on.
+    /// The name of each probe, and the backing storage of each path.
     probes: Vec<(String, Option<String>)>,
     /// The active conditions: `loses:NAME`, `misses:NAME`, `loses:ping` and `skips-veto`.
     conditions: BTreeSet<String>,
 }
 
 impl StorageProbes {
-    /// Runs a script line, unless it is about something else.
+    /// Runs a script line. Returns false if the line is not about storage probes.
     pub(crate) fn change(&mut self, words: &[&str]) -> bool {
         let is_condition = |word: &str| word.contains(':') || word == "skips-veto";
         match *words {

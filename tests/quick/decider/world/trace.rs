@@ -1,4 +1,4 @@
-//! Records a run as a log for people, and as short facts that do not depend on the wording of messages.
+//! Records a run as a human-readable log, and as short facts that do not depend on the wording of messages.
 
 use ceilometer_ha::decider::{
     Action, Answer, Assessment, DrillReport, Event, EventKind, Incident, Opener, Request, Response,
@@ -9,7 +9,7 @@ use super::Seconds;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trace {
     pub log: Vec<(Seconds, String)>,
-    /// Such as `n1 power_off bmc`; `tests/fixtures/scenarios/README.md` lists them.
+    /// Short facts such as `n1 power_off bmc`; `tests/fixtures/scenarios/README.md` lists them.
     pub facts: Vec<(Seconds, String)>,
 }
 
